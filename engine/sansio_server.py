@@ -36,8 +36,8 @@ class Server:
         self.environment = environment
         self.marks_crash_points = True
         """False if the environment ignores them, which saves five calls in each iteration."""
-        self._written_ticket: int = 0
-        self._synced_ticket: int = 0
+        self._written_ticket = 0
+        self._synced_ticket = 0
         self._wake_at: Nanos = NEVER
         self._held_sends: list[tuple[int, tuple[Send, ...]]] = []
         for observe in observers:
@@ -52,12 +52,12 @@ class Server:
         environment = self.environment
         events = self.filter_events(events)
         self._mark("drained")
-        now: Nanos = environment.now()
+        now = environment.now()
         if now - self._wake_at > STALL_MIN:
             events = [LoopStalled(now - self._wake_at), *events]
         self.core.step(now, events)
         self._mark("stepped")
-        ready: Ready = self.core.ready()
+        ready = self.core.ready()
         if ready.writes:
             self._written_ticket = environment.write(ready.writes)
             self._mark("written")

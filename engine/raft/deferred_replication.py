@@ -62,7 +62,7 @@ class DeferredReplication:
     def _has_been_sent_all(self, member: int) -> bool:
         """Return whether the leader has sent this follower its whole log."""
         leader = self._leader
-        progress: Progress | None = leader.progress.get(member)
+        progress = leader.progress.get(member)
         if progress is None:
             return member == leader.raft.node_id
         return progress.next > leader.raft.log.last and progress.state == STREAM

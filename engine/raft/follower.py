@@ -40,10 +40,6 @@ IDLE_AFTER = 2
 """Time without entries, clients and candidates after which a group is idle, in its pauses."""
 
 
-def _is_empty(entry: Entry) -> bool:
-    return not entry.body
-
-
 class Follower(Role):
     """Follower role; it campaigns at `election_deadline`."""
 
@@ -86,7 +82,7 @@ class Follower(Role):
 
     def handle_request(self, request: Request) -> None:
         self.on_leader_missed()
-        Role.handle_request(self, request)
+        super().handle_request(request)
 
     def on_leader_missed(self) -> None:
         """Ask the leader of an idle group for a heartbeat, and wait no longer for it than usual."""
@@ -126,14 +122,13 @@ class Follower(Role):
             self._active_at = raft.now
             raft.send_when_state_is_synced(link, raft.append_reply(request, False, 0))
             return
-        verified: int = request.previous
-        new = request.entries
+        verified, new = request.previous, request.entries
         if new and verified < raft.log.last:
             matching = self._matching_count(verified, new)
             verified, new = verified + matching, new[matching:]
         if new and raft.disk_full:
             # A full disk still accepts the empty entry of a new leader, so that reads continue.
-            new = tuple(takewhile(_is_empty, new))
+            new = tuple(takewhile(lambda entry: not entry.body, new))
         if new:
             if verified < raft.log.last:
                 raft.truncate(verified + 1)
@@ -153,7 +148,7 @@ class Follower(Role):
 
     def _reply_to_heartbeat(self, link: Link, reply: AppendReply) -> None:
         raft = self.raft
-        pause: Nanos = raft.config.idle_heartbeat
+        pause = raft.config.idle_heartbeat
         if pause and raft.now - self._active_at >= IDLE_AFTER * pause and raft.may_rest():
             self._idle_reply, reply = Send(link, reply), reply._replace(hint=IDLE)
             raft.quiet_until = raft.now + pause

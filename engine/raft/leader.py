@@ -56,7 +56,7 @@ class Leader(Role):
     def __init__(self, raft: Raft) -> None:
         super().__init__(raft)
         self.progress: dict[int, Progress] = {}
-        self.term_start_index: int = raft.log.last + 1
+        self.term_start_index = raft.log.last + 1
         """Index of the first entry of this term. Until it is committed, the leader does not know
         which earlier entries are."""
         self.reads, self.deferred = ReadIndexQueue(self), DeferredReplication(self)
@@ -72,7 +72,7 @@ class Leader(Role):
         target."""
         self._saw_full_disk = False
         """True if any follower has reported a full disk in this term."""
-        self._offered_index: int = 0
+        self._offered_index = 0
         """End of the log when entries were last offered to the followers."""
         self._wake_at: Nanos = raft.now
         self._elected_at: Nanos = raft.now
@@ -197,7 +197,7 @@ class Leader(Role):
     # --- replies ---------------------------------------------------------------------------------
 
     def receive(self, link: Link, message: Message) -> None:
-        progress: Progress | None = self.progress.get(message.sender)
+        progress = self.progress.get(message.sender)
         if progress is None:
             return
         if type(message) is AppendReply:
@@ -218,9 +218,8 @@ class Leader(Role):
         progress.last_response_at, progress.quiet_until, progress.chunk_retries = now, now, 0
         if reply.hint == IDLE and reply.accepted and reply.match == raft.log.last:
             self._rest(progress)
-        read_round: int = reply.round
-        if progress.read_round_acked < read_round <= progress.read_round_sent:
-            progress.read_round_acked = read_round
+        if progress.read_round_acked < reply.round <= progress.read_round_sent:
+            progress.read_round_acked = reply.round
         progress.disk_full = reply.full
         self._saw_full_disk = self._saw_full_disk or progress.disk_full
         if reply.accepted:
@@ -230,7 +229,7 @@ class Leader(Role):
 
     def _rest(self, progress: Progress) -> None:
         """Pause the heartbeats to an idle follower; all pauses end together, in one wakeup."""
-        pause: Nanos = self.raft.config.idle_heartbeat
+        pause = self.raft.config.idle_heartbeat
         if pause and self.raft.may_rest():
             progress.quiet_until = (self.raft.now // pause + 1) * pause
 
@@ -280,13 +279,13 @@ class Leader(Role):
         """Return the last index up to which this voter is known to have the log on its disk."""
         if member == self.raft.node_id:
             return self.raft.synced_index
-        progress: Progress | None = self.progress.get(member)
+        progress = self.progress.get(member)
         return 0 if progress is None else progress.match
 
     def _advance_commit(self) -> None:
         """Advance the commit index to the last entry of this term that a quorum has on disk."""
         raft = self.raft
-        index: int = raft.membership.quorum_index(self.match_index)
+        index = raft.membership.quorum_index(self.match_index)
         if index > raft.commit_index and raft.log.term(index) == raft.term:
             raft.commit_to(index)
 
@@ -320,7 +319,7 @@ class Leader(Role):
     def send_pending(self) -> None:
         """Commit, confirm reads and send messages; called once per iteration of the event loop."""
         raft, reads, change = self.raft, self.reads, self.membership_change
-        wake_at: Nanos = max(self._quorum_check_at, self._quiet_until())
+        wake_at = max(self._quorum_check_at, self._quiet_until())
         if change.requested is not None:
             change.advance()
             wake_at = min(wake_at, change.deadline)
@@ -347,9 +346,7 @@ class Leader(Role):
 
     def _quiet_until(self) -> Nanos:
         """Return the time until which no follower can be missed."""
-        until: Nanos = self.raft.config.idle_heartbeat
-        until += self.raft.now
-        progress: Progress
+        until = self.raft.now + self.raft.config.idle_heartbeat
         for progress in self.progress.values():
             until = min(until, progress.quiet_until)
         return until
@@ -359,8 +356,6 @@ class Leader(Role):
         earlier."""
         raft = self.raft
         now, last, heartbeat = raft.now, raft.log.last, raft.heartbeat
-        due_at: Nanos
-        progress: Progress
         has_grown, self._offered_index = last != self._offered_index, last
         for member, progress in self.progress.items():
             if progress.state != STREAM or progress.next <= raft.log.base:
@@ -424,7 +419,7 @@ class Leader(Role):
     def _send_heartbeat(self, member: int) -> None:
         """Send a heartbeat: an empty message. It refers to the last entry sent, so that the reply
         shows whether that entry was lost."""
-        progress: Progress = self.progress[member]
+        progress = self.progress[member]
         previous = progress.next - 1
         if progress.state == SNAPSHOT or previous < self.raft.log.base:
             previous = 0  # every log contains index 0

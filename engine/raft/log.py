@@ -23,10 +23,10 @@ class LogView:
     __slots__ = ("base", "base_term", "last", "sizes", "terms")
 
     def __init__(self, base: int, base_term: int, terms: Sequence[int], sizes: Sequence[int]):
-        self.base: int = base
+        self.base = base
         self.base_term = base_term
         self.terms, self.sizes = list(terms), list(sizes)
-        self.last: int = base + len(terms)
+        self.last = base + len(terms)
         """Index of the last entry; stored because it is read most often."""
 
     @property
@@ -48,7 +48,6 @@ class LogView:
         return 0 if index == 0 else -1
 
     def append(self, entries: Sequence[Entry]) -> None:
-        entry: Entry
         for entry in entries:
             self.terms.append(entry.term)
             self.sizes.append(len(entry.body))

@@ -17,10 +17,11 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from engine.raft import candidate, follower, vote_requests
-from engine.raft import leader as leader_role
 from engine.raft.adaptive_timeout import AdaptiveTimeout
+from engine.raft.candidate import Candidate
 from engine.raft.config import RaftConfig
+from engine.raft.follower import Follower
+from engine.raft.leader import Leader
 from engine.raft.log import LogView
 from engine.raft.membership import Membership, decode_configuration
 from engine.raft.messages import (
@@ -46,6 +47,7 @@ from engine.raft.messages import (
 )
 from engine.raft.role import Role
 from engine.raft.snapshots import SnapshotMetadata, SnapshotTracker
+from engine.raft.vote_requests import VoteRequestHandler
 from engine.sansio import (
     ApplyRange,
     Job,
@@ -108,9 +110,8 @@ class Raft:
         self.membership = Membership(self.node_id, decode_configuration(base.config))
         for index, body in recovered.configs:
             self.membership.append(index, decode_configuration(body))
-        self.commit_index: int = base.last
-        self.applied_index: int = base.last
-        self.synced_index: int = self.log.last
+        self.commit_index = self.applied_index = base.last
+        self.synced_index = self.log.last
         """Index up to which the log is synced to disk."""
         self.missing_until: LogEnd | None = recovered.missing_until
         """End of the log before a part of it was damaged on disk; None if nothing is missing."""
@@ -122,10 +123,9 @@ class Raft:
         """Time until which the leader of an idle group need not send anything."""
         self.failed_campaigns = 0
         """Number of failed campaigns since the last contact with a leader."""
-        self.write_ticket: int = 0
-        self.synced_ticket: int = 0
+        self.write_ticket = self.synced_ticket = 0
         """Tickets of the last submitted and the last synced group of writes."""
-        self.state_ticket: int = 0
+        self.state_ticket = 0
         """Ticket of the group of writes with the current term and vote."""
         self.sync_time: Nanos = 0
         """Smoothed duration of a disk sync."""
@@ -141,8 +141,8 @@ class Raft:
         self._reads: tuple[ReadState, ...] = ()
         self._results: tuple[Appended | RequestRefused, ...] = ()
         self._job = 0
-        self.vote_requests = vote_requests.VoteRequestHandler(self)
-        self.role: Role = follower.Follower(self)
+        self.vote_requests = VoteRequestHandler(self)
+        self.role: Role = Follower(self)
         self.snapshots = SnapshotTracker(self, snapshots)
 
     # --- input -----------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ class Raft:
         """Become a follower, of the given leader if it is known."""
         if term > self.term:
             self.set_state(term, NO_NODE)
-        previous, self.role = self.role, follower.Follower(self)
+        previous, self.role = self.role, Follower(self)
         previous.on_exit()
         self.leader = NO_NODE
         if leader != NO_NODE:
@@ -253,7 +253,7 @@ class Raft:
     def campaign(self, *, pre_vote: bool, transfer: bool = False) -> None:
         """Start a campaign: request votes, or pre-votes."""
         self.leader = NO_NODE
-        role = candidate.Candidate(self, pre_vote=pre_vote, transfer=transfer)
+        role = Candidate(self, pre_vote=pre_vote, transfer=transfer)
         previous, self.role = self.role, role
         previous.on_exit()
         role.begin()
@@ -262,7 +262,7 @@ class Raft:
         """Become leader after a quorum has granted its votes."""
         self.leader = self.node_id
         self.failed_campaigns = 0
-        self.role = role = leader_role.Leader(self)
+        self.role = role = Leader(self)
         role.begin()
 
     def random_election_timeout(self) -> Nanos:
@@ -292,10 +292,9 @@ class Raft:
         """Append entries to the end of the log."""
         first = self.log.last + 1
         self.log.append(entries)
-        entry: Entry
-        for offset, entry in enumerate(entries):
+        for index, entry in enumerate(entries, first):
             if entry.kind == CONFIG:
-                self.membership.append(first + offset, decode_configuration(entry.body))
+                self.membership.append(index, decode_configuration(entry.body))
         self._writes.append(Append(self.config.group, first, entries))
 
     def truncate(self, first: int) -> None:
@@ -343,8 +342,6 @@ class Raft:
             self.synced_ticket = ticket
         unsynced = self._unsynced_writes
         while unsynced and unsynced[0][0] <= ticket:
-            last: int
-            submitted_at: Nanos
             _, last, submitted_at = unsynced.popleft()
             if last > self.synced_index:
                 self.synced_index = last

@@ -26,17 +26,17 @@ class Progress:
 
     def __init__(self, last: int, now: Nanos) -> None:
         self.state = PROBE
-        self.match: int = 0
+        self.match = 0
         """Last index up to which the follower has the leader's log on its disk."""
-        self.next: int = last + 1
+        self.next = last + 1
         """Index of the next entry to send."""
-        self.commit_sent: int = 0
+        self.commit_sent = 0
         """Last commit index sent to the follower."""
-        self.read_round_acked: int = 0
+        self.read_round_acked = 0
         """Last round of reads that the follower has acknowledged."""
-        self.read_round_sent: int = 0
+        self.read_round_sent = 0
         """Last round of reads sent to the follower."""
-        self.read_round_due: int = 0
+        self.read_round_due = 0
         """Round of reads to send to the follower at once; heartbeats repeat it later."""
         self.last_response_at = now
         """Time of the last response from the follower."""
@@ -67,7 +67,6 @@ class Progress:
     def advance_match(self, index: int, now: Nanos) -> None:
         """Record that the follower has all entries up to this index."""
         while self.in_flight and self.in_flight[0][0] <= index:
-            sent: Nanos
             _, sent = self.in_flight.popleft()
             self.round_trip += (now - sent - self.round_trip) // 4
         if index > self.match:

@@ -26,7 +26,7 @@ class ReadIndexQueue:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self.round: int = 0
+        self.round = 0
         self.has_pending = False
         """True if any reads are waiting for confirmation."""
         self.ask_all_at: Nanos = NEVER

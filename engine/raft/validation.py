@@ -8,18 +8,14 @@ batch.
 
 from __future__ import annotations
 
-import random
-from collections.abc import Sequence
 from typing import Any, TypeGuard
 
 from engine.kernels.checksum import crc32c
-from engine.raft.config import RaftConfig
 from engine.raft.membership import decode_configuration
 from engine.raft.messages import MESSAGES, AppendEntries, AppendReply, InstallSnapshot, Message
 from engine.raft.node import Raft
-from engine.raft.snapshots import SnapshotMetadata
 from engine.sansio import Link
-from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry, RecoveredLog
+from engine.storage.entries import COMMAND, CONFIG, NOOP
 from engine.wire.codec import DecodeError
 
 __all__ = ["NUMBER_MAX", "ValidatingRaft", "is_valid"]
@@ -31,16 +27,8 @@ PLAIN_KINDS = (COMMAND, NOOP)
 class ValidatingRaft(Raft):
     """Raft node that drops invalid messages before it handles them."""
 
-    def __init__(
-        self,
-        config: RaftConfig,
-        recovered: RecoveredLog,
-        snapshots: Sequence[SnapshotMetadata],
-        rng: random.Random,
-    ) -> None:
-        super().__init__(config, recovered, snapshots, rng)
-        self.malformed = 0
-        """Number of dropped messages."""
+    malformed = 0
+    """Number of dropped messages."""
 
     def _receive(self, link: Link, message: object) -> None:
         if is_valid(message, self):
@@ -58,21 +46,15 @@ def is_valid(message: object, raft: Raft) -> TypeGuard[Message]:
         if type(value) is int and not 0 <= value < NUMBER_MAX:
             return False
     if type(message) is AppendReply:
-        return _reply_is_valid(raft, message)
+        # A follower cannot match entries beyond the leader's last index.
+        return message.match <= raft.log.last or message.term != raft.term
     if type(message) is AppendEntries:
         return _request_is_valid(raft, message)
     if type(message) is InstallSnapshot:
         if not message.last or message.offset + len(message.data) > message.size:
             return False
-        return message.last_term <= message.term and _sender_may_lead(
-            raft, message.term, message.sender
-        )
+        return message.last_term <= message.term and _sender_may_lead(raft, message)
     return True
-
-
-def _reply_is_valid(raft: Raft, reply: AppendReply) -> bool:
-    """Return whether a follower matches no entries beyond the leader's last index."""
-    return reply.match <= raft.log.last or reply.term != raft.term
 
 
 def _request_is_valid(raft: Raft, request: AppendEntries) -> bool:
@@ -80,19 +62,18 @@ def _request_is_valid(raft: Raft, request: AppendEntries) -> bool:
         return False
     if request.entries and not _entries_are_valid(raft, request):
         return False
-    return _sender_may_lead(raft, request.term, request.sender)
+    return _sender_may_lead(raft, request)
 
 
-def _sender_may_lead(raft: Raft, term: int, sender: int) -> bool:
+def _sender_may_lead(raft: Raft, message: AppendEntries | InstallSnapshot) -> bool:
     """Return whether the sender may be the leader: a term has only one."""
-    return term != raft.term or raft.leader in (0, sender)
+    return message.term != raft.term or raft.leader in (0, message.sender)
 
 
 def _entries_are_valid(raft: Raft, request: AppendEntries) -> bool:
     """Return whether terms do not decrease, checksums match, and no committed entry would
     change."""
     term = request.previous_term
-    entry: Entry
     for entry in request.entries:
         if not term <= entry.term <= request.term or crc32c(entry.body) != entry.crc:
             return False

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from engine.errors import DamagedData
 from engine.record import Record
 from engine.sansio import ApplyRange
-from engine.storage.entries import Entry
 from engine.storage.snapshots import Snapshot, SnapshotStore
 from engine.storage.wal import WriteAheadLog
 
@@ -37,9 +36,9 @@ class Applier:
         self, group: int, log: WriteAheadLog, snapshots: SnapshotStore, state: StateMachine
     ) -> None:
         self.group, self.log, self.snapshots, self.state = group, log, snapshots, state
-        self.applied_index: int = 0
+        self.applied_index = 0
         """Index of the last entry that the state machine has applied."""
-        self.applied_bytes: int = 0
+        self.applied_bytes = 0
         """Size of the applied entries that no local snapshot covers."""
         self.loaded_bytes = 0
         """Total size of the snapshots read."""
@@ -48,12 +47,11 @@ class Applier:
         self.awaits_snapshot = False
         """True if a snapshot comes next, which a job reads."""
         self._snapshot_index = 0
-        self._committed_index: int = 0
+        self._committed_index = 0
 
     def add(self, ranges: tuple[ApplyRange, ...]) -> ReadSnapshot | None:
         """Add committed ranges; return the job to start if a snapshot comes next."""
         work = None
-        committed: ApplyRange
         for committed in ranges:
             if committed.from_snapshot:  # the snapshot covers all earlier ranges
                 self.awaits_snapshot, self._snapshot_index = True, committed.after
@@ -70,7 +68,6 @@ class Applier:
         entries = self.log.entries(self.group, first, last, size)
         self.state.apply(first, entries)
         self.applied_index += len(entries)
-        entry: Entry
         for entry in entries:
             self.applied_bytes += len(entry.body)
         self.has_backlog = self.applied_index < self._committed_index

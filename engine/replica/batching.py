@@ -42,12 +42,12 @@ class AdaptiveBatching:
     """Tracks how many requests are expected, and until when to wait for them."""
 
     def __init__(self) -> None:
-        self._expected: int = 0
+        self._expected = 0
         self._last_sent_at: Nanos = 0
         """Time when the last entry was sent."""
         self.deadline: Nanos = 0
         """Time at which to stop waiting."""
-        self._pause: int = 1
+        self._pause = 1
         self._skip = 0
 
     def on_replies_sent(self, answers: int, waiting: int, now: Nanos) -> None:

@@ -72,7 +72,7 @@ class ReplicaProcess(ReplicaServer):
         self.started_at: Nanos = monotonic_ns()
         self.clients = ""
         self.gateway: Gateway | None = None
-        self.iterations: int = 0
+        self.iterations = 0
         self.slow_iterations = self.elections_won = 0
         self._check_at: Nanos = 0
         self._error_check_at: Nanos = 0
@@ -90,7 +90,7 @@ class ReplicaProcess(ReplicaServer):
     # --- event loop ------------------------------------------------------------------------------
 
     def run_once(self) -> Nanos | None:
-        started_at: Nanos = monotonic_ns()
+        started_at = monotonic_ns()
         short_iterations = self.short_iterations
         wake_at = ReplicaServer.run_once(self)
         handler = self.request_handler
@@ -104,7 +104,7 @@ class ReplicaProcess(ReplicaServer):
         self.iterations += 1
         if started_at >= self._check_at:
             self._check(started_at)
-        duration: Nanos = monotonic_ns() - started_at
+        duration = monotonic_ns() - started_at
         if duration > SLOW_ITERATION:
             self.slow_iterations += 1
             self.event_log.on_slow_iteration(duration)
@@ -117,7 +117,7 @@ class ReplicaProcess(ReplicaServer):
             self.sockets.defer_wakeup(peers=acks == ALL_ACKS)
 
     def filter_events(self, events: list[RaftEvent]) -> list[RaftEvent]:  # type: ignore[override]
-        now: Nanos = monotonic_ns()
+        now = monotonic_ns()
         events = self.address_handler.filter_events(events, now)
         return RaftServer.filter_events(self, self.request_handler.translate_events(events, now))
 

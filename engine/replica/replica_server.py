@@ -38,7 +38,6 @@ from engine.sansio import (
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
-    from engine.raft.progress import Progress
     from engine.replica.client_messages import Status
     from engine.replica.request_handler import RequestHandler
     from engine.storage.snapshots import SnapshotStore
@@ -67,7 +66,7 @@ class ReplicaServer(RaftServer):
         self.request_handler = request_handler
         request_handler.replica = self
         self.probes = ReadProbes(raft)
-        self.short_iterations: int = 0
+        self.short_iterations = 0
         self.reserved_level = 1
         """Format level that the data directory demands of a release: see `reserve_level`."""
         self._idle_until: Nanos = 0
@@ -77,7 +76,7 @@ class ReplicaServer(RaftServer):
     def run_once(self) -> Nanos | None:
         environment, handler, probes = self.environment, self.request_handler, self.probes
         events: list[Event] = environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX)
-        now: Nanos = environment.now()
+        now = environment.now()
         if (
             len(events) == 1
             and type(events[0]) is Synced
@@ -119,7 +118,6 @@ class ReplicaServer(RaftServer):
         if not raft.state_is_synced():
             return False
         if type(role) is Leader:
-            progress: Progress
             for progress in role.progress.values():
                 if progress.match > raft.commit_index:
                     return False
@@ -144,9 +142,7 @@ class ReplicaServer(RaftServer):
                 others.append(event)
                 continue
             if type(event) is Received:
-                received: Received = event
-                link: Link = received.link
-                message = received.message
+                link, message = event.link, event.message
                 if (
                     (type(message) is AppendEntries or type(message) is AppendReply)
                     and message.round >= FIRST_ROUND

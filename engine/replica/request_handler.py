@@ -109,9 +109,9 @@ class RequestHandler:
         self.malformed = 0
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
-        self.last_write_batch: int = 0
+        self.last_write_batch = 0
         """Number of requests in the last entry."""
-        self.last_batch: int = 0
+        self.last_batch = 0
         """Number of requests in the last entry or round of reads."""
         self._sends: list[Send] = []
         self._context = 0
@@ -331,7 +331,6 @@ class RequestHandler:
 
     def apply(self, first: int, entries: tuple[Entry, ...]) -> None:
         pending = self._pending_proposals
-        entry: Entry
         for index, entry in enumerate(entries, first):
             answers = self.apply_entry(index, entry)
             while pending and pending[0].entry_index <= index:
@@ -351,7 +350,7 @@ class RequestHandler:
 
     def take_sends(self) -> list[Send]:
         """Return the replies of this iteration."""
-        raft: Raft = self.replica.raft
+        raft = self.replica.raft
         if self._pending_proposals and not (
             raft.leader == raft.node_id and raft.term == self._pending_proposals[-1].term
         ):

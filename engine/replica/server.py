@@ -60,7 +60,6 @@ Work = Maintain | ReadSnapshot | Release | WriteChunk | CloseSnapshot
 
 def _entry_bytes(entries: tuple[Entry, ...]) -> int:
     """Return the log space to reserve for entries; those without data fit even on a full disk."""
-    entry: Entry
     for entry in entries:
         if entry.body:
             return record_size(entries)
@@ -182,24 +181,18 @@ class RaftServer(Server):
         if self.raft.membership.has_learners:
             sends = self.filter_learner_sends(sends)
         attached = []
-        send: Send
         for send in sends:
             link, message = send.link, send.message
             if type(message) is WithEntries:
-                send = Send(link, self._with_entries(message.message, message.last))
+                request, last = message
+                entries = self.log_entries(request.previous + 1, last)
+                send = Send(link, AppendEntries(*request[:-1], entries))
             elif type(message) is WithChunk:
                 chunk, size = message
                 data = self.read_snapshot_chunk(chunk.last, chunk.offset, size)
                 send = Send(link, chunk._replace(data=data))
             attached.append(send)
         return attached
-
-    def _with_entries(self, request: AppendEntries, last: int) -> AppendEntries:
-        entries = self.log_entries(request.previous + 1, last)
-        return AppendEntries(
-            request.term, request.sender, request.to, request.previous, request.previous_term,
-            request.commit, request.round, entries,
-        )  # fmt: skip
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
         """Return the messages that may be sent while the group has learners."""

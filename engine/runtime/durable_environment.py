@@ -80,10 +80,7 @@ class DurableEnvironment(SocketEnvironment):
     def write(self, writes: Sequence[Write]) -> int:
         """Append one batch to the log. The file write and the sync start after messages that do not
         depend on them were sent, so that both happen in parallel."""
-        write: Write
-        records: list[Any] = []  # each is a `LogWrite`
-        for write in writes:
-            records.append(write.record)
+        records: list[Any] = [write.record for write in writes]  # each is a `LogWrite`
         self.log.append(records, deferred=True)
         self._written_ticket += 1
         self._sync_started = False
@@ -137,4 +134,4 @@ class DurableEnvironment(SocketEnvironment):
         self._fsync_thread.close()
         self.log.close()
         self._folder.close()
-        SocketEnvironment.close(self, linger_ms)
+        super().close(linger_ms)

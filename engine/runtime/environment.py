@@ -111,7 +111,6 @@ class SocketEnvironment:
         for listener in self.listeners:
             if _has_input(listener.pollables(), ready) or listener.needs_polling:
                 events += listener.poll(frames, size)
-        dialer: ReconnectingDialer
         for address, dialer in self._peers.items():
             if _has_input(dialer.pollables(), ready) or (
                 dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
@@ -128,9 +127,8 @@ class SocketEnvironment:
 
     def send(self, sends: Iterable[Send]) -> None:
         """Send messages. They are lost unless the peer is connected and its queue has space."""
-        send: Send
         for send in sends:
-            link: Link = send.link
+            link = send.link
             if link.role != PEER:
                 self._role_listeners[link.role].send(link, send.message)
             elif (dialer := self._dialer_of(link.principal)) is not None:
@@ -156,11 +154,10 @@ class SocketEnvironment:
 
     def wait(self, deadline: Nanos | None) -> None:
         """Block until input arrives or `deadline` passes, at most `wait_max`."""
-        now: Nanos = monotonic_ns()
-        until: Nanos = now + self.wait_max
+        now = monotonic_ns()
+        until = now + self.wait_max
         if deadline is not None and deadline < until:
             until = deadline
-        dialer: ReconnectingDialer
         for dialer in self._peers.values():
             if dialer.wake_at is not None and dialer.wake_at < until:
                 until = dialer.wake_at

@@ -49,7 +49,7 @@ class ControllerRequestHandler(KvRequestHandler):
         if type(message) is GetAdmission:
             self._admit(link, message)
         elif type(message) is not GetConfiguration:
-            KvRequestHandler.on_peer_message(self, link, message)
+            super().on_peer_message(link, message)
         elif message.number != WITHOUT_ADMISSION or self._needs_no_admission:
             self._send_configuration(link, message)
 

@@ -84,16 +84,16 @@ class WriteAheadLog:
         self._segments = {segment.number: segment for segment in recovery.segments}
         self._pool = SegmentPool(directory, settings)
         end, self._chain = recovery.durable_end()
-        self._end: int = end
-        self._durable: int = end
-        self._written_watermark: int = 0
+        self._end = end
+        self._durable = end
+        self._written_watermark = 0
         """Watermark of the last record."""
         self._last_groups: tuple[int, ...] = ()
         """Groups that the last batch wrote to."""
         self._state_groups: tuple[int, ...] = ()
         """Groups of the last batch and of the one before; it ends with their hard states."""
-        self._reserve: int = min(RESERVE_MAX, settings.segment_bytes // 4)
-        self._reserved_bytes: int = 0
+        self._reserve = min(RESERVE_MAX, settings.segment_bytes // 4)
+        self._reserved_bytes = 0
         """Size that the last call of `reserve` granted; the next append uses it."""
         self._cache = EntryCache(settings.cache_bytes)
         self._lock = threading.Lock()
@@ -122,9 +122,7 @@ class WriteAheadLog:
         try:
             recovery = Recovery(segments)
             log = cls(directory, settings, salts, recovery)
-            log._write_opening_segment(
-                max(segment_of(recovery.end), max(log._segments, default=0)) + 1
-            )
+            log._write_opening_segment(max([0, segment_of(recovery.end), *log._segments]) + 1)
         except BaseException:
             close_all(segments) if log is None else log.close()
             raise
@@ -189,9 +187,8 @@ class WriteAheadLog:
         the last batches wrote to, with space in the active segment. Return False in any other."""
         if type(write) is not Append or self._deferred_write or self._failed:
             return False
-        append: Append = write
-        number, first, entries = append.group, append.first, append.entries
-        size: int = record_size(entries)
+        number, first, entries = write
+        size = record_size(entries)
         fits = self._end + size + STATE_BYTES + self._reserve <= self._active.limit
         if not (fits and self._last_groups == self._state_groups == (number,)):
             return False
@@ -314,7 +311,7 @@ class WriteAheadLog:
     def reserve(self, size: int) -> bool:
         """Return whether there is space for `size` bytes in the next append, and keep it until
         then; a spare segment is created if necessary. Raises OSError."""
-        rest: int = self._active.limit - self._end - size
+        rest = self._active.limit - self._end - size
         with self._lock:
             self._reserved_bytes = 0
             try:
@@ -332,8 +329,7 @@ class WriteAheadLog:
         if rest < 0:
             spare = self._pool.take(self._head_bytes() + size)
             assert spare is not None, "one of that size was made"
-            name, file, total = spare
-            self._rotate(name, file, total, self._head_bytes())
+            self._rotate(*spare, self._head_bytes())
 
     def _rotate(self, name: str, file: File, size: int, head: int) -> None:
         """Make a spare the active segment; its beginning is written together with its first batch.
@@ -414,8 +410,8 @@ class WriteAheadLog:
         with self._lock:
             if self._deferred_write is not None:
                 self.flush()
-            size: int = STATE_BYTES * len(self._state_groups)
-            rest: int = self._active.limit - self._end - size
+            size = STATE_BYTES * len(self._state_groups)
+            rest = self._active.limit - self._end - size
             reserve = self._reserve
             if rest < reserve and (rest < 0 or self._free_with_reserve() - size < reserve):
                 return
@@ -437,7 +433,7 @@ class WriteAheadLog:
         if first > last:
             return ()
         index = self._groups[group]
-        known_after: int = index.known_after.last
+        known_after = index.known_after.last
         start, stop = first - known_after - 1, last - known_after
         if start < 0 or stop > len(index.terms):
             known = f"a log from {index.first} to {index.last}"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
+from engine.closeable import Closeable
 from engine.kernels.zmq_frames import FrameSocket
 from engine.record import Record
 from engine.sansio import Event, Link, LinkChanged, Received, RequestBatch
@@ -45,7 +46,7 @@ class _Peer(Record):
     up: bool
 
 
-class Listener:
+class Listener(Closeable):
     """Server endpoint at `address`; maps each authenticated client to a `Link`.
 
     `ipc://*` creates a private directory, removed by `close`; `address` is then the real address.
@@ -76,9 +77,7 @@ class Listener:
 
         addresses.check_listen(address, token)
         self.cluster = cluster or _random_number()
-        self._counts: dict[str, int] = dict.fromkeys(
-            ("received", "sent", "lost", "refused", "malformed"), 0
-        )
+        self._counts = dict.fromkeys(("received", "sent", "lost", "refused", "malformed"), 0)
         self._token: str | None = None
         self._curve: CurveServer | None = None
         self.roles = frozenset(roles)
@@ -234,12 +233,6 @@ class Listener:
         """Stop listening; messages already sent get `linger_ms` to leave."""
         self._listening_socket.close()  # the file first: later another server may own it
         self._close_zmq_socket(linger_ms)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self.close()
 
     def _close_zmq_socket(self, linger_ms: int) -> None:
         self._monitored.close(linger_ms)

@@ -140,7 +140,7 @@ class ReconnectingDialer(Connection):
 
     def _dial(self) -> None:
         self._reconnect_at = None
-        Connection._dial(self)
+        super()._dial()
 
     def send(self, value: object) -> bool:
         """Hand a message to ZeroMQ; never blocks. False: there is no link, and the message is
@@ -148,7 +148,7 @@ class ReconnectingDialer(Connection):
         return self.link is not None and self._send_message(value)
 
     def _on_welcome(self, cluster: int, number: int, welcome: Welcome) -> None:
-        Connection._on_welcome(self, cluster, number, welcome)
+        super()._on_welcome(cluster, number, welcome)
         if self.link is not None:
             self.last_error = None
             self._events.append(LinkChanged(self.peer, True))

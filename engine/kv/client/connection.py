@@ -72,7 +72,6 @@ def signals_blocked() -> Iterator[None]:
 
 def _abandon(requests: list[PendingRequest]) -> None:
     """Mark requests as done: one that was reported as failed must not be sent again."""
-    request: PendingRequest
     for request in requests:
         request.done = True
 
@@ -154,13 +153,12 @@ class StoreConnection:
         timeout: Nanos | None,
         requests: list[PendingRequest],
     ) -> None:
-        now: Nanos = monotonic_ns()
+        now = monotonic_ns()
         for plan in plans:
             requests.append(self.submit_plan(plan, timeout, now))
 
     def _outcome(self, requests: list[PendingRequest]) -> list[PendingRequest] | EngineError | None:
         """Return the requests once all have their answers, or the first error; None before."""
-        request: PendingRequest
         for request in requests:
             if not request.done:
                 may_fail = self.failure or self.environment.connection_errors

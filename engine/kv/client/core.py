@@ -180,14 +180,10 @@ class ClientCore:
             number, *answers = msgpack.unpackb(body, use_list=False)
         except (ValueError, TypeError):
             return  # an incompatible version sent this
-        request: PendingRequest
-        frame: InFlightFrame | None = (
-            self._in_flight.pop(number, None) if type(number) is int else None
-        )
+        frame = self._in_flight.pop(number, None) if type(number) is int else None
         if frame is not None and len(answers) == len(frame.requests):
             self.responded_at = self.now
-            for position, request in enumerate(frame.requests):
-                answer = answers[position]
+            for request, answer in zip(frame.requests, answers, strict=True):
                 if request.done:
                     continue
                 if answer == RESPONSE_FULL and not request.own_frame:
@@ -289,8 +285,6 @@ class ClientCore:
     def _check_timeouts(self, now: Nanos) -> None:
         if not self._in_flight and not self._unsent:
             return  # the usual case after a response
-        frame: InFlightFrame
-        request: PendingRequest
         for number, frame in list(self._in_flight.items()):
             if all_done(frame.requests) or (
                 frame.stale and now >= frame.sent_at + FORGET_RESPONSE_AFTER
@@ -312,7 +306,6 @@ class ClientCore:
     def _earliest_deadline(self) -> Nanos:
         """Return the first deadline of the requests that are not done."""
         first = earliest_deadline(self._unsent, NEVER)
-        frame: InFlightFrame
         for frame in self._in_flight.values():
             if not frame.stale:
                 first = earliest_deadline(frame.requests, first)
@@ -374,7 +367,6 @@ class ClientCore:
         server = self._choose_server()
         if not server:
             return
-        request: PendingRequest
         if self._replicated_time is None:
             for request in self._unsent:
                 if request.needs_session() and not request.done:
@@ -409,7 +401,6 @@ class ClientCore:
         packed: list[bytes] = []
         batch: list[PendingRequest] = []
         size = 0
-        request: PendingRequest
         for request in requests:
             body = self._pack_request(request)
             if len(body) > LARGE_REQUEST_BYTES and self._must_wait(server, size, len(body)):
@@ -474,7 +465,6 @@ class ClientCore:
     def _send_frame(self, server: str, requests: list[PendingRequest], packed: list[bytes]) -> None:
         number = self.new_number()
         head = self._packer.pack_array_header(1 + len(packed))
-        request: PendingRequest
         for request in requests:
             request.send_count += 1
         timeout = self._retry_timeout(requests[0])
@@ -489,9 +479,7 @@ class ClientCore:
         return RETRY_AFTER << min(request.timeouts // len(self.leader_cache.servers), DOUBLINGS_MAX)
 
     def _next_deadline(self) -> Nanos:
-        first: Nanos = self.watch_registry.due_at
-        first = min(first, self._earliest_deadline())
-        frame: InFlightFrame
+        first = min(self.watch_registry.due_at, self._earliest_deadline())
         for frame in self._in_flight.values():
             if not frame.stale:
                 first = min(first, frame.retry_at)

@@ -49,15 +49,15 @@ class PendingRequest:
         self.deadline: Nanos = NEVER if timeout is None else now + timeout
         self.session_key: list[Any] | None = [b"", 0] if deduplicate else None
         """[session, sequence] of a write that the store carries out only once."""
-        self.send_count: int = 0
+        self.send_count = 0
         """Number of times that it was sent, without the rejected attempts."""
-        self.timeouts: int = 0
+        self.timeouts = 0
         """Number of times that a server did not respond in time."""
         self.rejection = ""
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
         """Key that selects the shard of a command without a key, if the store is sharded."""
-        self.own_frame: bool = command[0] in OWN_FRAME_OPS
+        self.own_frame = command[0] in OWN_FRAME_OPS
         """Send it in its own frame, so that it cannot make other requests fail."""
         self.done = False
         self.answer: Answer = ()
@@ -101,7 +101,6 @@ def all_done(requests: list[PendingRequest]) -> bool:
 def earliest_deadline(requests: list[PendingRequest], latest: Nanos) -> Nanos:
     """Return the first deadline of the requests that are not done, or `latest` if that is
     earlier."""
-    request: PendingRequest
     for request in requests:
         if request.deadline < latest and not request.done:
             latest = request.deadline

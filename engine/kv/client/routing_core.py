@@ -81,9 +81,8 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
     not become a log entry before the others arrive. Frames beyond `FRAME_BYTES` follow singly."""
     frames: dict[tuple[Link, int], list[bytes]] = {}
     combined, rest, size = [], [], 0
-    send: Send
     for send in sends:
-        link, message = send.link, send.message
+        link, message = send
         if type(message) is ClientRequest and (size := size + len(message.frame)) <= FRAME_BYTES:
             frames.setdefault((link, message.mode), []).append(message.frame)
         else:
@@ -142,7 +141,7 @@ class Wave:
     """Requests that were sent together, and the shards that have not answered them yet."""
 
     def __init__(self) -> None:
-        self.submitted: int = 0
+        self.submitted = 0
         """Number of requests for the next wave."""
         self.held: set[int] = set()
         """Shards whose requests wait for this one."""
@@ -175,10 +174,8 @@ class RoutingCore:
     def __init__(
         self, servers: Sequence[str], rng: Random, store: KnownStore | None = None
     ) -> None:
-        is_sharded = isinstance(servers, ShardedEndpoints)
-        self.plain: ClientCore = (
-            WaitingCore(servers, rng) if is_sharded else ClientCore(servers, rng)
-        )
+        core_class = WaitingCore if isinstance(servers, ShardedEndpoints) else ClientCore
+        self.plain = core_class(servers, rng)
         """Core for a store that is not sharded."""
         self.configuration: ShardConfiguration | None = None
         """Newest known configuration of a sharded store."""
@@ -384,7 +381,7 @@ class RoutingCore:
 
     def shard_core(self, shard: int) -> ShardCore:
         """Return the core of a shard."""
-        core: ShardCore | None = self._cores.get(shard)
+        core = self._cores.get(shard)
         if core is None:
             assert self.configuration is not None
             owner = self.configuration.owners[shard]
@@ -450,10 +447,8 @@ class RoutingCore:
         if not holds:
             self._touched |= wave.held
             wave.held.clear()
-        core: ShardCore
         for shard in sorted(self._touched):
-            core = self._cores[shard]
-            core.step(now, routed.get(shard, ()))
+            self._cores[shard].step(now, routed.get(shard, ()))
         if holds:
             wave.held |= self._touched
             self._touched.clear()
@@ -550,7 +545,6 @@ class RoutingCore:
             return ready
         touched, self._touched = sorted(self._touched), set()
         sends: list[Send] = []
-        core: ShardCore
         for shard in touched:
             core = self._cores[shard]
             ready = core.ready()

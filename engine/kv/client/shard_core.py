@@ -91,13 +91,13 @@ class ShardCore(ClientCore):
     def _on_rejected(self, server: str, message: Rejected) -> None:
         if message.reason == FOREIGN_STORE:  # a write may still wait for the time
             self._note_refusal(FOREIGN_STORE)
-        ClientCore._on_rejected(self, server, message)
+        super()._on_rejected(server, message)
 
     def _note_refusal(self, reason: str) -> None:
         self._refusal, self._refused_at = reason, self.now
 
     def _avoid(self, server: str) -> None:
-        ClientCore._avoid(self, server)
+        super()._avoid(server)
         if self.watch_registry.has_watches:
             self._watch_failed_until = self.now + STUCK_AFTER
 

@@ -63,7 +63,7 @@ from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import ChangeMembers, Propose, RaftEvent, RequestReadIndex, RequestRefused
-from engine.raft.node import NO_NODE, Raft
+from engine.raft.node import NO_NODE
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
@@ -247,7 +247,7 @@ class KvRequestHandler(RequestHandler):
 
     def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
         if not isinstance(request, (ClientRequest, ClientRequests)):
-            return RequestHandler.handle_reader_request(self, link, request)
+            return super().handle_reader_request(link, request)
         for frame in request.frames if isinstance(request, ClientRequests) else (request.frame,):
             if (allowed := allowed_frame(request.mode, frame)) is not None:
                 self.add_requests([(link, msgpack.packb((request.mode, allowed)))])
@@ -289,7 +289,7 @@ class KvRequestHandler(RequestHandler):
             raft_events.append(RequestReadIndex(self.start_read_round()))
         if self.executor is not None:
             raft_events += self.executor.step(now)
-        raft: Raft = self.replica.raft
+        raft = self.replica.raft
         if raft.leader != raft.node_id:
             return raft_events
         if now >= self.deadlines.check_at or self.deadlines.caught_up_term != raft.term:
@@ -342,7 +342,7 @@ class KvRequestHandler(RequestHandler):
     def next_wakeup(self) -> Nanos | None:
         if self._confirmed_reads:
             return 0
-        raft: Raft = self.replica.raft
+        raft = self.replica.raft
         wakeup = super().next_wakeup if self._queued_requests else None
         if self.disk_recovery.is_needed:
             wakeup = earliest(wakeup, self.disk_recovery.next_wakeup(raft))
@@ -580,7 +580,7 @@ class KvRequestHandler(RequestHandler):
         for proposal in self._pending_proposals:
             synced_index, now = self.replica.raft.synced_index, self.replica.environment.now()
             self.slowlog.on_writes_ended(proposal.requests, None, synced_index, now)
-        RequestHandler.fail_pending(self)
+        super().fail_pending()
 
     def served_machines(self) -> Mapping[int, KvStateMachine]:
         """Return the state machines that serve requests, by shard."""
@@ -637,7 +637,7 @@ class KvRequestHandler(RequestHandler):
     # --- end of an iteration ----------------------------------------------------------------------
 
     def take_sends(self) -> list[Send]:
-        raft: Raft = self.replica.raft
+        raft = self.replica.raft
         if raft.leader == NO_NODE:
             self._check_leaderless()
         else:

@@ -34,8 +34,6 @@ DONE, NOT_DONE, UNKNOWN = "done", "not done", "unknown"
 UNKNOWN_VERB = "?"
 """Verb of a request that cannot be decoded."""
 
-_NO_REQUEST_ERRORS = (*UNPACK_ERRORS, IndexError, KeyError)
-
 Frames = Sequence[tuple[Link, bytes]]
 
 
@@ -259,7 +257,7 @@ def first_request(frame: bytes) -> tuple[bytes, int, str, bytes]:
     parts get default values."""
     try:
         request = msgpack.unpackb(frame, use_list=False, max_ext_len=0)[1]
-    except _NO_REQUEST_ERRORS:
+    except (*UNPACK_ERRORS, IndexError, KeyError):
         request = ()
     session, sequence = b"", 0
     if type(request) is not tuple:

@@ -141,9 +141,7 @@ class ShardRequestHandler(ControllerRequestHandler):
             except (ValueError, TypeError):
                 self.malformed += 1
                 continue
-            ControllerRequestHandler.reply_rejected(
-                self, [(link, frame)], reason, NO_NODE, unknown=False
-            )
+            super().reply_rejected([(link, frame)], reason, NO_NODE, unknown=False)
 
     def _rejection(self, link: Link) -> str:
         """Return why no request of a client may be carried out, or ""."""
@@ -184,7 +182,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetRedisAddress:
             self.send(link, RedisAddress(node_id, self._is_leader, self.redis_address))
         else:
-            return ControllerRequestHandler.handle_request(self, link, request)
+            return super().handle_request(link, request)
         return []
 
     def _handle_shard_request(
@@ -196,7 +194,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         if link in self._expected_stores and (reason := self._rejection(link)):
             self.send(link, Rejected(node_id, (request.number,), reason, NO_NODE, False))
         elif shard == UNSHARDED and (state is None or type(request) is GetTime):
-            return ControllerRequestHandler.handle_request(self, link, request)
+            return super().handle_request(link, request)
         elif state is None or self._shard_watchers is None:
             self.send(link, WrongShard(node_id, (request.number,), NO_GROUP, -1))
         elif shard not in state.serving:
@@ -204,11 +202,11 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetTime:
             self.send(link, Time(node_id, request.number, state.time_of(shard) or 0))
         else:
-            return ControllerRequestHandler.handle_request(self, link, request)
+            return super().handle_request(link, request)
         return []
 
     def on_connect(self, link: Link) -> None:
-        ControllerRequestHandler.on_connect(self, link)
+        super().on_connect(link)
         if self._mover is not None and link.role == PEER:
             self._mover.on_connect(self.replica.environment.now(), link.principal)
             self._old_locks.hurry()
@@ -216,18 +214,16 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._conversion.on_connect()
 
     def on_disconnect(self, link: Link) -> None:
-        ControllerRequestHandler.on_disconnect(self, link)
+        super().on_disconnect(link)
         self._conversion.on_disconnect(link)
         self._expected_stores.pop(link, None)
 
     def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
         if self.is_sharded and not unknown:  # without a leader, too, clients learn of other groups
             unsharded = [row for row in requests if shard_of_frame(row[1]) == UNSHARDED]
-            ControllerRequestHandler.reply_rejected(
-                self, unsharded, SHARDED_STORE, NO_NODE, unknown=False
-            )
+            super().reply_rejected(unsharded, SHARDED_STORE, NO_NODE, unknown=False)
             requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
-        ControllerRequestHandler.reply_rejected(self, requests, reason, leader, unknown=unknown)
+        super().reply_rejected(requests, reason, leader, unknown=unknown)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         if self.is_sharded and REFUSED in answers:
@@ -277,7 +273,7 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
         if self.group_state is None:
-            return ControllerRequestHandler._find_configuration(self, wanted)
+            return super()._find_configuration(wanted)
         current = self.group_state.configuration
         return current if wanted in (-1, current.number) and current.number >= 0 else None
 
@@ -371,7 +367,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     def snapshot_chunks(self) -> Iterator[bytes]:
         if self.group_state is not None:
             return encode_group(self.group_state)
-        return ControllerRequestHandler.snapshot_chunks(self)
+        return super().snapshot_chunks()
 
     def read_snapshot(self, chunks: Iterator[bytes]) -> KvStateMachine | GroupState:  # type: ignore[override]
         return read_snapshot(self.state_machine.group, self.admission.memory.guard_snapshot(chunks))
@@ -381,10 +377,10 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._replace_group_state(state)
             self.on_restored()
         else:
-            ControllerRequestHandler.restore(self, state)
+            super().restore(state)
 
     def figures(self) -> dict[str, int]:
-        figures, state = ControllerRequestHandler.figures(self), self.group_state
+        figures, state = super().figures(), self.group_state
         if state is not None:
             figures["shards"] = len(state.serving)
             figures["frozen_shards"] = len(state.frozen)
@@ -396,7 +392,7 @@ class ShardRequestHandler(ControllerRequestHandler):
     def on_peer_message(self, link: Link, message: object) -> None:
         state = self.group_state
         if type(message) in ControllerRequestHandler.peer_message_classes:
-            ControllerRequestHandler.on_peer_message(self, link, message)
+            super().on_peer_message(link, message)
         elif state is None:
             if isinstance(message, (Admission, Configuration)) and self._is_leader:
                 self._conversion.on_message(message)
