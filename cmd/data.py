@@ -5,12 +5,11 @@ Results go to stdout; progress, and the reasons why a source was skipped, go to 
 
 from __future__ import annotations
 
-import sys
 from argparse import Namespace
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from engine_cmd.flags import CommandGroup, Old, print_json
+from engine_cmd.flags import CommandGroup, Old, print_json, print_progress
 
 if TYPE_CHECKING:
     from engine.corpora.fetch import Report
@@ -79,20 +78,16 @@ def generate(argv: list[str]) -> int:
     return _generate(parser.parse_args(argv))
 
 
-def _print_progress(message: str) -> None:
-    print(message, file=sys.stderr, flush=True)
-
-
 def _fetch(flags: Namespace) -> int:
     from engine.corpora.fetch import fetch
 
     if flags.list:
         return _list(flags.json)
-    options = {"any_edition": flags.any_edition, "progress": _print_progress}
+    options = {"any_edition": flags.any_edition, "progress": print_progress}
     report = fetch(flags.out, flags.mirror, flags.source, **options)
     if report.strangers:
         strangers = ", ".join(report.strangers)
-        _print_progress(f"{report.to} also holds {strangers}: a job would read them too")
+        print_progress(f"{report.to} also holds {strangers}: a job would read them too")
     if flags.json:
         print_json(report._asdict() | {"bytes": report.bytes})
     else:
@@ -106,7 +101,7 @@ def _print_report(report: Report) -> None:
     edition = f", edition {report.edition}" if report.source != "generator" else ""
     if report.edition in ("gutenberg", "unknown"):
         for entry in report.files:
-            _print_progress(f"sha256 {entry['sha256']}  {entry['name']}")
+            print_progress(f"sha256 {entry['sha256']}  {entry['name']}")
         edition += " (verified by size and opening lines: its digests are not in the catalogue)"
     already = "already complete, " if report.already else ""
     print(
@@ -140,7 +135,7 @@ def _generate(flags: Namespace) -> int:
     names = ("preset", "script", "distinct", "files", "exponent", "shift", "beta")
     options = {name: getattr(flags, name) for name in names}
     size = parse_size(flags.size)
-    generated = generate(flags.out, size, flags.seed, progress=_print_progress, **options)
+    generated = generate(flags.out, size, flags.seed, progress=print_progress, **options)
     if flags.json:
         exact, folded = generated.exact._asdict(), generated.folded._asdict()
         print_json(generated._asdict() | {"exact": exact, "folded": folded})

@@ -333,6 +333,10 @@ def print_json(value: Mapping[str, object]) -> None:
     print(json.dumps(value, ensure_ascii=False), flush=True)
 
 
+def print_progress(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
 def print_result(flags: argparse.Namespace, result: Mapping[str, object], line: str) -> None:
     """Print a result as one JSON object or as a line."""
     if flags.json:

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from argparse import Namespace
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
-from engine_cmd.flags import Parser, float_between, int_between, non_negative_int, print_json
+from engine_cmd.flags import (
+    Parser,
+    float_between,
+    int_between,
+    non_negative_int,
+    print_json,
+    print_progress,
+)
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
@@ -82,9 +88,9 @@ def _run(argv: list[str]) -> int:
     settings = _config(flags)
     from engine.testing.chaos.runner import ChaosRun
 
-    chaos = ChaosRun(settings, _progress)
+    chaos = ChaosRun(settings, print_progress)
     ended_by = stop_on_signals(chaos.stop)
-    _progress(f"seed {settings.seed}, {settings.replicas} replicas, in {settings.folder}")
+    print_progress(f"seed {settings.seed}, {settings.replicas} replicas, in {settings.folder}")
     chaos.run()
     if ended_by and chaos.verdict != "failed":
         raise StoppedBySignal(ended_by[0])
@@ -187,10 +193,6 @@ def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], 
     window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
     names = {kind.partition(":")[0] for kind in kinds}
     return flags.replicas or 5, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
-
-
-def _progress(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
 
 
 # --- output --------------------------------------------------------------------------------------

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import sys
 import tempfile
 from argparse import Namespace
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
-from engine_cmd.flags import print_json
+from engine_cmd.flags import print_json, print_progress
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
 from engine_cmd.raft.replicated import export_class
 
@@ -54,9 +53,10 @@ def run(flags: Namespace, configure: Callable[[Namespace], RunConfig]) -> int:
     os.environ.pop("PYTHONHASHSEED", None)  # each replica needs its own
     folder, is_kept = flags.dir or _new_folder(definition.name), bool(flags.dir)
     try:
-        chaos = ClassChaosRun(config._replace(folder=folder), _progress, definition, name, calls)
+        config = config._replace(folder=folder)
+        chaos = ClassChaosRun(config, print_progress, definition, name, calls)
         ended_by = stop_on_signals(chaos.stop)
-        _progress(f"seed {config.seed}, {config.replicas} replicas, in {folder}")
+        print_progress(f"seed {config.seed}, {config.replicas} replicas, in {folder}")
         chaos.run()
         # Ctrl-C also ends replicas, which is no failure of the class.
         if ended_by and not any(isinstance(one, WrongData) for one in chaos.shared.violations):
@@ -82,10 +82,6 @@ def _new_folder(name: str) -> str:
         return os.path.basename(tempfile.mkdtemp(prefix=f"{name}.chaos-", dir="."))
     except OSError as error:
         raise UsageError(f"No folder can be created here ({error.strerror}): give --dir.") from None
-
-
-def _progress(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
 
 
 def _print(report: dict[str, Any], flags: Namespace) -> None:

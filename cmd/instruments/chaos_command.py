@@ -6,7 +6,6 @@ import os
 import re
 import shlex
 import shutil
-import sys
 from argparse import Namespace
 from contextlib import suppress
 from math import inf
@@ -14,7 +13,7 @@ from threading import Event
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
-from engine_cmd.flags import print_json
+from engine_cmd.flags import print_json, print_progress
 from engine_cmd.instruments.verdicts import (
     EXIT_CODES,
     CheckFailed,
@@ -45,7 +44,7 @@ def run(flags: Namespace, command: list[str]) -> int:
     with TemporaryStore(replicas, groups=2 * sharded, redis=True, seed=seed) as store:
         if ended_by:
             raise StoppedBySignal(ended_by[0])
-        _progress(f"seed {seed}, ENGINE_CLUSTER={store.cluster} REDIS_URL={store.redis_url}")
+        print_progress(f"seed {seed}, ENGINE_CLUSTER={store.cluster} REDIS_URL={store.redis_url}")
         program = ProgramRun(store, stop, _print_fault, _print_recovery)
         try:
             streams = 0, 2 if flags.json else 1, 2
@@ -150,12 +149,8 @@ def _repetition(flags: Namespace, seed: int, command: list[str]) -> str:
 def _print_fault(fault: InjectedFault) -> None:
     noun = "replicas" if len(fault.replicas) > 1 else "replica"
     targets = f": {noun} {', '.join(map(str, fault.replicas))}" if fault.replicas else ""
-    _progress(f"{fault.at:7.2f} s  {fault.kind} for {fault.seconds:g} s{targets}")
+    print_progress(f"{fault.at:7.2f} s  {fault.kind} for {fault.seconds:g} s{targets}")
 
 
 def _print_recovery(at: float, fault: InjectedFault) -> None:
-    _progress(f"{at:7.2f} s    recovered; requests meanwhile: {fault.requests}")
-
-
-def _progress(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
+    print_progress(f"{at:7.2f} s    recovered; requests meanwhile: {fault.requests}")

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-import sys
 from typing import Any
 
 from engine.errors import UsageError
-from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, print_progress
 from engine_cmd.instruments.chaos import patience_flag
 from engine_cmd.instruments.verdicts import EXIT_CODES, run_check
 from engine_cmd.mr.flags import job_arguments, make_request
@@ -61,8 +60,8 @@ def _run(argv: list[str]) -> int:
     with Termination(), Hangup():
         folder = _create_folder(flags.dir, flags.scratch)
         try:
-            _progress(f"seed {seed}")
-            chaos = JobChaos(request, folder, flags.patience, _progress)
+            print_progress(f"seed {seed}")
+            chaos = JobChaos(request, folder, flags.patience, print_progress)
             seeds = range(seed, seed + flags.seeds)
             report = chaos.run(seeds, with_experiments=not flags.no_experiments)
         finally:
@@ -93,10 +92,6 @@ def _create_folder(path: str | None, scratch: str | None) -> str:
             f"{where} cannot be created ({error.strerror}): name another --dir."
         ) from None
     return os.path.abspath(path)
-
-
-def _progress(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
 
 
 # --- output --------------------------------------------------------------------------------------
