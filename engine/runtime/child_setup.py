@@ -55,10 +55,15 @@ def become_child(title: str, parent: int | None, pipe: int | None) -> None:
             signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     if parent is not None:
-        parent_death_signal(signal.SIGKILL)
-        if os.getppid() != parent:  # the parent ended before the line above
-            os.kill(os.getpid(), signal.SIGKILL)
+        die_with_parent(parent)
     set_title(title)
+
+
+def die_with_parent(parent: int) -> None:
+    """Have this process killed when `parent` ends, or at once if it has ended."""
+    parent_death_signal(signal.SIGKILL)
+    if os.getppid() != parent:  # the parent ended before the line above
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def run_target(target: Target, node: int, address: str, arguments: tuple[Any, ...]) -> None:

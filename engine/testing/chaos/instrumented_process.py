@@ -13,9 +13,10 @@ is a module name or the path of a `.py` file, belong to the program.
 from __future__ import annotations
 
 import argparse
-import os
 import signal
 import sys
+
+from engine.runtime.child_setup import die_with_parent
 
 MAX_SECONDS = 600
 
@@ -40,7 +41,7 @@ def main() -> None:
     # argparse would parse the program's flags too.
     ours = sys.argv.index("-m") + 2 if "-m" in sys.argv else len(sys.argv)
     options = parser.parse_args(sys.argv[1:ours])
-    _die_with_parent(options.parent)
+    die_with_parent(options.parent)
     signal.alarm(options.max_seconds)
     if options.kill_at:
         _install_failpoints(options.kill_at)
@@ -49,14 +50,6 @@ def main() -> None:
         runpy.run_path(options.program, run_name="__main__")
     else:
         runpy.run_module(options.program, run_name="__main__", alter_sys=True)
-
-
-def _die_with_parent(parent: int) -> None:
-    from engine.kernels.process import parent_death_signal
-
-    parent_death_signal(signal.SIGKILL)
-    if os.getppid() != parent:  # the parent exited before the line above
-        os.kill(os.getpid(), signal.SIGKILL)
 
 
 def _positive_int(text: str) -> int:

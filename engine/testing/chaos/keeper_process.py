@@ -24,7 +24,8 @@ from importlib import import_module
 from typing import Any, NoReturn
 
 from engine.errors import UsageError
-from engine.kernels.process import parent_death_signal, set_title
+from engine.kernels.process import set_title
+from engine.runtime.child_setup import die_with_parent
 from engine.storage.files import DirectoryLock
 from engine.wire.addresses import private_address
 
@@ -142,9 +143,7 @@ def _fork() -> int:
 def _become_child(keeper: int, streams: Sequence[int]) -> None:
     for number in (*STOP_SIGNALS, signal.SIGHUP):
         signal.signal(number, signal.SIG_DFL)
-    parent_death_signal(signal.SIGKILL)
-    if os.getppid() != keeper:  # it has ended before the line above
-        os._exit(1)
+    die_with_parent(keeper)
     for target, stream in enumerate(streams):  # the first one replaces the channel
         os.dup2(stream, target)
         os.close(stream)

@@ -10,8 +10,8 @@
 A process has a name and listens at `address(name)`, but no client connects to that directly:
 `via(name)` returns the proxy's address for the link to each other process, also for processes that
 are not started yet. On exit, all processes are killed and reaped. A server that has crashed by
-itself makes the block fail with EngineError, whatever else it raised, because other servers may
-have hidden the crash.
+itself makes the block fail with EngineError, even if it raised another exception, because other
+servers may have hidden the crash.
 
 A process that is started with a `power` (`engine.testing.chaos.power_loss`) has a disk that can
 fail, and `kill(name, power=True)` discards what it had not synced.
@@ -313,7 +313,7 @@ class Cluster(Closeable):
 
 
 def report_crashes(crashes: str, *exit_arguments: object) -> None:
-    """Raise EngineError if there are crashes at the end of a `with` block, whatever it raised.
+    """Raise EngineError if there are crashes at the end of a `with` block, even of a failed one.
 
     The block's own exception is chained: its handler would otherwise hide the crashes. Only one
     that ends the program with a failure anyway, as Ctrl-C does, passes, with a note.
