@@ -93,7 +93,7 @@ def sharded_store(shard_count: int) -> Iterator[str]:
             local_store.group_folder(folder, 2),
             local_store.controllers_folder(folder),
         ]
-        local_store.start_stores(dict.fromkeys(paths, 3))
+        local_store.start_stores(paths, 3)
         try:
             local_store.set_up_sharding(folder, shard_count, shard_count)
             wait_until_settled(folder)

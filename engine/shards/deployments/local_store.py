@@ -214,8 +214,7 @@ def add_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
     verify_folders(folder)
     unfinished = [group for group in unfinished_groups(folder) if not folder_problem(folder, group)]
     group = unfinished[0] if unfinished else reserve_group(folder, replica_count, flags_of)
-    path = group_folder(folder, group)
-    start_stores({path: replica_count}, {path: flags_of(group)})
+    start_stores([group_folder(folder, group)], replica_count, flags_of(group))
     return group
 
 

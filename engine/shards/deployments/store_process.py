@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from engine.errors import ConnectionFailed
@@ -77,18 +77,12 @@ class StoreProcess:
             self._supervisor.stop()
 
 
-def start_stores(
-    folders: Mapping[str, int], flags: Mapping[str, Sequence[str]] | None = None, parent: int = 0
-) -> list[StoreProcess]:
-    """Start the stores in these folders, with the number of replicas of new ones, and wait until
-    all serve. `flags` has further flags of `engine kv up` by folder. Raises EngineError."""
+def start_stores(folders: Sequence[str], replica_count: int, flags: Sequence[str] = ()) -> None:
+    """Start the stores in these folders, new ones with `replica_count` replicas, and wait until all
+    serve. `flags` are further flags of `engine kv up`. Raises EngineError."""
     for folder in folders:
         check_copy(folder)
-    flags = flags or {}
-    processes = [
-        StoreProcess(folder, count, flags.get(folder, ()), parent)
-        for folder, count in folders.items()
-    ]
+    processes = [StoreProcess(folder, replica_count, flags, parent=0) for folder in folders]
     try:
         for process in processes:
             process.wait_until_serving()
@@ -96,4 +90,3 @@ def start_stores(
         for process in processes:
             process.stop()
         raise
-    return processes
