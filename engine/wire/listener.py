@@ -342,10 +342,7 @@ class Listener(Closeable):
         order, so that the monitor has reported each connection whose key was accepted."""
         if curve_server.check_due:
             for number in curve_server.revoked_links(self._down_since):
-                peer = self._peers[number]
                 self._remove_link(number)
-                if peer.up:
-                    self._events.append(LinkChanged(peer.link, False))
         curve_server.handle_auth_requests()
 
     def _accept(self, route: bytes, hello: handshake.Hello, principal: str = "") -> None:
@@ -382,12 +379,12 @@ class Listener(Closeable):
             if self._curve is not None and not self._curve.owns_link(number):
                 return False  # another key cannot take over a node
             self._remove_link(number)
-            if peer.up:
-                self._events.append(LinkChanged(peer.link, False))
         return True
 
     def _remove_link(self, number: int) -> None:
         peer = self._peers.pop(number)
+        if peer.up:
+            self._events.append(LinkChanged(peer.link, False))
         del self._number_of_node[peer.link.role, peer.link.node]
         del self._number_of_nonce[peer.link.role, peer.nonce]
         self._down_since.pop(number, None)
