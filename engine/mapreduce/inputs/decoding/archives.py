@@ -187,7 +187,7 @@ def _text(name: bytes) -> str:
     return name.decode("utf-8", "surrogateescape")
 
 
-def _take(source: Source, size: int) -> Iterator[bytes]:
+def _take(source: Source | IO[bytes], size: int) -> Iterator[bytes]:
     """Yield the next `size` bytes."""
     while size:
         if not (piece := source.read(min(size, PIECE_BYTES))):
@@ -272,18 +272,14 @@ class ZipArchive:
 
     def _read_stored(self, member: ZipInfo) -> Iterator[bytes]:
         """Yield the data of a member as it is in the file."""
-        file, left = self._file, member.compress_size
+        file = self._file
         with self._explain_errors():
             file.seek(member.header_offset)
             signature, name_size, extra_size = _ZIP_HEADER.unpack(file.read(_ZIP_HEADER.size))
         name = member.orig_filename.encode("utf-8" if member.flag_bits & _UTF8_FLAG else "cp437")
         if signature != b"PK\x03\x04" or file.read(name_size + extra_size)[:name_size] != name:
             raise DamagedInput("its header is not valid")
-        while left:
-            if not (piece := file.read(min(left, PIECE_BYTES))):
-                raise DamagedInput("the archive ends too early")
-            left -= len(piece)
-            yield piece
+        yield from _take(file, member.compress_size)
 
     def _read_with_zipfile(self, member: ZipInfo) -> Iterator[bytes]:
         from zipfile import ZIP_STORED
