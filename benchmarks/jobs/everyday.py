@@ -19,7 +19,6 @@ import random
 import re
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -32,6 +31,7 @@ from harness import system_info
 from harness.rounds import Competitor
 from harness.workload import add_names, make_parser
 
+from engine.waiting import Deadline
 from jobs import competitors, inputs, report
 from jobs.competitors import PEERS, Candidate, Inputs, Peer
 from jobs.expected_output import compare
@@ -133,11 +133,10 @@ def standalone_cluster(workers: int, folder: Path) -> Iterator[str]:
         stack.callback(process.terminate)
 
     def logged(pattern: str, count: int) -> list[str]:
-        deadline = time.monotonic() + START_SECONDS
+        deadline = Deadline(START_SECONDS, poll=0.2)
         while len(found := re.findall(pattern, log.read_text())) < count:
-            if time.monotonic() > deadline:
+            if not deadline.wait():
                 raise SystemExit(f"Spark's cluster has not started: {log.read_text()[-2000:]}")
-            time.sleep(0.2)
         return found
 
     with log.open("w") as file, ExitStack() as stack:
