@@ -57,13 +57,19 @@ def with_host(address: str, host: str) -> str:
     return f"tcp://{host}:{address.rpartition(':')[2]}"
 
 
-def private_address(name: str = "s") -> str:
-    """Return the ipc address of `name` in a new directory of mode 0700, short enough to bind."""
+def private_address(name: str = "s", *, record: str | None = None) -> str:
+    """Return the ipc address of `name` in a new directory of mode 0700, short enough to bind.
+
+    Its path is first written to the file `record`, so that it can be found after any kill.
+    """
     for root in (os.environ.get("TMPDIR"), os.environ.get("XDG_RUNTIME_DIR"), "/tmp"):
         path = os.path.join(root or "", f"engine-{os.urandom(8).hex()}")
         # Lists of addresses on a command line use these characters as separators.
         is_usable = is_valid_socket_path(f"{path}/{name}") and not {",", "="} & set(path)
         if root and is_usable and os.access(root, os.W_OK):
+            if record is not None:
+                with open(record, "w") as file:
+                    file.write(path)
             os.mkdir(path, 0o700)
             return f"ipc://{path}/{name}"
     raise UsageError("No directory for a private socket: set TMPDIR to a short writable path.")

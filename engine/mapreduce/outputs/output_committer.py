@@ -238,10 +238,7 @@ class OutputDirectory:
         if is_valid_socket_path(path):
             return f"ipc://{path}"
         self._remove_socket_directory()
-        address = private_address()
-        with open(os.path.join(self.job_path, "socket-directory"), "w") as file:
-            file.write(os.path.dirname(address.removeprefix("ipc://")))
-        return address
+        return private_address(record=os.path.join(self.job_path, "socket-directory"))
 
     def _remove_socket_directory(self) -> None:
         try:

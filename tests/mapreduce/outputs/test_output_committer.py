@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 
 import pytest
@@ -218,3 +219,17 @@ def test_a_lock_whose_file_was_removed_is_not_held(tmp_path):
     assert not first.is_valid()
     first.close()
     second.close()
+
+
+def test_socket_directory_is_found_after_a_kill_at_its_creation(tmp_path, monkeypatch):
+    def mkdir(path, mode, mkdir=os.mkdir):
+        mkdir(path, mode)
+        raise Interrupted(path)
+
+    output = OutputDirectory(str(tmp_path / ("long" * 30)))
+    output.acquire(force=False, resume=False)
+    monkeypatch.setattr(os, "mkdir", mkdir)
+    with pytest.raises(Interrupted) as created:
+        output.worker_address()
+    output.release()
+    assert not os.path.exists(str(created.value))
