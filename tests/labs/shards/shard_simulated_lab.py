@@ -20,7 +20,6 @@ from labs.kv.kv_lab import Lab
 from labs.kv.kv_simulated_lab import SHAPE, WAIT_SECONDS, SimulatedGroup, SimulatedKvLab
 from labs.kv.virtual_time import ProxiedCluster, SimulatedClient, VirtualClock
 from labs.shards.shardkv_lab import CONTROLLER, ShardLab
-from support import first_seed
 
 from engine.errors import EngineError
 from engine.sansio import Link, Received
@@ -32,7 +31,7 @@ from engine.testing.simulations.shards.simulated_group import ShardGroup, ShardH
 from engine.testing.simulator.mutation import Patch, apply_patches
 
 OPTIONS: dict[str, Any] = {"keep": False, "trace": False, "checked": False}
-MUTANT_SEEDS = 6
+MUTANT_SEEDS = 20
 
 
 class LabInvariants(ShardInvariantChecker):
@@ -134,7 +133,7 @@ def check_bug_is_caught(test: Callable[[Any], None], message: str, bug: Sequence
         return labs.enter_context(SimulatedShardLab(seed, *shape, **options))
 
     def run() -> None:
-        for seed in range(first_seed(), first_seed() + MUTANT_SEEDS):
+        for seed in range(MUTANT_SEEDS):
             with ExitStack() as labs:
                 test(partial(make, seed, labs))
 

@@ -27,8 +27,7 @@ from engine.verify.history import Operation
 FIXED_SEEDS = (0, 1, 2, 3, 4, 6, 7, 50340)
 """Seeds that reach all frequent events; one of them has no faults."""
 SEEDS = ci_or_full(ci=80, full=10_000)
-CAUGHT_WITHIN = 800
-"""Maximum number of seeds to find a mutant."""
+MUTANT_SEEDS = range(800)
 MEDIAN_MAX = 20
 
 REACHED = {
@@ -87,7 +86,7 @@ def test_idle_processes_do_not_spin() -> None:
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 @in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, MUTANT_SEEDS)
 
 
 @in_soak

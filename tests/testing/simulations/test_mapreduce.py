@@ -19,8 +19,7 @@ from engine.testing.simulations.mapreduce.mutants import MUTANTS
 from engine.testing.simulations.mapreduce.simulation import SIMULATION
 
 SEEDS = ci_or_full(ci=100, full=100_000)
-CAUGHT_WITHIN = 300
-"""Maximum number of seeds to find a mutant."""
+MUTANT_SEEDS = range(300)
 
 # Least number of events in a thousand seeds: a fault that never happens is not tested.
 REACHED = {
@@ -57,7 +56,7 @@ def test_seeds_violate_no_invariant() -> None:
 @pytest.mark.parametrize("mutant", MUTANTS)
 @in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, MUTANT_SEEDS)
 
 
 def test_mutants_are_removed_after_a_run() -> None:

@@ -30,8 +30,7 @@ from engine.testing.simulations.raft.simulation import SIMULATION
 FIXED_SEEDS = (1, 3, 5, 8, 13, 21, 27, 41, 321, 2_952_245_944)
 """Seeds whose runs reach all frequent events; one of them has no faults."""
 SEEDS = ci_or_full(ci=60, full=20_000)
-CAUGHT_WITHIN = 600
-"""Maximum number of seeds to find a mutant."""
+MUTANT_SEEDS = range(600)
 MEDIAN_MAX = 50
 SHORT_SEEDS, SHORT_EVENTFUL_SEED = (32, 21, 41, 27), 4
 """Seeds of short runs with many kinds of faults, for tests that need such runs."""
@@ -112,7 +111,7 @@ def test_idle_nodes_do_not_spin(kind: str, request: pytest.FixtureRequest) -> No
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 @in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, MUTANT_SEEDS)
 
 
 @in_soak

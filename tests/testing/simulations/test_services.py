@@ -27,8 +27,7 @@ from engine.testing.simulator.runner import SimulationRunner
 from engine_cmd import main as program
 
 FAULT_COUNTERS = ("killed", "paused", "blocked", "broken", "lost")
-CAUGHT_WITHIN = 800
-"""Maximum number of seeds to find a mutant."""
+MUTANT_SEEDS = range(800)
 
 
 class ServiceRun(NamedTuple):
@@ -122,7 +121,7 @@ def test_idle_processes_do_not_spin(name: str) -> None:
 @in_soak
 def test_mutant_is_found(name: str, mutant: str) -> None:
     simulation = SERVICE_RUNS[name].simulation
-    check_mutant_is_found(simulation, mutant, CAUGHT_WITHIN)
+    check_mutant_is_found(simulation, mutant, MUTANT_SEEDS)
 
 
 @cache

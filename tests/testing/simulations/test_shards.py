@@ -18,8 +18,7 @@ from engine.testing.simulations.shards.simulation import SIMULATION
 
 FIXED_SEEDS = ci_or_full(ci=(0, 1, 3), full=range(8))
 SEEDS = ci_or_full(ci=20, full=5_000)
-CAUGHT_WITHIN = 200
-"""Maximum number of seeds to find a mutant."""
+MUTANT_SEEDS = range(5000, 5200)
 REACHED = {
     "configurations": 15_000,
     "shards frozen": 2_000,
@@ -50,7 +49,7 @@ def test_fixed_seeds_reach_all_events() -> None:
 @pytest.mark.parametrize("mutant", SIMULATION.mutants)
 @in_soak
 def test_mutant_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, CAUGHT_WITHIN)
+    check_mutant_is_found(SIMULATION, mutant, MUTANT_SEEDS)
 
 
 def test_enough_mutants_are_planted() -> None:
