@@ -1,6 +1,6 @@
 """Released packages that use Redis, for the programs in tests/redis/programs.
 
-They are installed at first use into build/, in the versions that are pinned there, and stay until
+They are installed at first use into `support.CACHE`, in the versions that are pinned there, and stay until
 these change. The project's own environment is neither used nor changed.
 """
 
@@ -15,10 +15,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raw_redis_client import require_program
-from support import run
+from support import CACHE, run
 
 PROGRAMS = Path(__file__).parent / "programs"
-INSTALLED = PROGRAMS.parents[2] / "build" / "redis_programs"
+INSTALLED = CACHE / "redis_programs"
 
 
 def interpreter(suffix: str) -> tuple[list[str], dict[str, str]]:

@@ -4,6 +4,7 @@ release replaces another while its processes run."""
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import io
 import os
 import shutil
@@ -13,7 +14,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from support import IN_CI, CommandResult, engine, run
+from support import CACHE, IN_CI, CommandResult, engine, run
 
 ROOT = Path(__file__).parents[2]
 RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
@@ -38,7 +39,9 @@ writes.TXN_WRITE_HANDLERS[row.code] = writes.apply_put
 
 def built_release(version: str) -> Path:
     """Return the source tree of a release with its kernels, which is built at first use."""
-    folder = ROOT / "build" / "releases" / version
+    recipe = Path(__file__).read_bytes() + (ROOT / "constraints.txt").read_bytes()
+    digest = hashlib.sha256(recipe + sys.version.encode()).hexdigest()[:16]
+    folder = CACHE / "releases" / f"{version}-{digest}"
     folder.parent.mkdir(parents=True, exist_ok=True)
     with open(folder.parent / "lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import psutil
@@ -31,6 +32,8 @@ REPORT_LINES = pytest.StashKey[list[str]]()
 """Lines for the end of the test report, in the stash of pytest's configuration: figures that are
 shown even if nothing failed."""
 IN_CI = bool(os.environ.get("CI"))
+CACHE = Path(os.environ.get("TEST_CACHE_DIR") or Path(__file__).parents[2] / "build")
+"""Folder for what tests build or install at first use."""
 QUICK_BUILD = {} if "CCACHE_DIR" in os.environ else {"ENGINE_CFLAGS": "-O0"}
 """Variables for a build of the kernels: without optimization, unless ccache has the objects."""
 
