@@ -170,8 +170,12 @@ def soak_slices() -> dict[str, tuple[str, str, str]]:
     """Return the suite, the flags of pytest and the dose of each slice."""
     slices = {}
     for name, suite in SUITES.items():
-        for part in range(1, (count := suite.soak_slices) + 1):
-            slices[f"{name}-{part}" if count > 1 else name] = name, f"--part {part}/{count}", "full"
+        kinds = [(name, suite.soak_slices, "-m 'not real_timeouts' " if suite.timed_slices else "")]
+        kinds.append((f"{name}-timed", suite.timed_slices, "-m real_timeouts "))
+        for kind, count, marks in kinds:
+            for part in range(1, count + 1):
+                flags = f"{marks}--part {part}/{count}"
+                slices[f"{kind}-{part}" if count > 1 else kind] = name, flags, "full"
         if suite.has_processes:
             slices[f"{name}-stalls"] = name, "--stalls", "ci"
     return slices

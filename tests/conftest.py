@@ -94,6 +94,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return all(suite_of(file.relative_to(tests).as_posix()) != suite for file in files) or None
 
 
+@pytest.hookimpl(trylast=True)  # after `-m`
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select the tests of `--part`. Those that need a quiet computer are in a suite only during a
     soak, and in no run with stalls."""

@@ -97,8 +97,8 @@ def test_tables_name_only_what_exists():
 TABLES = """
 SUBJECTS = {"a": "engine/a/", "b": "engine/b/ docs/"}
 ALL = "a b"
-SUITES = {QUICK: Suite("", "", ALL, 1, False), "a": Suite("", "test_a", "a", 2, False)}
-SUITES["b"] = Suite("", "test_b", "b")
+SUITES = {QUICK: Suite("", "", ALL, 1, 0, False), "a": Suite("", "test_a", "a", 2, 0, False)}
+SUITES["b"] = Suite("", "test_b", "b", timed_slices=1)
 """
 MAKEFILE = """
 test: test-quick
@@ -214,9 +214,10 @@ def test_soak_records_when_each_slice_was_green(project):
     assert project.run("soak", "next") == (0, "quick")
     assert project.run("soak", "next") == (0, "a")
     assert "ran a full --part 1/2" in project.out
-    assert project.run("soak") == (0, "a a b b quick")
+    assert project.run("soak") == (0, "a a b b b quick")
+    assert "ran b full -m real_timeouts --part 1/1" in project.out
     assert "ran b ci --stalls" in project.out
-    assert len(set(re.findall(r"SEED=(\d+)", project.out))) == 5
+    assert len(set(re.findall(r"SEED=(\d+)", project.out))) == 6
     assert project.run("status")[0] == 0
     project.commit({"engine/a/code.py": "is_right = False"})
     assert project.run("soak", "a-1") == (1, "a")

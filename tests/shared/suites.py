@@ -48,6 +48,9 @@ class Suite(NamedTuple):
     subjects: str
     """What its processes can reach. A run that reaches more says so, and is not recorded."""
     soak_slices: int = 1
+    """Slices with the full dose; none if the suite has no other dose than that of CI."""
+    timed_slices: int = 0
+    """Further ones, which have only the tests with the mark `real_timeouts`."""
     has_processes: bool = True
     """Whether the soak also runs it with random stalls."""
 
