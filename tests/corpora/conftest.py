@@ -3,9 +3,10 @@
 import http.server
 import os
 import socket
-import threading
+from contextlib import ExitStack
 
 import pytest
+from mapreduce.web_servers import serving
 
 from engine.corpora import npm_config
 
@@ -42,20 +43,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 @pytest.fixture
 def new_site():
     """Return a function that starts a server."""
-    running = []
-
-    def start():
-        server = Site()
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        running.append((server, thread))
-        return server
-
-    yield start
-    for server, thread in running:
-        server.shutdown()
-        thread.join()
-        server.server_close()
+    with ExitStack() as running:
+        yield lambda: running.enter_context(serving(Site()))
 
 
 @pytest.fixture

@@ -1,31 +1,19 @@
 """Archives within limits, and the catalogue."""
 
-import io
 import random
-import tarfile
 
 import pytest
+from mapreduce.corpora import compress, tar_of
 
 from engine.corpora import archives
 from engine.corpora.catalogue import load_catalogue
 from engine.corpora.integrity import strongest_hashes
 
-
-def tarball(files):
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w:gz") as archive:
-        for name, data in files.items():
-            member = tarfile.TarInfo(name)
-            member.size = len(data)
-            archive.addfile(member, io.BytesIO(data))
-    return out.getvalue()
-
-
-PACKAGE = tarball({"a.txt": random.Random(1).randbytes(3000)})
+PACKAGE = compress(tar_of([("a.txt", random.Random(1).randbytes(3000))]), "gz")
 
 
 def test_an_archive_that_is_too_large_is_refused(monkeypatch):
-    data = tarball({"a.txt": b"0" * 1000, "b.txt": b"0" * 1000})
+    data = compress(tar_of([("a.txt", b"0" * 1000), ("b.txt", b"0" * 1000)]), "gz")
     assert len(archives.read(data, "a.tgz")) == 2
     for bound in ({"MEMBERS_MAX": 1}, {"MEMBER_BYTES_MAX": 999}, {"TOTAL_BYTES_MAX": 1999}):
         with monkeypatch.context() as patch:

@@ -1,27 +1,15 @@
 """`engine data`: what it prints, and where. No network: mirrors and the generator only."""
 
-import importlib.util
 import json
 import os
-import pathlib
 
 import pytest
 
 from engine.errors import RefusedError, UsageError
-
-ROOT = pathlib.Path(__file__).parents[2]
-
-
-@pytest.fixture(scope="module")
-def data():
-    """`cmd/data.py` as this tree has it."""
-    spec = importlib.util.spec_from_file_location("engine_cmd_data", ROOT / "cmd" / "data.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
+from engine_cmd import data
 
 
-def test_generate_and_fetch_as_text(data, tmp_path, capsys):
+def test_generate_and_fetch_as_text(tmp_path, capsys):
     to = str(tmp_path / "texts")
     assert data.main(["generate", "--out", to, "--size", "64K", "--files", "2"]) == 0
     out, err = capsys.readouterr()
@@ -35,7 +23,7 @@ def test_generate_and_fetch_as_text(data, tmp_path, capsys):
     assert "generated prose" in out
 
 
-def test_json_output(data, tmp_path, capsys):
+def test_json_output(tmp_path, capsys):
     to = str(tmp_path / "texts")
     command = ["generate", "--out", to, "--size", "9000", "--preset", "cardinal", "--json"]
     assert data.main(command) == 0
@@ -46,7 +34,7 @@ def test_json_output(data, tmp_path, capsys):
     assert (report["source"], report["already"], report["bytes"]) == ("generator", True, 9000)
 
 
-def test_the_list_names_titles_authors_licences(data, capsys):
+def test_the_list_names_titles_authors_licences(capsys):
     assert data.main(["fetch", "--list"]) == 0
     out = capsys.readouterr().out
     for part in ("Moby Dick, by Herman Melville", "David Wyllie", "Project Gutenberg License"):
@@ -55,14 +43,14 @@ def test_the_list_names_titles_authors_licences(data, capsys):
     assert len(json.loads(capsys.readouterr().out)["texts"]) == 26
 
 
-def test_unknown_files_are_reported(data, tmp_path, capsys):
+def test_unknown_files_are_reported(tmp_path, capsys):
     data.main(["generate", "--out", str(tmp_path), "--size", "9000"])
     (tmp_path / "mine.txt").write_text("mine")
     data.main(["fetch", "--out", str(tmp_path)])
     assert "also holds mine.txt" in capsys.readouterr().err
 
 
-def test_errors_are_raised_to_the_caller(data, tmp_path):
+def test_errors_are_raised_to_the_caller(tmp_path):
     with pytest.raises(UsageError, match="is not a size"):
         data.main(["generate", "--out", str(tmp_path / "x"), "--size", "big"])
     os.mkdir(tmp_path / "empty")

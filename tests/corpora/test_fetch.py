@@ -8,14 +8,13 @@ import base64
 import hashlib
 import io
 import json
-import lzma
 import os
 import shutil
 import tarfile
 import time
-import zipfile
 
 import pytest
+from mapreduce.corpora import zip_of
 
 from engine.corpora import dataset_dir, download
 from engine.corpora.catalogue import Catalogue, Digest, Edition, Text
@@ -118,16 +117,8 @@ def test_a_mirror_folder(tmp_path, books):
 @pytest.mark.parametrize("remote", [False, True])
 def test_a_mirror_archive(tmp_path, books, site, name, remote):
     files = {f"project/{book}": data for book, data in BOOKS.items()}
-    if name.endswith(".zip"):
-        out = io.BytesIO()
-        with zipfile.ZipFile(out, "w") as archive:
-            for member, data in files.items():
-                archive.writestr(member, data)
-        data = out.getvalue()
-    else:
-        plain = tarball(files, "w")
-        data = {"r": plain, "z": tarball(files), "x": lzma.compress(plain)}.get(name[-1], b"")
-        data = tarball(files) if name.endswith("gz") else data
+    mode = {"tar": "w", "gz": "w:gz", "tgz": "w:gz", "xz": "w:xz"}.get(name.rpartition(".")[2])
+    data = tarball(files, mode) if mode else zip_of(list(files.items()), "stored")
     (tmp_path / name).write_bytes(data)
     site.pages["/" + name] = data
     mirror = f"{site.url}/{name}" if remote else str(tmp_path / name)
@@ -270,13 +261,7 @@ def test_wrong_content_from_project_gutenberg_is_refused(tmp_path, books, site, 
     site.pages["/cache/1.txt"] = page
     messages = []
     with pytest.raises(ConnectionFailed, match=reason):
-        fetch(
-            str(tmp_path / "t"),
-            source="gutenberg",
-            catalogue=books,
-            pause=0,
-            progress=messages.append,
-        )
+        fetch("t", source="gutenberg", catalogue=books, pause=0, progress=messages.append)
     assert any("skipped" in line for line in messages)
     assert site.requests == ["/robots.txt", "/cache/1.txt"]
     assert not (tmp_path / "t").exists()

@@ -1,15 +1,10 @@
 """The registry in npm's configuration. The addresses here are only read, never contacted."""
 
 import pytest
+from mapreduce.corpora import write
 
 from engine.corpora import npm_config
 from engine.corpora.npm_config import registry
-
-
-def write(path, text):
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(text)
-    return str(path)
 
 
 def install_npm(tmp_path, script):
@@ -20,7 +15,7 @@ def install_npm(tmp_path, script):
 
 def test_each_level_overrides_the_weaker_ones(tmp_path, monkeypatch):
     def npmrc(path, host):
-        return write(tmp_path / path, f"registry=https://{host}.example/\n")
+        return write(f"{tmp_path}/{path}", f"registry=https://{host}.example/\n")
 
     assert registry() == ("", "")
     usual = npmrc("etc/npmrc", "usual")
@@ -29,7 +24,7 @@ def test_each_level_overrides_the_weaker_ones(tmp_path, monkeypatch):
     install_npm(tmp_path, "echo https://default.example/")
     assert registry() == ("https://default.example", "npm config")
     place = npmrc("prefix/etc/npmrc", "prefix")
-    write(tmp_path / "user/.npmrc", f"prefix={tmp_path}/prefix\n")
+    write("user/.npmrc", f"prefix={tmp_path}/prefix\n")
     assert registry() == ("https://prefix.example", place)
     monkeypatch.setenv("npm_config_globalconfig", place := npmrc("global", "global"))
     assert registry() == ("https://global.example", place)
@@ -47,9 +42,9 @@ def test_each_level_overrides_the_weaker_ones(tmp_path, monkeypatch):
 
 
 def test_project_file_is_next_to_the_nearest_package_json(tmp_path, monkeypatch):
-    write(tmp_path / "package.json", "{}")
-    write(tmp_path / ".npmrc", "registry=https://project.example")
-    write(tmp_path / "a/b/.npmrc", "registry=https://ignored.example")
+    write("package.json", "{}")
+    write(".npmrc", "registry=https://project.example")
+    write("a/b/.npmrc", "registry=https://ignored.example")
     monkeypatch.chdir(tmp_path / "a/b")
     assert registry() == ("https://project.example", "../../.npmrc")
 
@@ -69,7 +64,7 @@ def test_project_file_is_next_to_the_nearest_package_json(tmp_path, monkeypatch)
 )
 def test_npmrc_syntax(tmp_path, monkeypatch, text, expected):
     monkeypatch.setenv("MY_HOST", "mine.example")
-    write(tmp_path / ".npmrc", text)
+    write(".npmrc", text)
     assert registry()[0] == expected
 
 

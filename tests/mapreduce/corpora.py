@@ -123,6 +123,11 @@ def write(name: str, content: str | bytes) -> str:
     return name
 
 
+def write_lines(lines, name: str = "in.txt") -> str:
+    """Write a file with one line for each item, and return its name."""
+    return write(name, "".join(f"{line}\n" for line in lines))
+
+
 # --- running -------------------------------------------------------------------------------------
 
 

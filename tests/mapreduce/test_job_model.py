@@ -14,16 +14,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from mapreduce.corpora import write_lines
 
 from engine.errors import JobFailed, NotFoundError, UsageError
 from engine.kernels.shuffle import LargeGroup
 from engine.mapreduce import Job, progress, run
 from engine.mapreduce.outputs.output_formats import OutputFormat
-
-
-def write(lines, name="in.txt"):
-    Path(name).write_text("".join(f"{line}\n" for line in lines))
-    return name
 
 
 def numbers(count=30_000):
@@ -80,7 +76,7 @@ def test_keys_and_values_have_their_types_in_combine_reduce_and_the_result():
     for key, value in map(pair, numbers(12_000)):
         groups[key].append(value)
     wanted = dict(next(Sales().reduce(*group)) for group in groups.items())
-    assert dict(run(Sales, write(numbers(12_000)), workers=2)) == wanted
+    assert dict(run(Sales, write_lines(numbers(12_000)), workers=2)) == wanted
 
 
 # --- counters ------------------------------------------------------------------------------------
@@ -111,7 +107,7 @@ def test_counters_count_once_when_workers_are_killed():
             if number > 0 and first_time("reduce"):
                 os.kill(os.getpid(), signal.SIGKILL)
 
-    result = run(Dies, write(given), workers=2)
+    result = run(Dies, write_lines(given), workers=2)
     assert os.path.exists("map")
     assert os.path.exists("reduce")
     assert result.counters == {"keys": len(set(given)), "records": len(given), "sum": sum(given)}
@@ -124,7 +120,7 @@ def test_skipped_records_and_keys_add_nothing_to_counters():
             yield from super().reduce(number, ones)
             assert number != 2
 
-    result = run(Picky, write([1, "x", 2, 3]), skip_bad=2)
+    result = run(Picky, write_lines([1, "x", 2, 3]), skip_bad=2)
     assert result.counters == {"keys": 2, "records": 3, "sum": 6}
     assert (dict(result), result.summary.skipped) == ({1: 1, 3: 1}, 2)
     assert re.search(
@@ -133,7 +129,7 @@ def test_skipped_records_and_keys_add_nothing_to_counters():
 
 
 def test_finished_job_has_its_counters_when_resumed():
-    first = run(Counted, write([1, 2]), out="out")
+    first = run(Counted, write_lines([1, 2]), out="out")
     assert run(Counted, "in.txt", out="out", resume=True).counters == first.counters != {}
 
 
@@ -153,7 +149,7 @@ def test_wrong_counter_is_an_error_of_its_record(arguments, message):
             yield line, 1
 
     with pytest.raises(JobFailed, match=f"in map, for the record at .*{message}"):
-        run(Wrong, write(range(1001)))
+        run(Wrong, write_lines(range(1001)))
 
 
 # --- secondary sort ------------------------------------------------------------------------------
@@ -173,7 +169,7 @@ def test_secondary_sort_is_stable_and_can_be_read_again(memory):
             yield key, (type(values) is LargeGroup, len(values), values[-1], [*values], [*values])
 
     rows = list(enumerate(numbers()))
-    result = run(ByNumber, write(f"{a} {b}" for a, b in rows), memory=memory, reducers=1)
+    result = run(ByNumber, write_lines(f"{a} {b}" for a, b in rows), memory=memory, reducers=1)
     for key in (0, 1):
         wanted = sorted((number, position) for position, number in rows[key::2])
         assert dict(result)[key] == (bool(memory), len(wanted), wanted[-1], wanted, wanted)
@@ -189,7 +185,7 @@ def test_secondary_sort_by_the_values_themselves():
         def reduce(self, key, values):
             yield key, [number for number, _ in values]
 
-    assert list(run(Sorted, write([2.5, -1, 10]))) == [(None, [-1, 2.5, 10])]
+    assert list(run(Sorted, write_lines([2.5, -1, 10]))) == [(None, [-1, 2.5, 10])]
 
 
 # --- total order ---------------------------------------------------------------------------------
@@ -201,7 +197,7 @@ class Sort(Count):
 
 def test_total_order_gives_sorted_files_of_similar_size_for_any_workers():
     given = numbers()
-    run(Sort, write(given), out="one", workers=1, reducers=12)
+    run(Sort, write_lines(given), out="one", workers=1, reducers=12)
     run(Sort, "in.txt", out="three", workers=3, reducers=12)
     files = files_of("one")
     assert files == files_of("three")
@@ -212,7 +208,7 @@ def test_total_order_gives_sorted_files_of_similar_size_for_any_workers():
 
 @pytest.mark.parametrize("given", [[], [7] * 100, list(range(20_000)), [3, 1]], ids=len)
 def test_total_order_of_unusual_inputs(given):
-    assert list(run(Sort, write(given))) == sorted(Counter(given).items())
+    assert list(run(Sort, write_lines(given))) == sorted(Counter(given).items())
 
 
 @pytest.mark.parametrize("fault", ["raise", "crash", "hang"])
@@ -228,7 +224,7 @@ def test_bad_record_in_the_sample_is_left_to_its_task(fault):
             yield int(line), 1
 
     timeout = 0.5 if fault == "hang" else None
-    result = run(Poisoned, write([3, 2, 1]), record_timeout=timeout, on="inline")
+    result = run(Poisoned, write_lines([3, 2, 1]), record_timeout=timeout, on="inline")
     assert list(result) == [(1, 1), (2, 1), (3, 1)]
 
 
@@ -239,7 +235,7 @@ def test_killed_sampler_gives_the_same_files():
                 os.kill(os.getpid(), signal.SIGKILL)
             yield int(line), 1
 
-    run(Killed, write(numbers()), out="first")
+    run(Killed, write_lines(numbers()), out="first")
     run(Killed, "in.txt", out="second")
     assert files_of("first") == files_of("second")
 
@@ -254,17 +250,14 @@ def test_error_names_file_line_method_and_key(method):
 
     line = broken.__code__.co_firstlineno + 1
     message = f"test_job_model.py, line {line}, in {method}, for key 7: ZeroDivisionError"
+    job = type("Broken", (Count,), {method: broken, "__module__": __name__})
     with pytest.raises(JobFailed, match=message):
-        run(
-            type("Broken", (Count,), {method: broken, "__module__": __name__}),
-            write([7, 7]),
-            out="o",
-        )
+        run(job, write_lines([7, 7]), out="o")
 
 
 def test_error_in_map_names_the_line_of_the_input():
     with pytest.raises(JobFailed, match=r"record at byte 4 of .*in.txt \(line 3: 'x'\)"):
-        run(Count, write([1, 2, "x"]))
+        run(Count, write_lines([1, 2, "x"]))
 
 
 @pytest.mark.parametrize(
@@ -280,7 +273,7 @@ def test_error_in_map_names_the_line_of_the_input():
 )
 def test_wrong_attribute_is_refused(attributes, error, message):
     with pytest.raises(error, match=message):
-        run(type("Wrong", (Count,), {**attributes, "__module__": __name__}), write([1]))
+        run(type("Wrong", (Count,), {**attributes, "__module__": __name__}), write_lines([1]))
 
 
 def test_only_shipped_files_have_a_path():
@@ -302,7 +295,7 @@ def test_job_with_its_own_line_keeps_its_own_output_format():
         def line(self, number, count):
             return f"{self.output_format} {number:x}"
 
-    assert list(run(Own, write([255]), out="out")) == ["hex ff"]
+    assert list(run(Own, write_lines([255]), out="out")) == ["hex ff"]
 
 
 def test_pair_that_does_not_fit_the_format_is_an_error_of_reduce():
@@ -312,7 +305,7 @@ def test_pair_that_does_not_fit_the_format_is_an_error_of_reduce():
 
     line = Odd.reduce.__code__.co_firstlineno + 1
     with pytest.raises(JobFailed, match=f"model.py, line {line}, in reduce, for key 7: complex"):
-        run(Odd, write([7]))
+        run(Odd, write_lines([7]))
 
 
 def test_record_timeout_does_not_apply_to_the_conversion_of_a_file(monkeypatch):
@@ -321,5 +314,5 @@ def test_record_timeout_does_not_apply_to_the_conversion_of_a_file(monkeypatch):
 
     seen = []
     monkeypatch.setattr(OutputFormat, "convert", convert)
-    run(Count, write([7]), reducers=1, on="inline")
+    run(Count, write_lines([7]), reducers=1, on="inline")
     assert seen == [0]

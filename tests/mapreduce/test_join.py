@@ -3,24 +3,17 @@
 import json
 import os
 import sqlite3
-import zipfile
 from collections import Counter
 from pathlib import Path
 from random import Random
 
 import pytest
+from mapreduce.corpora import write, write_lines, zip_of
 from mapreduce.input_jobs import leave_killed_job
-from mapreduce.web_servers import Answer, scripted_server
-from support import import_or_skip
+from mapreduce.web_servers import Answer
 
 from engine.errors import UsageError
 from engine.mapreduce import Job, JoinJob, client, run
-
-
-def write(lines, name="in.txt"):
-    Path(name).parent.mkdir(parents=True, exist_ok=True)
-    Path(name).write_text("".join(f"{line}\n" for line in lines))
-    return name
 
 
 def variant(base, **attributes):
@@ -41,7 +34,7 @@ class Pairs(JoinJob):
     [("inner", ""), ("left", "l"), ("right", "r"), ("outer", "lr")],
 )
 def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
-    inputs = write(["k 3", "r 4", "k 5"]), write(["k 1", "l 0", "k 2"], "left/in.txt")
+    inputs = write_lines(["k 3", "r 4", "k 5"]), write_lines(["k 1", "l 0", "k 2"], "left/in.txt")
     result = run(variant(Pairs, how=how), inputs, reducers=1)
     alone = {"l": ("0", None), "r": (None, "4")}
     wanted = [("k", (left, right)) for right in "35" for left in "12"]
@@ -68,7 +61,7 @@ def test_join_of_a_folder_with_a_file_of_the_same_name(how, unmatched):
 )
 def test_incomplete_join_is_refused(attributes, message):
     with pytest.raises(UsageError, match=message):
-        run(variant(Pairs, **attributes), write([]))
+        run(variant(Pairs, **attributes), write_lines([]))
 
 
 # --- sides ---------------------------------------------------------------------------------------
@@ -81,7 +74,7 @@ def left_files(left_input, *inputs, **arguments):
 
 
 def write_files(*names):
-    return [write([f"k {name}"], name) for name in names]
+    return [write_lines([f"k {name}"], name) for name in names]
 
 
 USERS = ["users/a.txt", "users/country=NO/day=1/b.txt"]
@@ -138,9 +131,7 @@ def test_project_folder_with_the_name_of_the_left_one_is_not_left(tmp_path, monk
 
 
 @pytest.mark.parametrize("left_input", ["all users", "{url}/all%20users/", 1])
-def test_left_folder_may_be_a_url(left_input, monkeypatch):
-    import_or_skip("fsspec", "remote")
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
+def test_left_folder_may_be_a_url(left_input, web):
     pages = {
         "/all%20users/": b'<html><a href="x/a.txt">a</a></html>',
         "/all%20users/x/a.txt": b"k remote\n",
@@ -150,18 +141,16 @@ def test_left_folder_may_be_a_url(left_input, monkeypatch):
         kind = "text/html" if request.target.endswith("/") else "text/plain"
         return Answer(pages[request.target], headers={"Content-Type": kind, "ETag": '"1"'})
 
-    with scripted_server() as server:
-        server.answer = answer
-        left = left_input if left_input == 1 else left_input.format(url=server.url)
-        assert left_files(left, f"{server.url}/all%20users/", *write_files("b.txt")) == ["remote"]
+    web.answer = answer
+    left = left_input if left_input == 1 else left_input.format(url=web.url)
+    assert left_files(left, f"{web.url}/all%20users/", *write_files("b.txt")) == ["remote"]
 
 
 @pytest.mark.parametrize("on", ["inline", "local"])
 @pytest.mark.parametrize("left_input", ["users", "users*", "a.txt"])
 def test_both_sides_may_be_in_one_archive(left_input, on):
-    with zipfile.ZipFile("users_2026.zip", "w") as archive:
-        for name in ("users/x/a.txt", "orders/b.txt"):
-            archive.writestr(name, f"k {name}\n")
+    members = [(name, f"k {name}\n".encode()) for name in ("users/x/a.txt", "orders/b.txt")]
+    write("users_2026.zip", zip_of(members))
     assert left_files(left_input, "users_2026.zip", on=on) == ["users/x/a.txt"]
 
 
@@ -210,7 +199,7 @@ class Rows(JoinJob):
 def join_keys(left, right, **attributes):
     """Join keys, each with its number as the value."""
     inputs = [
-        write([json.dumps([key, number]) for number, key in enumerate(keys)], f"{side}.jsonl")
+        write_lines([json.dumps([key, number]) for number, key in enumerate(keys)], f"{side}.jsonl")
         for side, keys in (("left", left), ("right", right))
     ]
     return run(variant(Rows, **attributes), inputs, on="inline")
@@ -283,7 +272,7 @@ class Results(JoinJob):
 
 @pytest.mark.parametrize("records", ["pairs", "auto"])
 def test_results_of_two_jobs_are_joined(records):
-    first, second = (run(Count, write(lines, lines)) for lines in ("aab", "accc"))
+    first, second = (run(Count, write_lines(lines, lines)) for lines in ("aab", "accc"))
     assert list(run(variant(Results, records=records), first, second)) == [("a", (2, 1))]
 
 
@@ -292,7 +281,7 @@ def test_method_with_one_parameter_gets_the_value_of_a_pair():
         yield value, "found"
 
     job = variant(Results, map_left=by_value, map_right=by_value)
-    first, second = (run(Count, write(lines, lines)) for lines in ("aab", "cc"))
+    first, second = (run(Count, write_lines(lines, lines)) for lines in ("aab", "cc"))
     assert list(run(job, first, second)) == [(2, ("found", "found"))]
 
 

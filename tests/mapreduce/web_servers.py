@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import pytest
 from support import IN_CI, eventually
 
 UNPRIVILEGED = 65534
+Server = TypeVar("Server", bound=ThreadingHTTPServer)
 
 
 class Request(NamedTuple):
@@ -77,8 +78,9 @@ class ScriptedServer(ThreadingHTTPServer):
 
 
 @contextmanager
-def scripted_server() -> Iterator[ScriptedServer]:
-    with ScriptedServer() as server:
+def serving(server: Server) -> Iterator[Server]:
+    """Run a server in a thread, and close it at the end."""
+    with server:
         thread = threading.Thread(target=server.serve_forever, args=(0.02,))
         thread.start()
         try:

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 from random import Random
 from typing import ClassVar
@@ -27,7 +26,7 @@ from mapreduce.corpora import (
     write,
     zip_of,
 )
-from support import import_or_skip
+from support import engine_command, import_or_skip
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, Pipeline, run
@@ -102,14 +101,10 @@ def test_format_is_found_without_a_suffix_and_in_containers(suffix):
 
 @pytest.mark.parametrize("suffix", ["jsonl", "csv", "parquet"])
 def test_standard_input(suffix):
-    line = "-m engine_cmd.main mr run wordcount - --field text --top 9 --json --on inline"
-    done = subprocess.run(
-        [sys.executable, *line.split()],
-        input=compress(table(suffix), "gz") if suffix == "jsonl" else table(suffix),
-        capture_output=True,
-        check=True,
-    )
-    assert dict(json.loads(done.stdout)["top"]) == COUNTS
+    line = "mr run wordcount - --field text --top 9 --json --on inline"
+    data = compress(table(suffix), "gz") if suffix == "jsonl" else table(suffix)
+    printed = subprocess.check_output(engine_command(*line.split()), input=data)
+    assert dict(json.loads(printed)["top"]) == COUNTS
 
 
 @pytest.mark.parametrize("job", JOBS)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import io
 import random
 import shutil
 import sys
@@ -14,12 +13,11 @@ from pathlib import Path
 
 import pytest
 import support
-from mapreduce.corpora import write
+from mapreduce.corpora import parquet_of, use_zlib, write
 from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce.client import Request, run
-from engine.mapreduce.inputs.decoding import compression
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
 
 ROSES = [f"a rose is a rose {number}" for number in range(3)]
@@ -114,8 +112,7 @@ def test_changed_bytes_of_hadoops_blocks_never_crash_the_reader(pa, codec):
 
 
 def test_zlib_is_read_without_isal(monkeypatch):
-    monkeypatch.setitem(sys.modules, "isal.igzip_lib", None)
-    monkeypatch.setattr(compression, "_find_decoder", compression._find_decoder.__wrapped__)
+    use_zlib(monkeypatch)
     assert records(write("no-suffix", zlib.compress(TEXT))) == ROSES
 
 
@@ -199,10 +196,8 @@ def test_text_that_resembles_another_format_is_read(name, text):
     assert records(write(name, text.encode())) == [text]
 
 
-def test_parquet_with_the_suffix_of_its_codec_is_read(pa):
-    file = io.BytesIO()
-    import_module("pyarrow.parquet").write_table(pa.table({"a": [1]}), file)
-    assert records(write("a.parquet.snappy", file.getvalue())) == [{"a": 1}]
+def test_parquet_with_the_suffix_of_its_codec_is_read():
+    assert records(write("a.parquet.snappy", parquet_of({"a": [1]}))) == [{"a": 1}]
 
 
 PAGE = b"\n<!DOCTYPE html>\n<title>404 Not Found</title>"

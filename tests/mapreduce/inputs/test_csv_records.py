@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import csv
 import gzip
-import io
 import random
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import csv_of, write
 from mapreduce.input_jobs import (
     Collect,
     entry_of,
@@ -49,11 +49,6 @@ SAVED = {
 }
 
 
-def save(data: str | bytes, name: str = "a.csv") -> str:
-    Path(name).write_bytes(data.encode() if isinstance(data, str) else data)
-    return name
-
-
 def untitled_job() -> Collect:
     return create_job(Collect, "Collect", (("csv-skip-lines", "0"),))
 
@@ -89,7 +84,7 @@ def read_in_splits(path: str, step: int) -> tuple[list, dict[int, str]]:
 
 @pytest.mark.parametrize("form", SAVED)
 def test_table_gives_the_same_records_however_it_was_saved(form):
-    assert records(save(SAVED[form])) == ROWS
+    assert records(write("a.csv", SAVED[form])) == ROWS
 
 
 @pytest.mark.parametrize(
@@ -112,18 +107,20 @@ def test_table_gives_the_same_records_however_it_was_saved(form):
 )
 def test_unusual_tables(text, expected):
     limit = csv.field_size_limit()
-    assert records(save(text)) == expected
+    assert records(write("a.csv", text)) == expected
     assert csv.field_size_limit() == limit
 
 
 def test_delimiter_of_the_job_replaces_detection():
-    assert records(save("a:b,c\n1:2,3\n"), csv_delimiter=":") == [{"a": "1", "b,c": "2,3"}]
+    assert records(write("a.csv", "a:b,c\n1:2,3\n"), csv_delimiter=":") == [
+        {"a": "1", "b,c": "2,3"}
+    ]
     with pytest.raises(UsageError, match="csv_delimiter must be one ASCII character"):
         records("a.csv", csv_delimiter="\\t")
 
 
 def test_output_of_a_job_is_read_verbatim():
-    rows = records(save("key,value\n,\nkey,value\n", "mr-out-0.csv"), csv_delimiter=";")
+    rows = records(write("mr-out-0.csv", "key,value\n,\nkey,value\n"), csv_delimiter=";")
     assert rows == [{"key": "", "value": ""}, {"key": "key", "value": "value"}]
 
 
@@ -139,7 +136,7 @@ def test_splits_agree_with_the_csv_module_for_any_quotes(monkeypatch):
         lines = text.splitlines(keepends=True)
         reader = csv.reader(lines, skipinitialspace=spaces)
         expected = [len("".join(lines[: reader.line_num])) for _ in reader]
-        path = save(text)
+        path = write("a.csv", text)
         assert cut_csv(path, 1) == (expected[1:] or expected), seed
         step = rng.randint(5, 60)
         assert set(cut_csv(path, step)) <= set(expected), seed
@@ -152,11 +149,7 @@ def test_large_file_whose_fields_look_like_rows_is_split_and_read():
     rows = [
         {"id": str(n), "note": rng.choices(notes, [50, 50, 1, 20, 20, 20])[0]} for n in range(3000)
     ]
-    text = io.StringIO()
-    writer = csv.DictWriter(text, ["id", "note"])
-    writer.writeheader()
-    writer.writerows(rows)
-    path = save(text.getvalue())
+    path = write("a.csv", csv_of(rows))
     assert run(request(path)).notes["splits"] >= 3
     assert records(path) == rows
     assert read_in_splits(path, 20_000) == (rows, {})
@@ -173,7 +166,7 @@ def test_large_file_whose_fields_look_like_rows_is_split_and_read():
     ],
 )
 def test_unreadable_record_is_named_or_skipped(row, reason):
-    path = save(gzip.compress(f'a,b\n\n"1\n",2\n{row}\n'.encode()), "a.csv.gz")
+    path = write("a.csv.gz", gzip.compress(f'a,b\n\n"1\n",2\n{row}\n'.encode()))
     with pytest.raises(JobFailed, match=rf"byte 12 of \S+/a.csv.gz \(line 5: .*{reason}"):
         records(path)
     assert records(path, skip_bad=1) == [{"a": "1\n", "b": "2"}]
@@ -189,4 +182,4 @@ def test_files_that_cannot_be_split_are_refused_by_their_own_name(monkeypatch):
         ('{"a": 1}\n', 'is JSON, not CSV; .*"jsonl"'),
     ]:
         with pytest.raises(JobFailed, match=f"/a.csv.gz:? {message}"):
-            records(save(gzip.compress(text.encode()), "a.csv.gz"))
+            records(write("a.csv.gz", gzip.compress(text.encode())))

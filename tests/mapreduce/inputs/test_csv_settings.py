@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import subprocess
-import sys
 from pathlib import Path
 from random import Random
 
@@ -13,8 +12,8 @@ from documented_examples import run_page
 from mapreduce import corpora
 from mapreduce.corpora import PythonCount, command, compress, counts, run_inline, write
 from mapreduce.input_jobs import Rows, leave_killed_job, request
-from mapreduce.web_servers import Answer, scripted_server
-from support import import_or_skip
+from mapreduce.web_servers import Answer
+from support import engine_command
 
 from engine.errors import JobFailed, RefusedError, UsageError
 from engine.mapreduce import Job, JoinJob, Pipeline, client, run
@@ -176,25 +175,18 @@ def test_workers_read_ranges_and_shared_chunks_with_the_flags():
     assert (dict(result), result.summary.warnings) == ({"a": 30_000}, ())
 
 
-def test_compressed_file_at_a_url_is_read_with_the_flags(monkeypatch):
-    import_or_skip("fsspec", "remote")
-    monkeypatch.setenv("no_proxy", "127.0.0.1")
+def test_compressed_file_at_a_url_is_read_with_the_flags(web):
     body = compress(b"Title\nOslo:1\nLima:2\n", "gz")
     options = {"csv-skip-lines": 1, "csv-columns": "city,amount", "csv-delimiter": ":"}
-    with scripted_server() as server:
-        server.answer = lambda _: Answer(body, headers={"ETag": '"1"'})
-        result = run_inline(ByCity, f"{server.url}/a.csv.gz", options=options)
+    web.answer = lambda _: Answer(body, headers={"ETag": '"1"'})
+    result = run_inline(ByCity, f"{web.url}/a.csv.gz", options=options)
     assert dict(result) == {"Oslo": "1", "Lima": "2"}
 
 
 def test_flags_make_csv_of_standard_input_with_a_field():
-    line = "-m engine_cmd.main mr run wordcount - --field b --csv-columns a,b --top 1 --on inline"
-    done = subprocess.run(
-        [sys.executable, *line.split()],
-        input=b"x,y\nx,y\n",
-        capture_output=True,
-        check=True,
-    )
+    line = engine_command("mr", "run", "wordcount", "-", "--top", 1, "--on", "inline")
+    line += ["--field", "b", "--csv-columns", "a,b"]
+    done = subprocess.run(line, input=b"x,y\nx,y\n", capture_output=True, check=True)
     assert (done.stdout.splitlines()[-1], done.stderr) == (b"2  y", b"")
 
 

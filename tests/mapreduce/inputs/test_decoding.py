@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import bz2
 import gzip
-import io
 import lzma
 import os
 import re
 import sys
-import zipfile
 from collections.abc import Callable
-from importlib import import_module
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import compress, zip_of
 from mapreduce.input_jobs import entry_of, reader_of, records_in
 
 from engine.errors import JobFailed, UsageError
@@ -40,19 +38,6 @@ class Files(Job):
 
 class Native(Job):
     native = "words"
-
-
-def zipped(**members: bytes) -> bytes:
-    file = io.BytesIO()
-    with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
-        for name, data in members.items():
-            archive.writestr(name, data)
-    return file.getvalue()
-
-
-def zstd(data: bytes) -> bytes:
-    module = import_module(ZSTD_MODULE)
-    return module.compress(data, options={module.CompressionParameter.checksum_flag: 1})
 
 
 def save(folder: Path, data: bytes, name: str = "a.txt") -> InputFile:
@@ -101,11 +86,11 @@ SAVED: dict[str, bytes] = {
     "bzip2": bz2.compress(CLEAN),
     "xz": lzma.compress(CLEAN),
     "lzma": lzma.compress(CLEAN, format=lzma.FORMAT_ALONE),
-    "zstd": zstd(CLEAN),
-    "zstd, several frames": zstd(CLEAN[:9]) + zstd(CLEAN[9:]),
-    "zip": zipped(a=CLEAN),
-    "zip of UTF-16": zipped(a=TEXT.encode("utf-16")),
-    "zip from macOS": zipped(**{"a.txt": CLEAN, "__MACOSX/._a.txt": b"\0\5\26\7"}),
+    "zstd": compress(CLEAN, "zst"),
+    "zstd, several frames": compress(CLEAN[:9], "zst") + compress(CLEAN[9:], "zst"),
+    "zip": zip_of([("a", CLEAN)]),
+    "zip of UTF-16": zip_of([("a", TEXT.encode("utf-16"))]),
+    "zip from macOS": zip_of([("a.txt", CLEAN), ("__MACOSX/._a.txt", b"\0\5\26\7")]),
 }
 
 
@@ -196,10 +181,10 @@ def test_unknown_encoding_is_refused_with_a_suggestion(name: str, suggested: str
 OFFICE = "[Content_Types].xml"
 REFUSED: dict[str, bytes] = {
     "PDF": b"%PDF-1.7\n%\xe2\xe3\xcf\xd3\n",
-    "Word": zipped(**{OFFICE: b"", "word/document.xml": b""}),
-    "Excel workbook.* CSV": zipped(**{OFFICE: b"", "xl/workbook.xml": b""}),
-    "e-book": zipped(mimetype=b"application/epub+zip", a=b""),
-    "OpenDocument": zipped(mimetype=b"application/vnd.oasis.opendocument.text"),
+    "Word": zip_of([(OFFICE, b""), ("word/document.xml", b"")]),
+    "Excel workbook.* CSV": zip_of([(OFFICE, b""), ("xl/workbook.xml", b"")]),
+    "e-book": zip_of([("mimetype", b"application/epub+zip"), ("a", b"")]),
+    "OpenDocument": zip_of([("mimetype", b"application/vnd.oasis.opendocument.text")]),
     r"\.doc": b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1" + bytes(99),
     "7-Zip": b"7z\xbc\xaf\x27\x1c\0\4",
     "more than 4 times": gzip.compress(gzip.compress(gzip.compress(gzip.compress(SAVED["gzip"])))),

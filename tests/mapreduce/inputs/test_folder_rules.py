@@ -4,6 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import write
 from mapreduce.input_jobs import leave_killed_job, records, request
 
 from engine.errors import NotFoundError, UsageError
@@ -29,9 +30,7 @@ TABLES = {
 
 def make(folder, *names):
     for name in names:
-        path = Path(folder, name)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(f"{path.name}\n")
+        write(f"{folder}/{name}", f"{Path(name).name}\n")
 
 
 def found(*inputs):

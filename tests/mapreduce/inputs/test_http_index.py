@@ -7,8 +7,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from mapreduce.remote_jobs import job_process
-from mapreduce.web_servers import Answer, real_server, scripted_server
+from mapreduce.web_servers import Answer, real_server
 
 NO_LENGTH = {"Content-Length": None}
 UUID = "0f8fad5b-d9cb-469f-a165-70867728950e"
@@ -18,18 +17,6 @@ NAMES = [
     *("a#b.txt", "a[1].txt", "a;b,c=d@e.txt", "<b>.txt", "&amp;.txt", "a::b.txt", "x" * 120),
     *("_day=1/part 0.txt", "a b/c:d/e.txt"),
 ]
-
-
-@pytest.fixture(scope="module")
-def jobs(tmp_path_factory):
-    with job_process(tmp_path_factory.mktemp("home")) as process:
-        yield process
-
-
-@pytest.fixture
-def web():
-    with scripted_server() as server:
-        yield server
 
 
 @pytest.mark.parametrize("program", ["nginx", "apache2", "caddy"])

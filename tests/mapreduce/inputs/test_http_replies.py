@@ -13,8 +13,15 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from mapreduce.remote_jobs import environment, job_process
-from mapreduce.web_servers import Answer, part_of, scripted_server, with_ranges
+from mapreduce.corpora import parquet_of
+from mapreduce.remote_jobs import environment
+from mapreduce.web_servers import (
+    Answer,
+    ScriptedServer,
+    part_of,
+    serving,
+    with_ranges,
+)
 from support import import_or_skip, run
 
 from engine.mapreduce.inputs.remote.url_names import path_of_url, query_digest
@@ -27,18 +34,6 @@ TAG = {"ETag": '"1"'}
 NO_LENGTH = {"Content-Length": None}
 CHUNKED = {"Transfer-Encoding": "chunked", **NO_LENGTH}
 CHANGED = "changed while the job ran"
-
-
-@pytest.fixture(scope="module")
-def jobs(tmp_path_factory):
-    with job_process(tmp_path_factory.mktemp("home")) as process:
-        yield process
-
-
-@pytest.fixture
-def web():
-    with scripted_server() as server:
-        yield server
 
 
 def assert_whole(outcome, lines=LINES) -> None:
@@ -216,7 +211,6 @@ print(list(result), result.summary.deaths)
 
 
 def test_worker_that_waits_for_a_server_is_not_hung(web):
-    import_or_skip("fsspec", "remote")
     lease = 4  # the subject: shorter than the pause, and longer than a stall of the worker
     refusals = {"/7": Answer(status=429, headers={"Retry-After": 1.5 * lease})}
     line = Answer(b"line\n", 200, TAG)
@@ -244,7 +238,7 @@ def test_redirect_is_followed_as_it_is_written(jobs, web, location, target):
 
 
 def test_login_follows_a_redirect_only_to_the_same_server(jobs, web):
-    with scripted_server() as other:
+    with serving(ScriptedServer()) as other:
         places = {"/a": "/b", "/b": f"{web.url}/c", "/c": f"{other.url}/d"}
         web.answer = lambda request: Answer(b"", 307, {"Location": places[request.target]})
         other.answer = lambda _: Answer(TEXT)
@@ -331,9 +325,7 @@ def test_tasks_without_a_common_scratch_folder_notice_another_content(jobs, web,
 
 
 def test_parquet_is_read_with_a_new_version_for_each_range(jobs, web):
-    arrow, parquet = (import_or_skip(name, "parquet") for name in ("pyarrow", "pyarrow.parquet"))
-    parquet.write_table(arrow.table({"a": LINES}), "a", row_group_size=1000, compression="none")
-    data, numbers = Path("a").read_bytes(), count()
+    data, numbers = parquet_of({"a": LINES}, row_group_size=1000, compression="none"), count()
 
     def answer(request):
         return with_ranges(request, data, {"ETag": max(0, next(numbers) - 3)})

@@ -20,10 +20,7 @@ from engine.errors import UsageError
 from engine.mapreduce import JoinJob
 from engine.mapreduce.outputs.output_reader import read_output
 
-
-@pytest.fixture(autouse=True)
-def arrow():
-    return import_or_skip("pyarrow", "parquet")
+arrow = import_or_skip("pyarrow", "parquet")
 
 
 def test_examples_of_the_manual(capsys):
@@ -43,7 +40,7 @@ def test_int96_timestamps_keep_their_century(store_schema):
     assert run_rows(save_table("a.parquet", columns, **options)) == rows
 
 
-def test_nanoseconds_are_cut_wherever_they_are(arrow):
+def test_nanoseconds_are_cut_wherever_they_are():
     nanos, moment = arrow.timestamp("ns"), datetime(1970, 1, 1, 0, 0, 1, 1)
     cases = [
         (nanos, -1, datetime(1969, 12, 31, 23, 59, 59, 999_999)),
@@ -75,7 +72,7 @@ def test_rows_are_those_of_the_row_groups_whatever_the_footer_says(claimed):
     assert counts(path, field="w") == dict.fromkeys(words, 1200)
 
 
-def test_empty_row_groups_are_passed_over(arrow):
+def test_empty_row_groups_are_passed_over():
     table = arrow.table({"n": range(30_000)})
     with import_or_skip("pyarrow.parquet", "parquet").ParquetWriter("a.parquet", table.schema) as w:
         for part in (table[:0], table[:20_000], table[:0], table[20_000:], table[:0]):
@@ -83,7 +80,7 @@ def test_empty_row_groups_are_passed_over(arrow):
     assert run_rows("a.parquet", split_bytes=1) == table.to_pylist()
 
 
-def test_columns_with_one_name_are_numbered(arrow):
+def test_columns_with_one_name_are_numbered():
     table = arrow.table([[1], [2], [3]], ["a", "a", "a_2"])
     assert run_rows(save_table("a.parquet", table)) == [{"a": 1, "a_3": 2, "a_2": 3}]
 
@@ -99,7 +96,7 @@ def uses_of_map(prices):
     return as_dict, as_pairs, tests, json.dumps(deepcopy(prices)), isinstance(prices, dict)
 
 
-def test_map_is_a_dict_and_a_list_of_pairs_in_map_and_in_reduce(arrow):
+def test_map_is_a_dict_and_a_list_of_pairs_in_map_and_in_reduce():
     def reduce(self, key, rows):
         yield key, uses_of_map(rows[0]["m"])
 
@@ -118,7 +115,7 @@ def test_map_is_a_dict_and_a_list_of_pairs_in_map_and_in_reduce(arrow):
     assert plain == row["m"] == pairs
 
 
-def test_maps_can_be_sorted_and_hashed_in_reduce_like_tuples_of_pairs(arrow):
+def test_maps_can_be_sorted_and_hashed_in_reduce_like_tuples_of_pairs():
     def map_(self, document, row):
         yield "", row["m"]
 
@@ -133,14 +130,14 @@ def test_maps_can_be_sorted_and_hashed_in_reduce_like_tuples_of_pairs(arrow):
     assert list(read_output("out")) == [([a, b, b], (b, 2))]
 
 
-def test_map_of_structs_with_a_field_of_nulls_is_read(arrow):
+def test_map_of_structs_with_a_field_of_nulls_is_read():
     kind = arrow.map_(arrow.string(), arrow.struct([("a", arrow.null())]))
     maps = [[(key, {"a": None}) for key in "abc"], None, [("d", None)]] * 3
     rows = run_rows(save_table("a.parquet", {"m": arrow.array(maps, kind)}))
     assert [row["m"] for row in rows] == maps
 
 
-def test_keys_of_maps_may_be_numbers_repeated_or_nested(arrow):
+def test_keys_of_maps_may_be_numbers_repeated_or_nested():
     def column(key_type, pairs):
         return arrow.array([pairs], arrow.map_(key_type, arrow.string()))
 
@@ -202,7 +199,7 @@ def test_text_that_begins_like_an_encrypted_file_is_not_called_one():
 # --- parquet_columns -----------------------------------------------------------------------------
 
 
-def test_only_named_columns_are_decoded_and_in_their_order(arrow):
+def test_only_named_columns_are_decoded_and_in_their_order():
     beyond_python = arrow.array([10**8], arrow.date32())
     nested = arrow.StructArray.from_arrays([arrow.array([date.min]), beyond_python], ["a", "b"])
     path = save_table("a.parquet", {"bad": beyond_python, "x.y": [1], "s": nested, "n": [2]})
@@ -221,7 +218,7 @@ def test_column_that_only_some_files_have_is_none_in_the_others():
     assert run_rows(write("in.tar", tar_of(members)), parquet_columns=["new"]) == expected
 
 
-def test_join_names_the_columns_of_both_tables_even_of_an_empty_one(arrow):
+def test_join_names_the_columns_of_both_tables_even_of_an_empty_one():
     class Join(JoinJob):
         records, left_input, how = "parquet", "left.parquet", "right"
 

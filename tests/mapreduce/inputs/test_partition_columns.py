@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 from mapreduce.corpora import counts, write
 from mapreduce.parquet_jobs import run_rows, save_table
+from mapreduce.web_servers import serving
 from support import import_or_skip
 
 from engine.errors import UsageError
@@ -53,14 +53,8 @@ def test_folders_of_a_url_are_columns(monkeypatch):
     import_or_skip("fsspec", "remote")
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     handler = partial(SimpleHTTPRequestHandler, directory=save_dataset())
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.02,))
-        thread.start()
-        try:
-            assert with_partitions(f"http://127.0.0.1:{server.server_port}/") == ROWS
-        finally:
-            server.shutdown()
-            thread.join()
+    with serving(ThreadingHTTPServer(("127.0.0.1", 0), handler)) as server:
+        assert with_partitions(f"http://127.0.0.1:{server.server_port}/") == ROWS
 
 
 def test_value_in_the_file_and_the_inner_folder_have_precedence():

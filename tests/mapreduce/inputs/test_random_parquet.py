@@ -13,33 +13,29 @@ from mapreduce.outputs.test_parquet_output import column_of
 from mapreduce.parquet_jobs import output_table, run_rows, save_table
 from support import ci_or_full, import_or_skip
 
+arrow = import_or_skip("pyarrow", "parquet")
 SEEDS = range(ci_or_full(10, 1000))
 TEXTS = ["", "a", "NO", "é€😀", "6", "two\nlines", "\0", "x" * 300]
 FLOATS = [0.0, -0.0, 0.5, 6.0, 0.1, 1e300, 1e-30, math.inf, math.nan]
 INTEGERS = [0, 6, -1, 2**53 + 1, 2**60, -(2**63), 2**64 + 1, 10**25 + 1]
 
 
-@pytest.fixture(autouse=True)
-def arrow():
-    return import_or_skip("pyarrow", "parquet")
-
-
 class Tables:
     """Makes a random table. That of the same seed with the unit "us" has its nanoseconds cut."""
 
-    def __init__(self, arrow, seed: int, unit: str) -> None:
-        self.arrow, self.rng, self.unit = arrow, Random(seed), unit
+    def __init__(self, seed: int, unit: str) -> None:
+        self.rng, self.unit = Random(seed), unit
 
     def table(self):
         rows = self.rng.choice([1, 2, 30, 200])
-        columns = {"n": self.arrow.array(range(rows))}
+        columns = {"n": arrow.array(range(rows))}
         for name in self.rng.sample(["a", "b c", "é", "key", "x.y", "D"], self.rng.randint(1, 5)):
             kind, make = self.nullable(*self.any_type(3))
-            columns[name] = self.arrow.array([make() for _ in range(rows)], kind)
+            columns[name] = arrow.array([make() for _ in range(rows)], kind)
         if self.rng.random() < 0.3:
-            columns["category"] = self.arrow.array(self.rng.choices(TEXTS, k=rows))
+            columns["category"] = arrow.array(self.rng.choices(TEXTS, k=rows))
             columns["category"] = columns["category"].dictionary_encode()
-        return self.arrow.table(columns)
+        return arrow.table(columns)
 
     def nullable(self, kind, make):
         share = self.rng.choice([0, 0, 0.1, 0.5, 0.95])
@@ -47,7 +43,7 @@ class Tables:
 
     def any_type(self, depth: int):
         """Return a type, and a function that returns a value of it."""
-        arrow, rng = self.arrow, self.rng
+        rng = self.rng
         shape = rng.choice(["scalar", "scalar", "list", "struct", "map"]) if depth else "scalar"
         if shape == "scalar":
             return rng.choice(self.scalar_types())
@@ -72,7 +68,7 @@ class Tables:
         ]
 
     def scalar_types(self):
-        arrow, rng, unit = self.arrow, self.rng, self.unit
+        rng, unit = self.rng, self.unit
 
         def between(low, high):
             return lambda: rng.choice([low, high, rng.randint(low, high), rng.randint(0, 9)])
@@ -140,11 +136,11 @@ def comparable(value):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_table_reaches_map_and_the_output_as_pyarrow_reads_it(arrow, seed, monkeypatch):
+def test_random_table_reaches_map_and_the_output_as_pyarrow_reads_it(seed, monkeypatch):
     rng = Random(seed)
     options, parquet = writer_options(rng), import_or_skip("pyarrow.parquet", "parquet")
     for unit in ("ns", "us"):
-        save_table(f"{unit}.parquet", Tables(arrow, seed, unit).table(), **options)
+        save_table(f"{unit}.parquet", Tables(seed, unit).table(), **options)
     table = parquet.ParquetFile("us.parquet", coerce_int96_timestamp_unit="us").read()
     # Without the schema of Arrow, a duration is an integer in its own unit.
     path = "ns.parquet" if options["store_schema"] else "us.parquet"

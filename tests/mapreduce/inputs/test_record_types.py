@@ -21,6 +21,7 @@ from mapreduce.input_jobs import (
     records_in,
     request,
 )
+from mapreduce.parquet_jobs import save_table
 from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
@@ -100,25 +101,19 @@ def test_pairs_and_texts_are_not_mistaken_for_each_other():
 # --- Parquet -------------------------------------------------------------------------------------
 
 
-def save_parquet(columns: dict, **options) -> str:
-    pyarrow = import_or_skip("pyarrow", "parquet")
-    import_or_skip("pyarrow.parquet", "parquet").write_table(
-        pyarrow.table(columns), "a.parquet", **options
-    )
-    return "a.parquet"
-
-
 def test_parquet_rows_are_dicts_of_python_values():
     pyarrow = import_or_skip("pyarrow", "parquet")
     moment = datetime.datetime(2020, 1, 2, 3, 4, 5, 6)
     row = {"n": None, "d": decimal.Decimal("1.5"), "s": {"a": 1}, "t": moment}
     columns = {name: [value] for name, value in row.items()}
-    path = save_parquet(columns | {"t": pyarrow.array([moment], pyarrow.timestamp("ns"))})
+    path = save_table(
+        "a.parquet", columns | {"t": pyarrow.array([moment], pyarrow.timestamp("ns"))}
+    )
     (found,) = records_in(Collect(), range_blocks(Collect(), path, 0, Path(path).stat().st_size))
     assert found == row
     assert type(found["t"]) is datetime.datetime
     assert records(path, write("b.parquet.gz", gzip.compress(Path(path).read_bytes()))) == [row] * 2
-    assert records(save_parquet({"a": pyarrow.array([], pyarrow.int8())})) == []
+    assert records(save_table("a.parquet", {"a": pyarrow.array([], pyarrow.int8())})) == []
 
 
 @pytest.mark.parametrize("group_rows", [150, 7000, 20_000])
@@ -126,7 +121,7 @@ def test_parquet_rows_are_dicts_of_python_values():
 def test_parquet_splits_are_small_and_can_be_read_in_any_order(group_rows, distinct):
     rows = [{"n": n * distinct // 20_000, "text": "x" * 500} for n in range(20_000)]
     columns = {name: [row[name] for row in rows] for name in rows[0]}
-    path, job = save_parquet(columns, row_group_size=group_rows), Collect()
+    path, job = save_table("a.parquet", columns, row_group_size=group_rows), Collect()
     spans = list(pairwise([0, *reader_of(job).cut(entry_of(path), 64 << 10)]))
     documents = reader_of(job)
 
@@ -145,7 +140,7 @@ def test_parquet_splits_are_small_and_can_be_read_in_any_order(group_rows, disti
 
 
 def test_large_row_group_is_decoded_once(monkeypatch):
-    path, opened = save_parquet({"n": range(30_000)}), []
+    path, opened = save_table("a.parquet", {"n": range(30_000)}), []
     open_group = parquet_records._Cursor._open_group
     monkeypatch.setattr(
         parquet_records._Cursor, "_open_group", lambda *given: opened.append(open_group(*given))
@@ -156,7 +151,7 @@ def test_large_row_group_is_decoded_once(monkeypatch):
 
 def test_parquet_errors_name_the_file_and_the_remedy(monkeypatch):
     pyarrow = import_or_skip("pyarrow", "parquet")
-    path = save_parquet({"day": pyarrow.array([0, 10**8], pyarrow.date32())})
+    path = save_table("a.parquet", {"day": pyarrow.array([0, 10**8], pyarrow.date32())})
     with pytest.raises(JobFailed, match=r"row 2 of \S+a.parquet .* cannot represent"):
         records(path)
     assert records(path, skip_bad=1) == [{"day": datetime.date(1970, 1, 1)}]

@@ -7,15 +7,11 @@ from forking.
 from __future__ import annotations
 
 import gzip
-import io
 import json
 import os
 import random
 import sys
-import tarfile
-import threading
 import time
-import zipfile
 from base64 import b64encode
 from contextlib import suppress
 from functools import cache
@@ -24,7 +20,9 @@ from pathlib import Path
 
 import pytest
 from mapreduce import input_jobs
+from mapreduce.corpora import parquet_of, tar_of, write, zip_of
 from mapreduce.input_jobs import collected
+from mapreduce.web_servers import serving
 from s3_server import s3_server
 from support import ci_or_full, engine, eventually, import_or_skip, in_soak, run
 
@@ -101,25 +99,18 @@ class Handler(SimpleHTTPRequestHandler):
 @pytest.fixture
 def web():
     import_or_skip("fsspec", "remote")
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Handler)) as server:
         server.daemon_threads = False
         server.downloads, server.url = [], f"http://127.0.0.1:{server.server_port}"
         server.sizes, server.broken, server.halfway = [], set(), lambda: None
         server.socket.listen(64)
-        thread = threading.Thread(target=server.serve_forever, args=(0.02,))
-        thread.start()
         yield server
-        server.shutdown()
-        thread.join()
 
 
 def publish(files: dict[str, bytes]) -> None:
     for name, data in files.items():
-        Path("site", name).parent.mkdir(parents=True, exist_ok=True)
-        Path("site", name).write_bytes(data)
-        os.utime(
-            Path("site", name), (1e9, 1e9)
-        )  # a time of this second might be the server's clock
+        # A time of this second might be the server's clock.
+        os.utime(write(f"site/{name}", data), (1e9, 1e9))
 
 
 def collect(*arguments: str) -> list:
@@ -188,24 +179,15 @@ def test_files_folders_and_patterns_are_read_over_http(web):
 @cache
 def corpus() -> dict[str, bytes]:
     """Return large files of each kind, and enough small ones for batches."""
-    arrow, parquet = (import_or_skip(name, "parquet") for name in ("pyarrow", "pyarrow.parquet"))
     rng = random.Random(1)
     lines = [rng.randbytes(200).hex() for _ in range(3000)]
     text = "".join(f"{line}\n" for line in lines).encode()
-    tar, zipped, table = io.BytesIO(), io.BytesIO(), io.BytesIO()
-    with tarfile.open(fileobj=tar, mode="w") as archive:
-        for name in ("one.txt", "two.txt"):
-            member = tarfile.TarInfo(name)
-            member.size = len(text)
-            archive.addfile(member, io.BytesIO(text))
-    with zipfile.ZipFile(zipped, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as outer:
-        outer.writestr("books.tar", tar.getvalue())
-    parquet.write_table(arrow.table({"text": lines}), table, row_group_size=1000)
+    tar = tar_of([("one.txt", text), ("two.txt", text)], "pax")
     return {
         "a.txt": text,
         "b.txt.gz": gzip.compress(text, 1),
-        "c.tar.zip": zipped.getvalue(),
-        "d.parquet": table.getvalue(),
+        "c.tar.zip": zip_of([("books.tar", tar)]),
+        "d.parquet": parquet_of({"text": lines}, row_group_size=1000),
         **{f"small/{number:03}.txt": b"%d\n" % number for number in range(SMALL_FILES)},
     }
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, quote, unquote
 
 import pytest
 from mapreduce.remote_jobs import job_process
-from mapreduce.web_servers import Answer, scripted_server, with_ranges
+from mapreduce.web_servers import Answer, ScriptedServer, serving, with_ranges
 from support import import_or_skip
 
 TIME = "Sun, 09 Sep 2001 01:46:40 GMT"
@@ -64,7 +64,7 @@ class Bucket(dict):
 @pytest.fixture(scope="module")
 def server():
     import_or_skip("s3fs", "remote")
-    with scripted_server() as started:
+    with serving(ScriptedServer()) as started:
         yield started
 
 

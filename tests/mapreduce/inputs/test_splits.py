@@ -11,6 +11,7 @@ from itertools import islice
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from mapreduce.corpora import write
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
 from engine.mapreduce import manifest
@@ -33,23 +34,15 @@ from engine.mapreduce.planner import make_plan
 def test_directories_are_sorted_and_hidden_files_left_out(tmp_path):
     hidden = (".hidden", "_SOURCE.json", ".git/d.txt", "a.txt~", "~$a.txt", "Desktop.ini")
     for name in ("b.txt", "a.txt", "deep/c.txt", *hidden):
-        path = tmp_path / name
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(name)
+        write(name, name)
     found = find_inputs([str(tmp_path)])
-    assert [os.path.relpath(entry.path, tmp_path) for entry in found] == [
-        "a.txt",
-        "b.txt",
-        "deep/c.txt",
-    ]
+    assert [os.path.relpath(entry.path) for entry in found] == ["a.txt", "b.txt", "deep/c.txt"]
     assert next(iter(found)).size == 5
 
 
 def test_links_are_followed_once_without_cycles(tmp_path):
-    (tmp_path / "in").mkdir()
-    (tmp_path / "elsewhere").mkdir()
-    (tmp_path / "elsewhere" / "b.txt").write_text("b")
-    (tmp_path / "in" / "a.txt").write_text("a")
+    write("elsewhere/b.txt", "b")
+    write("in/a.txt", "a")
     (tmp_path / "in" / "latest").symlink_to(tmp_path / "in" / "a.txt")
     (tmp_path / "in" / "more").symlink_to(tmp_path / "elsewhere")
     (tmp_path / "in" / "up").symlink_to(tmp_path / "in")

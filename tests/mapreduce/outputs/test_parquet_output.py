@@ -18,13 +18,9 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, Pipeline, run
 from engine.mapreduce.outputs.output_reader import read_output
 
+arrow = import_or_skip("pyarrow", "parquet")
 LARGE = 2**53 + 1
 EAST = timezone(timedelta(hours=2))
-
-
-@pytest.fixture(autouse=True)
-def arrow():
-    return import_or_skip("pyarrow", "parquet")
 
 
 def column_of(values, files=None, **attributes):
@@ -116,7 +112,7 @@ def test_job_that_is_killed_while_it_publishes_widens_from_the_same_rows(point, 
 # --- structs and maps ----------------------------------------------------------------------------
 
 
-def save_nested(arrow):
+def save_nested():
     prices = arrow.map_(arrow.string(), arrow.int64())
     place = arrow.struct([("city", arrow.string()), ("prices", prices)])
     columns = {
@@ -144,19 +140,19 @@ class TwoSteps(Pipeline):
 
 
 @pytest.mark.parametrize("job", [ById, TwoSteps])
-def test_structs_and_maps_of_an_input_survive_on_workers(arrow, job):
-    table = save_nested(arrow)
+def test_structs_and_maps_of_an_input_survive_on_workers(job):
+    table = save_nested()
     run(job, "a.parquet", out="out", output_format="parquet", reducers=3, on="local", workers=2)
     assert output_table().equals(table)
     first = next(row for row in read_output("out") if row["n"] == 1)
     assert first["s"][0]["prices"]["n"] == 2
 
 
-def test_map_is_one_value_and_an_object_in_json(arrow):
+def test_map_is_one_value_and_an_object_in_json():
     def reduce(self, key, rows):
         yield key, rows[0]["m"]
 
-    save_nested(arrow)
+    save_nested()
     run_rows("a.parquet", form="jsonl", reduce=reduce)
     assert list(read_output("out")) == [{"key": 1, "value": {"tea": 1}}, {"key": 2, "value": {}}]
     run_rows("a.parquet", form="parquet", reduce=reduce, output_columns=("n", "tea"))
@@ -225,8 +221,8 @@ def test_time_that_is_declared_as_text_is_written_for_readers_without_times():
     assert column.to_pylist() == ["01:02:03"]
 
 
-def test_empty_table_keeps_its_declared_columns(arrow):
-    empty = save_nested(arrow).select(["n", "m"])[:0]
+def test_empty_table_keeps_its_declared_columns():
+    empty = save_nested().select(["n", "m"])[:0]
     attributes = {"output_columns": {"n": int, "m": dict[str, int]}, "parquet_structs": True}
     run_rows(save_table("a.parquet", empty), form="parquet", reducers=2, **attributes)
     assert output_table().equals(empty)

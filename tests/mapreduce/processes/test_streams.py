@@ -4,14 +4,11 @@ A job must end with the bytes of a run without faults, which are compared with p
 """
 
 import gzip
-import io
 import itertools
 import json
 import random
 import signal
-import tarfile
 import time
-import zipfile
 from collections import Counter, defaultdict
 from functools import cache
 from zlib import crc32
@@ -19,6 +16,7 @@ from zlib import crc32
 import psutil
 import pytest
 from harness import APPS, digest, merged, programs, until
+from mapreduce.corpora import tar_of, write, zip_of
 from support import ci_or_full, is_running
 
 from engine.mapreduce import client
@@ -54,14 +52,9 @@ def books(poisoned=False):
 def write_inputs(folder, lines):
     """Write the same books as a folder, as an archive and as one compressed file."""
     texts = {name: "".join(f"{line}\n" for line in book).encode() for name, book in lines.items()}
-    (folder / FOLDER).mkdir()
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w") as archive:
-        for name, text in texts.items():
-            (folder / FOLDER / name).write_bytes(text)
-            archive.add(folder / FOLDER / name, name)
-    with zipfile.ZipFile(folder / STREAMS[1], "w", zipfile.ZIP_DEFLATED, compresslevel=1) as outer:
-        outer.writestr("books.tar", packed.getvalue())
+    for name, text in texts.items():
+        write(folder / FOLDER / name, text)
+    (folder / STREAMS[1]).write_bytes(zip_of([("books.tar", tar_of(list(texts.items()), "pax"))]))
     (folder / STREAMS[0]).write_bytes(gzip.compress(b"".join(texts.values()), 1))
     return folder
 
