@@ -7,7 +7,7 @@ import pytest
 from code_rules import ROOT
 from raw_redis_client import require_program
 from redis_packages import interpreter
-from support import ci_or_full, import_or_skip, run
+from support import import_or_skip, in_soak, run
 
 from engine.bench.machine import IN_MEMORY, filesystem
 
@@ -68,10 +68,7 @@ def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
     assert all(goal["value"] > 0 for goal in goals if goal["at_least"])
 
 
-soak_only = pytest.mark.skipif(ci_or_full(True, False), reason="only in a soak")
-
-
-@soak_only
+@in_soak
 def test_gateway_is_compared_with_the_native_load(results_of):
     require_program("redis-benchmark")
     rows = results_of("gateway", *SHORT)["gateway"]

@@ -5,9 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from typing import Any
+from contextlib import closing
 
 import pytest
 from support import eventually
@@ -15,15 +13,6 @@ from support import eventually
 from engine.errors import DamagedData
 from engine.runtime.background_thread import BackgroundThread
 from engine.sansio import Job, JobFinished
-
-
-@contextmanager
-def working(work: Callable[[Any], Any]) -> Iterator[BackgroundThread]:
-    worker = BackgroundThread(work)
-    try:
-        yield worker
-    finally:
-        worker.close()
 
 
 def collect_results(worker: BackgroundThread, count: int) -> list[JobFinished]:
@@ -45,7 +34,7 @@ def test_jobs_are_done_one_after_another_in_order() -> None:
         threads.add(threading.current_thread().name)
         return what * 2
 
-    with working(work) as worker:
+    with closing(BackgroundThread(work)) as worker:
         for number in range(50):
             worker.submit(Job(-number, number))
         assert collect_results(worker, 50) == [
@@ -56,13 +45,13 @@ def test_jobs_are_done_one_after_another_in_order() -> None:
 
 def test_thread_starts_with_first_job() -> None:
     before = threading.active_count()
-    with working(str) as worker:
+    with closing(BackgroundThread(str)) as worker:
         assert threading.active_count() == before
         assert worker.results() == []
 
 
 def test_descriptor_is_readable_when_results_exist() -> None:
-    with working(str) as worker:
+    with closing(BackgroundThread(str)) as worker:
         (fd,) = worker.pollables()
         os.set_blocking(fd, False)
         with pytest.raises(BlockingIOError):
@@ -94,7 +83,7 @@ def test_damaged_data_and_full_disk_fail_only_that_job(error: Exception) -> None
             raise error
         return "done"
 
-    with working(work) as worker:
+    with closing(BackgroundThread(work)) as worker:
         worker.submit(Job(1, True))
         worker.submit(Job(2, False))
         assert collect_results(worker, 2) == [
@@ -113,7 +102,7 @@ def test_unexpected_error_is_raised_every_time(error: Exception) -> None:
         done.append(what)
         raise error
 
-    with working(work) as worker:
+    with closing(BackgroundThread(work)) as worker:
         worker.submit(Job(1, 1))
         worker.submit(Job(2, 2))
         with pytest.raises(type(error)) as caught:

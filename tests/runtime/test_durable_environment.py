@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -34,11 +35,8 @@ def entry(body: bytes) -> Entry:
 @pytest.fixture
 def environment(tmp_path: Path) -> Iterator[DurableEnvironment]:
     log, folder = open_environment(tmp_path)
-    made = DurableEnvironment(log, folder, lambda work: work + 1)
-    try:
+    with closing(DurableEnvironment(log, folder, lambda work: work + 1)) as made:
         yield made
-    finally:
-        made.close()
 
 
 def poll_until(environment: DurableEnvironment, kind: type, count: int = 1) -> list[Any]:
@@ -67,12 +65,9 @@ def test_write_groups_are_synced_in_order(environment: DurableEnvironment, tmp_p
     assert tickets == sorted(set(tickets))
     environment.close()
     log, folder = open_environment(tmp_path)
-    try:
+    with closing(folder), closing(log):
         found = log.recovered[1]
         assert (found.term, len(found.terms)) == (1, 38)
-    finally:
-        log.close()
-        folder.close()
 
 
 def test_synced_events_precede_messages(environment: DurableEnvironment) -> None:
@@ -156,6 +151,5 @@ def test_close_syncs_written_records(tmp_path: Path) -> None:
     environment.close()
     assert environment._fsync_thread is not None
     log, folder = open_environment(tmp_path)
-    assert (log.recovered[1].term, log.recovered[1].vote) == (5, 2)
-    log.close()
-    folder.close()
+    with closing(folder), closing(log):
+        assert (log.recovered[1].term, log.recovered[1].vote) == (5, 2)

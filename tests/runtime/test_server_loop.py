@@ -76,9 +76,7 @@ class Program:
 
     def read_line(self, where: str) -> str:
         """Return the next line of output."""
-        stream: Any = getattr(self.process, where)
-        line: str = stream.readline()
-        return line
+        return getattr(self.process, where).readline()
 
     def wait_for_exit(self) -> tuple[int, str, str]:
         out, err = self.process.communicate()
@@ -211,14 +209,13 @@ class FakeEnvironment:
             self._third()
 
 
-@pytest.fixture
-def frozen() -> Iterator[None]:
-    """Unfreeze the objects that `run` has frozen."""
+@pytest.fixture(autouse=True)
+def nothing_stays_frozen() -> Iterator[None]:
+    """Unfreeze the objects that `run` and `GcControl` have frozen."""
     yield
     gc.unfreeze()
 
 
-@pytest.mark.usefixtures("frozen")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
 def test_signal_handlers_are_restored_after_loop(
     number: int, capfd: pytest.CaptureFixture[str]
@@ -232,7 +229,6 @@ def test_signal_handlers_are_restored_after_loop(
     assert tuple(capfd.readouterr()) == ("", "engine: this is served at ipc:///here\n")
 
 
-@pytest.mark.usefixtures("frozen")
 def test_signal_handlers_are_restored_after_exception(capsys: pytest.CaptureFixture[str]) -> None:
     before = [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)]
     world = FakeEnvironment(lambda: {}["no"])  # type: ignore[index]
@@ -303,9 +299,3 @@ def test_gc_settings_are_restored() -> None:
         assert gc.get_threshold() != before
     assert gc.get_threshold() == before
     assert gc.callbacks == callbacks
-
-
-@pytest.fixture(autouse=True)
-def _nothing_stays_frozen() -> Iterator[None]:
-    yield
-    gc.unfreeze()

@@ -16,9 +16,18 @@ from support import WATCHDOG, ci_or_full
 
 from engine.kernels import linearizability
 from engine.kernels.linearizability import (
+    APPEND,
+    COMPARE_AND_SET,
+    COMPARE_AND_SET_UNKNOWN,
+    COMPARE_FAILED,
     LINEARIZABLE,
     NOT_LINEARIZABLE,
+    PUT,
+    PUT_UNKNOWN,
+    PUT_VERSION_MISMATCH,
+    READ,
     UNDECIDED,
+    WRITE,
     PrefixTree,
     search_with_callback,
 )
@@ -39,22 +48,22 @@ def after(row: Row, state: Any) -> tuple[bool, Any]:
     """Return the effect of each kind of step. Here a text is its own state, and that of a put is a
     pair."""
     kind, a, b = row
-    if kind == linearizability.READ:
+    if kind == READ:
         return state == a, state
-    if kind == linearizability.WRITE:
+    if kind == WRITE:
         return True, b
-    if kind == linearizability.COMPARE_AND_SET:
+    if kind == COMPARE_AND_SET:
         return state == a, b
-    if kind == linearizability.COMPARE_FAILED:
+    if kind == COMPARE_FAILED:
         return state != a, state
-    if kind == linearizability.COMPARE_AND_SET_UNKNOWN:
+    if kind == COMPARE_AND_SET_UNKNOWN:
         return True, b if state == a else state
     version = state >> 32
-    if kind == linearizability.PUT:
+    if kind == PUT:
         return version == a, b
-    if kind == linearizability.PUT_VERSION_MISMATCH:
+    if kind == PUT_VERSION_MISMATCH:
         return state != 0 and version != a, state
-    assert kind == linearizability.PUT_UNKNOWN
+    assert kind == PUT_UNKNOWN
     return True, b if version == a else state
 
 
@@ -90,39 +99,20 @@ def legal(order: tuple[int, ...], rows: list[Row], initial: int) -> bool:
 
 def random_history(rng: random.Random) -> tuple[list[int], list[int | None], list[Row], int]:
     versions = rng.random() < 0.5
-    kinds = (
-        linearizability.READ,
-        linearizability.WRITE,
-        linearizability.COMPARE_AND_SET,
-        linearizability.COMPARE_FAILED,
-        linearizability.COMPARE_AND_SET_UNKNOWN,
-    )
+    kinds = (READ, WRITE, COMPARE_AND_SET, COMPARE_FAILED, COMPARE_AND_SET_UNKNOWN)
     if versions:
-        kinds = (
-            linearizability.READ,
-            linearizability.PUT,
-            linearizability.PUT_VERSION_MISMATCH,
-            linearizability.PUT_UNKNOWN,
-        )
+        kinds = (READ, PUT, PUT_VERSION_MISMATCH, PUT_UNKNOWN)
     states = [0, 1 << 32, 1 << 32 | 1, 2 << 32, 3 << 32] if versions else [0, 1, 2]
     called, returned, rows = [], [], []
     for _ in range(rng.randint(0, 5)):
         called.append(rng.randrange(12))
         returned.append(None if rng.random() < 0.25 else called[-1] + rng.randrange(8))
         kind, a, b = rng.choice(kinds), rng.choice(states), rng.choice(states)
-        if kind in (
-            linearizability.PUT,
-            linearizability.PUT_UNKNOWN,
-            linearizability.PUT_VERSION_MISMATCH,
-        ):
+        if kind in (PUT, PUT_UNKNOWN, PUT_VERSION_MISMATCH):
             a = rng.randrange(3)
             b = (a + 1) << 32 | rng.randrange(2)
-        elif returned[-1] is None and kind in (
-            linearizability.READ,
-            linearizability.COMPARE_FAILED,
-            linearizability.COMPARE_AND_SET,
-        ):
-            kind = linearizability.COMPARE_AND_SET_UNKNOWN
+        elif returned[-1] is None and kind in (READ, COMPARE_FAILED, COMPARE_AND_SET):
+            kind = COMPARE_AND_SET_UNKNOWN
         rows.append((kind, a, b))
     return called, returned, rows, states[0]
 
@@ -192,8 +182,8 @@ def test_long_texts_that_differ_in_one_byte_have_different_states() -> None:
 
 def test_appends_follow_the_prefix_tree() -> None:
     tree = PrefixTree([b"aab"])
-    read = (linearizability.READ, tree.state_after(0, b"aab"), 0)
-    steps = [(linearizability.APPEND, 1, 0), (linearizability.APPEND, 0, 0), read]
+    read = (READ, tree.state_after(0, b"aab"), 0)
+    steps = [(APPEND, 1, 0), (APPEND, 0, 0), read]
     assert search([0, 0, 9], [5, 5, 9], steps, tree=tree, texts=TEXTS)[4] == [[1, 0, 2]]
     assert search([0, 6, 9], [5, 7, 9], steps, tree=tree, texts=TEXTS)[0] == NOT_LINEARIZABLE
 
@@ -207,29 +197,26 @@ def test_windows_of_any_width(count: int) -> None:
     rng = random.Random(count)
     numbers = list(range(count))
     rng.shuffle(numbers)
-    rows = [(linearizability.COMPARE_AND_SET, number, number + 1) for number in numbers]
+    rows = [(COMPARE_AND_SET, number, number + 1) for number in numbers]
     called, returned = [0] * count, [9] * count
     found = search(called, returned, rows)
     assert found[0] == LINEARIZABLE
     assert [numbers[index] for index in found[4][0]] == list(range(count))
-    rows[numbers.index(count // 2)] = (linearizability.COMPARE_AND_SET, count + 7, 0)
+    rows[numbers.index(count // 2)] = (COMPARE_AND_SET, count + 7, 0)
     assert search(called, returned, rows)[0] == NOT_LINEARIZABLE
 
 
 @pytest.mark.parametrize("count", [1, 63, 64, 65, 130])
 def test_any_number_of_unknown_outcomes(count: int) -> None:
     """Any of the operations may have taken effect, and the last ones must have, in one order."""
-    rows = [
-        (linearizability.COMPARE_AND_SET_UNKNOWN, number, number + 1) for number in range(count)
-    ]
+    rows = [(COMPARE_AND_SET_UNKNOWN, number, number + 1) for number in range(count)]
     called: list[int] = [0] * count
     returned: list[int | None] = [None] * count
-    found = search([*called, 5], [*returned, 6], [*rows, (linearizability.READ, count, 0)])
+    found = search([*called, 5], [*returned, 6], [*rows, (READ, count, 0)])
     assert found[0] == LINEARIZABLE
     assert found[4] == [list(range(count + 1))]
     assert (
-        search([*called, 5], [*returned, 6], [*rows, (linearizability.READ, count + 1, 0)])[0]
-        == NOT_LINEARIZABLE
+        search([*called, 5], [*returned, 6], [*rows, (READ, count + 1, 0)])[0] == NOT_LINEARIZABLE
     )
     assert search(called, returned, rows)[:3] == (LINEARIZABLE, 0, 0), (
         "unknown operations are not needed"
@@ -242,11 +229,8 @@ def test_one_slow_operation_among_many() -> None:
     count = 1000
     called = [0, *range(1, count)]
     returned = [2 * count, *range(1, count)]
-    rows = [
-        (linearizability.WRITE, 0, 7),
-        *((linearizability.WRITE, 0, number % 3) for number in range(1, count)),
-    ]
-    read = (linearizability.READ, 7, 0)
+    rows = [(WRITE, 0, 7), *((WRITE, 0, number % 3) for number in range(1, count))]
+    read = (READ, 7, 0)
     found = search([*called, count + 1], [*returned, count + 2], [*rows, read])
     assert found[0] == LINEARIZABLE
     assert found[4][0][-2:] == [0, count]
@@ -254,13 +238,13 @@ def test_one_slow_operation_among_many() -> None:
 
 @pytest.mark.parametrize("scale", [1, 0.5, 1 << 70])
 def test_times_of_any_size_keep_their_order(scale: Any) -> None:
-    rows = [(linearizability.READ, 1, 0), (linearizability.WRITE, 0, 1)]
+    rows = [(READ, 1, 0), (WRITE, 0, 1)]
     assert search([-scale, 0], [0, None], rows)[0] == LINEARIZABLE
     assert search([-scale, scale], [0, None], rows)[0] == NOT_LINEARIZABLE
 
 
 def test_concurrent_reads_do_not_multiply_configurations() -> None:
-    rows = [(linearizability.READ, 0, 0)] * 40 + [(linearizability.READ, 1, 0)]
+    rows = [(READ, 0, 0)] * 40 + [(READ, 1, 0)]
     for explain in (False, True):
         found = search([0] * 41, [1] * 41, rows, configurations=1000, explain=explain)
         assert (found[0], found[2]) == (NOT_LINEARIZABLE, 40)
@@ -268,9 +252,7 @@ def test_concurrent_reads_do_not_multiply_configurations() -> None:
 
 # --- limits and errors ----------------------------------------------------------------------------
 
-HARD = [(linearizability.WRITE, 0, number) for number in range(25)] + [
-    (linearizability.READ, 99, 0)
-]
+HARD = [(WRITE, 0, number) for number in range(25)] + [(READ, 99, 0)]
 CALLED = [0] * 25 + [1]
 RETURNED = [2] * 25 + [3]
 
@@ -282,7 +264,7 @@ def test_reached_limit_is_undecided(bound: dict[str, int], name: str) -> None:
     found = search(CALLED, RETURNED, HARD, **bound)  # type: ignore[arg-type]
     assert (found[0], found[3], found[4]) == (UNDECIDED, name, [])
     assert found[1 if name == "tries" else 2] == next(iter(bound.values()))
-    assert search([0], [1], [(linearizability.READ, 0, 0)], **bound)[0] == LINEARIZABLE  # type: ignore[arg-type]
+    assert search([0], [1], [(READ, 0, 0)], **bound)[0] == LINEARIZABLE  # type: ignore[arg-type]
 
 
 def test_search_stops_at_its_time_limit() -> None:
@@ -292,7 +274,7 @@ def test_search_stops_at_its_time_limit() -> None:
 
 
 def test_limit_of_one_step_never_accepts_two_operations() -> None:
-    rows = [(linearizability.WRITE, 0, 1), (linearizability.READ, 1, 0)]
+    rows = [(WRITE, 0, 1), (READ, 1, 0)]
     assert search([0, 2], [1, 3], rows, tries=1)[0] == UNDECIDED
     assert search([0, 2], [1, 3], rows, tries=2)[0] == LINEARIZABLE
 
@@ -316,7 +298,7 @@ def test_exception_of_the_model_ends_the_search() -> None:
         (([0], [1], []), "an operation has a step"),
         (([5], [4], [(0, 0, 0)]), "operation 0 returned before"),
         (([0], [1], [(99, 0, 0)]), "99 is not a kind"),
-        (([0], [1], [(linearizability.APPEND, 0, 0)]), "there is no text 0"),
+        (([0], [1], [(APPEND, 0, 0)]), "there is no text 0"),
     ],
 )
 def test_invalid_arguments_are_refused(arguments: Any, why: str) -> None:
@@ -346,14 +328,9 @@ def test_other_threads_run_during_a_search() -> None:
 
 
 def test_longest_orders_are_listed_once() -> None:
-    rows = [
-        (linearizability.WRITE, 0, 1),
-        (linearizability.WRITE, 0, 2),
-        (linearizability.READ, 1, 0),
-        (linearizability.READ, 9, 0),
-    ]
+    rows = [(WRITE, 0, 1), (WRITE, 0, 2), (READ, 1, 0), (READ, 9, 0)]
     _, _, _, _, orders, longest = search([0, 0, 4, 6], [3, 3, 5, 7], rows, explain=True)
     assert orders == [[1, 0, 2]]
     assert longest == {0: 0, 1: 0, 2: 0}
     assert search([0, 0, 4, 6], [3, 3, 5, 7], rows)[4:] == ([], {})
-    assert search([0], [1], [(linearizability.READ, 9, 0)], explain=True)[4:] == ([], {})
+    assert search([0], [1], [(READ, 9, 0)], explain=True)[4:] == ([], {})

@@ -11,21 +11,16 @@ from hypothesis import strategies as st
 
 from engine.corpora import text_model
 from engine.corpora.generate import make_generator, text_arguments
-from engine.kernels.text_generator import BUFFER_BYTES_MIN, WORD_BYTES_MAX
+from engine.kernels.text_generator import BUFFER_BYTES_MIN, WORD_BYTES_MAX, TextGenerator
 
 EXAMPLES = 400 if os.environ.get("ENGINE_DOSE") == "full" else 40
 WORD = re.compile(r"[^\W\d_]+")
-MOST = {"preset": "natural", "script": "latin", "distinct": None, "files": 1}
+USUAL = {"preset": "natural", "script": "latin", "files": 1}
+USUAL |= dict.fromkeys(("distinct", "exponent", "shift", "beta"))
 
 
-def arguments(size, seed=1, **given_ones):
-    chosen = MOST | {"exponent": None, "shift": None, "beta": None} | given_ones
-    return text_arguments(
-        size,
-        seed,
-        *(chosen[name] for name in ("preset", "script", "distinct", "files")),
-        *(chosen[name] for name in ("exponent", "shift", "beta")),
-    )
+def arguments(size, seed=1, **chosen):
+    return text_arguments(size, seed, **USUAL | chosen)
 
 
 def write(generator, size, room=1 << 16):
@@ -130,8 +125,6 @@ def test_frequencies_are_zipf_mandelbrot():
 
 
 def test_too_small_alphabet_raises():
-    from engine.kernels.text_generator import TextGenerator
-
     tiny = {"letters": [(b"a", b"A")], "draw": bytes(256), "accents": b"", "accented": 0}
     with pytest.raises(OverflowError, match="too many for this alphabet"):
         TextGenerator(

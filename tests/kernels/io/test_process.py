@@ -26,9 +26,7 @@ def python(code: str, *arguments: str) -> list[str]:
 
 
 def test_a_title_replaces_the_arguments_and_leaves_the_environment() -> None:
-    ran = run(
-        python(
-            """
+    code = """
 before = dict(os.environ)
 for title in ("engine: a long title that is cut short by nothing", "engine: short"):
     set_title(title)
@@ -37,11 +35,8 @@ for title in ("engine: a long title that is cut short by nothing", "engine: shor
 raw = open("/proc/self/environ", "rb").read()
 assert all(f"{k}={v}".encode() in raw for k, v in before.items()), "the environment is damaged"
 print(sys.argv[1])
-""",
-            "argument",
-        ),
-        cwd=ROOT,
-    )
+"""
+    ran = run(python(code, "argument"), cwd=ROOT)
     assert ran.out.splitlines() == [
         "engine: a long title that is cut short by nothing",
         "engine: a long ",
@@ -52,26 +47,20 @@ print(sys.argv[1])
 
 
 def test_a_title_longer_than_its_room_is_cut() -> None:
-    ran = run(
-        python(
-            """
+    code = """
 room = len(open("/proc/self/cmdline", "rb").read())
 set_title("x" * (room + 1000))
 print(open("/proc/self/cmdline", "rb").read() == b"x" * (room - 1) + b"\\0")
 set_title("")
 print(open("/proc/self/cmdline", "rb").read().strip(b"\\0"))
 """
-        ),
-        cwd=ROOT,
-    )
+    ran = run(python(code), cwd=ROOT)
     assert ran.out.split() == ["True", "b''"], ran
 
 
 def test_the_short_name_is_never_half_a_character() -> None:
-    ran = run(
-        python("set_title('é' * 20 + chr(0)); print(ascii(open('/proc/self/comm').read()))"),
-        cwd=ROOT,
-    )
+    code = "set_title('é' * 20 + chr(0)); print(ascii(open('/proc/self/comm').read()))"
+    ran = run(python(code), cwd=ROOT)
     assert ran.out.strip() == ascii("é" * 7 + "\n")
 
 
@@ -96,12 +85,10 @@ signal.pause()
 
 
 def test_invalid_signal_raises() -> None:
-    from engine.kernels.process import parent_death_signal
-
     with pytest.raises(OSError, match="PR_SET_PDEATHSIG 1000"):
-        parent_death_signal(1000)
-    parent_death_signal(signal.Signals.SIGKILL)
-    parent_death_signal(0)
+        process.parent_death_signal(1000)
+    process.parent_death_signal(signal.Signals.SIGKILL)
+    process.parent_death_signal(0)
 
 
 def test_heartbeat_counts_only_in_active_phases_and_without_the_gil():

@@ -6,7 +6,7 @@ import struct
 import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from words_reference import block_records
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.count_merge import DamagedBlock, Segment, merge_to_section, merge_to_text
@@ -26,6 +27,7 @@ FULL = os.environ.get("ENGINE_DOSE") == "full"
 EXAMPLES = 2000 if FULL else 36
 
 Records = Sequence[tuple[bytes, int]]
+merge = partial(merge_to_text, job=JOB, partition=PARTITION, memory=1 << 20)
 
 # --- slow implementation of the format ------------------------------------------------------------
 
@@ -57,15 +59,6 @@ def segment_of(records: Records, per_block: int = 1000) -> bytes:
     return b"".join(block(payload_of(part), len(part)) for part in parts)
 
 
-def read_uvarint(data: bytes, at: int) -> tuple[int, int]:
-    value = shift = 0
-    while True:
-        value |= (data[at] & 127) << shift
-        at, shift = at + 1, shift + 7
-        if data[at - 1] < 128:
-            return value, at
-
-
 def read_segment(data: bytes) -> Iterator[tuple[tuple[int, ...], list[tuple[bytes, int]]]]:
     """Yield (task, attempt) and the records of each block."""
     while data:
@@ -76,12 +69,7 @@ def read_segment(data: bytes) -> Iterator[tuple[tuple[int, ...], list[tuple[byte
         assert (keys, zero, len(payload)) == (0, 0, size)
         assert crc == crc32c(whole[:40] + bytes(8) + payload)
         assert size <= BLOCK or count == 1
-        at, records = 0, []
-        while at < size:
-            length, at = read_uvarint(payload, at)
-            key, at = payload[at : at + length], at + length
-            value, at = read_uvarint(payload, at)
-            records.append((key, value))
+        records = list(block_records(payload))
         assert len(records) == count
         yield (task, attempt), records
         data = data[len(whole) :]
@@ -116,9 +104,7 @@ def to_text(
     folder: Path, segments: Sequence[bytes], memory: int = 1 << 26, **options: Any
 ) -> bytes:
     with Files(folder, segments) as files:
-        keys, total, size, crc = merge_to_text(
-            files.segments, files.out, job=JOB, partition=PARTITION, memory=memory, **options
-        )
+        keys, total, size, crc = merge(files.segments, files.out, memory=memory, **options)
         text = files.out_path.read_bytes()
     assert (size, crc) == (len(text), crc32c(text))
     # Keys in these tests contain no space or newline, so lines can be parsed.
@@ -330,13 +316,11 @@ def test_truncated_file_is_detected(folder: Path, per_block: int) -> None:
         with Files(folder, segments) as files:
             os.truncate(files.path, 6 + size)
             with pytest.raises(DamagedBlock):
-                merge_to_text(
-                    files.segments, files.out, job=JOB, partition=PARTITION, memory=1 << 20
-                )
+                merge(files.segments, files.out)
 
 
 def test_segment_ending_inside_a_block_is_detected(folder: Path) -> None:
-    [segment] = [segment_of(SMALL[0])]
+    segment = segment_of(SMALL[0])
     for size in range(1, len(segment)):
         with pytest.raises(DamagedBlock, match="ends inside the block"):
             to_text(folder, [segment[:size]])
@@ -410,20 +394,18 @@ def test_a_block_too_long_for_several_records(folder: Path) -> None:
 
 def test_system_errors_keep_their_errno(folder: Path) -> None:
     with Files(folder, [segment_of(words(0, 1000))]) as files:
-        arguments = {"job": JOB, "partition": PARTITION, "memory": 1 << 20}
         with pytest.raises(OSError, match=os.strerror(errno.EBADF)) as caught:
-            merge_to_text(files.segments, 9999, **arguments)
+            merge(files.segments, 9999)
         assert caught.value.errno == errno.EBADF
         with pytest.raises(OSError, match=os.strerror(errno.EBADF)) as caught:
-            merge_to_text([(9999, 0, 100)], files.out, **arguments)
+            merge([(9999, 0, 100)], files.out)
         assert caught.value.errno == errno.EBADF
         if os.path.exists("/dev/full"):
-            full = os.open("/dev/full", os.O_WRONLY)
-            try:
-                with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)) as caught:
-                    merge_to_text(files.segments, full, **arguments)
-            finally:
-                os.close(full)
+            with (
+                open("/dev/full", "wb") as full,
+                pytest.raises(OSError, match=os.strerror(errno.ENOSPC)) as caught,
+            ):
+                merge(files.segments, full.fileno())
             assert caught.value.errno == errno.ENOSPC
 
 
@@ -441,7 +423,7 @@ def test_short_writes_are_finished_and_the_gil_is_free(folder: Path) -> None:
     reader.start()
     with Files(folder, [segment_of(records)]) as files:
         try:
-            merge_to_text(files.segments, sink, job=JOB, partition=PARTITION, memory=1 << 20)
+            merge(files.segments, sink)
         finally:
             os.close(sink)
             reader.join()
@@ -454,9 +436,7 @@ def test_merge_updates_the_progress_page(folder: Path, segments: int) -> None:
     page = memoryview(bytearray(8 * PAGE_WORDS)).cast("Q")
     runs = [segment_of(words(0, 5000)) for _ in range(segments)]
     with Files(folder, runs) as files:
-        merge_to_text(
-            files.segments, files.out, job=JOB, partition=PARTITION, memory=1 << 26, page=page
-        )
+        merge(files.segments, files.out, memory=1 << 26, page=page)
     assert page[UPDATES] >= 5 * segments
     assert [
         word for word in range(PAGE_WORDS) if page[word] and word not in (UPDATES, OFFSET)
@@ -466,11 +446,4 @@ def test_merge_updates_the_progress_page(folder: Path, segments: int) -> None:
 @pytest.mark.parametrize("page", [bytearray(8), bytes(8 * PAGE_WORDS)])
 def test_invalid_progress_page_is_refused(folder: Path, page: bytes) -> None:
     with Files(folder, []) as files, pytest.raises((ValueError, BufferError)):
-        merge_to_text(
-            [],
-            files.out,
-            job=JOB,
-            partition=PARTITION,
-            memory=0,
-            page=memoryview(page).cast("Q"),
-        )
+        merge([], files.out, memory=0, page=memoryview(page).cast("Q"))

@@ -10,7 +10,7 @@ import tempfile
 import tracemalloc
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -18,6 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from words_reference import reference_partition
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.shuffle import (
@@ -38,6 +39,7 @@ JOB = 0x1122334455667788
 MEMORY = 1 << 20
 BLOCK_BYTES = 65536
 Segment = tuple[int, int, int]
+reader_of = partial(GroupReader, job=JOB, partition=0, memory=0, codec="text")
 
 integers = st.integers(-(2**63), 2**63 - 1)
 texts = st.text(st.characters(codec="utf-8"), max_size=12)
@@ -62,13 +64,6 @@ values = st.recursive(
 def fd() -> Iterator[int]:
     with tempfile.TemporaryFile() as file:
         yield file.fileno()
-
-
-def fnv1a32(data: bytes) -> int:
-    value = 2166136261
-    for byte in data:
-        value = (value ^ byte) * 16777619 % 2**32
-    return value
 
 
 def read(segments: list[Segment], partition: int = 0, codec: str = "text") -> list[tuple[Any, Any]]:
@@ -193,7 +188,7 @@ def test_merged_groups_are_those_of_a_dict(codec: str, data: st.DataObject) -> N
             expected = [
                 (decode_key(codec, key), group)
                 for key, group in sorted(groups.items())
-                if (fnv1a32(key) & 0x7FFFFFFF) % partitions == partition
+                if reference_partition(key, partitions) == partition
             ]
             assert read(segments, partition, codec) == expected
             assert (
@@ -261,7 +256,7 @@ def test_blocks_follow_the_grammar(fd: int) -> None:
     blocks = list(slow_blocks(data))
     order = [(block.partition, key) for block in blocks for key, _ in block.records]
     assert order == sorted(order)
-    assert all((fnv1a32(key) & 0x7FFFFFFF) % 3 == partition for partition, key in order)
+    assert all(reference_partition(key, 3) == partition for partition, key in order)
     assert [len(b.records) for b in blocks if b.size > BLOCK_BYTES] == [1]
     assert len(blocks) < 1.1 * len(data) / BLOCK_BYTES + 6  # nearly all blocks are nearly full
     for partition, (_, _, records) in enumerate(section):
@@ -303,7 +298,7 @@ def test_every_flipped_bit_is_detected(fd: int) -> None:
 def test_damage_is_detected_before_values_are_used(fd: int) -> None:
     ((_, size, _),) = write(fd, [(f"{n:06}", "v" * 50) for n in range(5000)])
     os.pwrite(fd, b"\xff", size - 3)
-    reader = GroupReader([(fd, 0, size)], job=JOB, partition=0, memory=0, codec="text")
+    reader = reader_of([(fd, 0, size)])
     keys: list[str] = []
     with pytest.raises(DamagedBlock) as caught:
         keys.extend(key for key, _ in reader)
@@ -317,11 +312,7 @@ def test_foreign_blocks_and_short_files_are_refused(fd: int) -> None:
     ((_, size, _),) = write(fd, [("a", 1)])
     for job, partition, length in ((JOB + 1, 0, size), (JOB, 1, size), (JOB, 0, size - 1)):
         with pytest.raises(DamagedBlock):
-            list(
-                GroupReader(
-                    [(fd, 0, length)], job=job, partition=partition, memory=MEMORY, codec="text"
-                )
-            )
+            list(reader_of([(fd, 0, length)], job=job, partition=partition, memory=MEMORY))
     os.ftruncate(fd, size - 1)
     with pytest.raises(DamagedBlock, match="file ends"):
         read([(fd, 0, size)])
@@ -351,7 +342,7 @@ def large(fd: int) -> list[Segment]:
 def test_a_large_group_streams_in_little_memory(fd: int) -> None:
     segments = large(fd)
     tracemalloc.start()
-    reader = GroupReader(segments, job=JOB, partition=0, memory=0, codec="text")
+    reader = reader_of(segments)
     seen = []
     for key, group in reader:
         seen.append((key, isinstance(group, list), sum(1 for _ in group)))
@@ -360,16 +351,14 @@ def test_a_large_group_streams_in_little_memory(fd: int) -> None:
     assert seen == [("a", True, 4), ("b", False, 400_000), ("c", True, 4)]
     assert peak < 4 << 20
     expected = [(segment, number) for segment in range(2) for number in range(200_000)]
-    assert dict(GroupReader(segments, job=JOB, partition=0, memory=1 << 30, codec="text"))["b"] == (
-        expected
-    )
-    groups = GroupReader(segments, job=JOB, partition=0, memory=0, codec="text")
+    assert dict(reader_of(segments, memory=1 << 30))["b"] == expected
+    groups = reader_of(segments)
     assert [list(group) for key, group in groups if key == "b"] == [expected]
 
 
 @pytest.mark.parametrize("taken", [0, 1, 5000, 250_000, 400_000])
 def test_unread_rest_of_a_large_group_is_skipped(fd: int, taken: int) -> None:
-    reader = GroupReader(large(fd), job=JOB, partition=0, memory=0, codec="text")
+    reader = reader_of(large(fd))
     next(reader)
     _, group = next(reader)
     rest = iter(group)
@@ -384,7 +373,7 @@ def test_unread_rest_of_a_large_group_is_skipped(fd: int, taken: int) -> None:
 
 def large_group(segments: list[Segment]) -> tuple[GroupReader, LargeGroup]:
     """Return a reader at the first large group of the segments."""
-    reader = GroupReader(segments, job=JOB, partition=0, memory=0, codec="text")
+    reader = reader_of(segments)
     return reader, next(group for _, group in reader if isinstance(group, LargeGroup))
 
 
@@ -735,12 +724,8 @@ def test_custom_partition_is_called_and_checked(fd: int) -> None:
 def test_no_space_keeps_the_table(fd: int) -> None:
     table = GroupTable(1, MEMORY)
     table.add("a", 1)
-    full = os.open("/dev/full", os.O_WRONLY)
-    try:
-        with pytest.raises(OSError, match="No space"):
-            table.write_section(full, 0, JOB, 0, 0)
-    finally:
-        os.close(full)
+    with open("/dev/full", "wb") as full, pytest.raises(OSError, match="No space"):
+        table.write_section(full.fileno(), 0, JOB, 0, 0)
     assert table.keys == 1
     ((_, size, _),) = table.write_section(fd, 0, JOB, 0, 0)
     assert read([(fd, 0, size)]) == [("a", [1])]
@@ -761,7 +746,7 @@ def test_progress_page_shows_the_current_key(fd: int, codec: str, key: Any, show
     ((_, size, _),) = write(fd, [(key, 1)], codec)
     page = memoryview(bytearray(128)).cast("Q")
     assert progress.key_text(page) == ""
-    reader = GroupReader([(fd, 0, size)], job=JOB, partition=0, memory=0, codec=codec, page=page)
+    reader = reader_of([(fd, 0, size)], codec=codec, page=page)
     assert next(reader) == (key, [1])
     assert progress.key_text(page) == shown
     assert page[progress.RECORD] == 1
@@ -782,7 +767,7 @@ def test_reader_leaves_no_reference_cycles(fd: int) -> None:
     gc.collect()
     gc.disable()
     try:
-        for _, group in GroupReader(large(fd), job=JOB, partition=0, memory=0, codec="text"):
+        for _, group in reader_of(large(fd)):
             next(iter(group))
         table = GroupTable(1, 50)
         table.feed(numbers, "doc", ["1 2 3 4 5 6 7 8 9"])

@@ -182,12 +182,8 @@ def test_frame_is_executed_completely_or_not_at_all() -> None:
     ):
         rest = (table, rows, [], None, (10, 10, 1000), 0, 0, 0, 1 << 20)
         answers: list[bytes] = []
-        assert execute_puts([pack_frame(1, good, bad)], 0, answers, *rest, ReplacedRecords()) == (
-            0,
-            0,
-            0,
-            0,
-        )
+        done = execute_puts([pack_frame(1, good, bad)], 0, answers, *rest, ReplacedRecords())
+        assert done == (0, 0, 0, 0)
         assert (answers, dict(table), rows) == ([], {}, {one: bytes(16), other: bytes(16)})
 
 

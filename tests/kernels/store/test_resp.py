@@ -17,10 +17,13 @@ from engine.kv.commands import configure, pack_entry, pack_frame, request
 from engine.kv.messages import READ, WRITE
 from engine.kv.state.state_machine import KvStateMachine
 
+
+def command_bytes(*args: bytes) -> bytes:
+    return b"*%d\r\n" % len(args) + b"".join([b"$%d\r\n%b\r\n" % (len(a), a) for a in args])
+
+
 arguments = st.binary(max_size=12) | st.just(b"x" * BULK_MAX)
-commands_of = st.lists(arguments, max_size=5).map(
-    lambda args: b"*%d\r\n" % len(args) + b"".join([b"$%d\r\n%b\r\n" % (len(a), a) for a in args])
-)
+commands_of = st.lists(arguments, max_size=5).map(lambda args: command_bytes(*args))
 lines_of = st.binary(max_size=20).map(lambda line: line.replace(b"*", b"") + b"\r\n")
 streams = st.lists(commands_of | lines_of, max_size=6).map(b"".join)
 
@@ -82,10 +85,6 @@ def test_parser_allocates_only_for_received_bytes() -> None:
 
 
 # --- frames --------------------------------------------------------------------------------------
-
-
-def command_bytes(*args: bytes) -> bytes:
-    return b"*%d\r\n" % len(args) + b"".join([b"$%d\r\n%b\r\n" % (len(a), a) for a in args])
 
 
 def test_plain_commands_become_request_frames() -> None:
@@ -286,7 +285,7 @@ def test_unauthenticated_clients_have_small_limits_and_no_fast_path(
 ) -> None:
     """The stream is split anywhere. The error only depends on the announced lengths."""
     command = [data.draw(st.sampled_from([b"get", b"SET", b"auth"])), *[b"x" * size] * (count - 1)]
-    encoded = b"*%d\r\n" % count + b"".join([b"$%d\r\n%b\r\n" % (len(one), one) for one in command])
+    encoded = command_bytes(*command)
     why = "bulk" if size > 16384 and count > 1 else ""
     why = "multibulk" if count > 10 else why
     cut = data.draw(st.integers(0, len(encoded)))
@@ -318,9 +317,7 @@ def test_read_only_clients_have_no_write_fast_path(how: str, data: st.DataObject
     stream, into = RespStream(None, 1000), make_buffer()
     stream.no_fast_path = how == "slow"
     stream.restrict(unauthenticated=how == "guest", read_only=how == "reads_only")
-    stream.feed(
-        b"*%d\r\n" % len(command) + b"".join([b"$%d\r\n%b\r\n" % (len(a), a) for a in command])
-    )
+    stream.feed(command_bytes(*command))
     taken = stream.next_command(into)
     reads = name in (b"get", b"exists", b"strlen")
     plain = name != b"ping" and (not how or (how == "reads_only" and reads))
