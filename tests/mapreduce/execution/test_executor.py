@@ -69,16 +69,22 @@ class Echo(Job):
             yield key, value
 
 
-def make_config(folder: Path, app: str = "wordcount", partitions: int = 2) -> m.JobConfig:
+def make_config(folder: Path, partitions: int = 2) -> m.JobConfig:
     for name in ("scratch", "parts"):
         (folder / name).mkdir(exist_ok=True)
     scratch, parts = str(folder / "scratch"), str(folder / "parts")
-    return m.JobConfig(7, app, (), partitions, 8 << 20, scratch, parts, "", 0, 0, "")
+    return m.JobConfig(7, "wordcount", (), partitions, 8 << 20, scratch, parts, "", 0, 0, "")
+
+
+def executor_for(job: Job, folder: Path, **changes: Any) -> python_executor.PythonExecutor:
+    """Return an executor of a job with one partition."""
+    config = make_config(folder, partitions=1)._replace(**changes)
+    return python_executor.PythonExecutor(config, job, new_page())
 
 
 @pytest.fixture
 def echo(tmp_path: Path) -> python_executor.PythonExecutor:
-    return python_executor.PythonExecutor(make_config(tmp_path, partitions=1), Echo(), new_page())
+    return executor_for(Echo(), tmp_path)
 
 
 @pytest.fixture
@@ -93,6 +99,13 @@ def map_task(path: Path, task: int, attempt: int = 0, **changes: Any) -> m.Map:
     )._replace(**changes)
 
 
+def commit_run(executor: Executor, number: int) -> tuple[int, str, int, int]:
+    """Commit the scanned splits; return their run as in `Reduce`."""
+    done = executor.commit()
+    assert done is not None
+    return number, done.path, done.size, done.digest
+
+
 def commit_runs(executor: Executor, folder: Path, texts: list[str], first: int = 0) -> list[Any]:
     """Commit one run per text; return them as in `Reduce`."""
     found = []
@@ -100,9 +113,7 @@ def commit_runs(executor: Executor, folder: Path, texts: list[str], first: int =
         path = folder / f"input-{task}"
         path.write_text(text)
         executor.scan(map_task(path, task))
-        done = executor.commit()
-        assert done is not None
-        found.append((task + 1, done.path, done.size, done.digest))
+        found.append(commit_run(executor, task + 1))
     return found
 
 
@@ -202,9 +213,7 @@ def test_values_keep_input_order_when_runs_are_merged_in_groups(
             path = tmp_path / f"input-{task:02}"
             path.write_text(f"x{task}\n")
             echo.scan(map_task(path, task))
-        done = echo.commit()
-        assert done is not None
-        found.append((n + 1, done.path, done.size, done.digest))
+        found.append(commit_run(echo, n + 1))
     before = len(os.listdir("/dev/fd"))
     lines = reduce_to_text(echo, found).splitlines()
     assert lines == [f"x input-{task:02}:x{task}" for task in range(12)]
@@ -326,8 +335,7 @@ def test_output_does_not_depend_on_memory(tmp_path: Path, way: str) -> None:
     for memory in (1 << 20, 512 << 20):
         folder = tmp_path / str(memory)
         folder.mkdir()
-        given = make_config(folder, partitions=1)._replace(memory=memory)
-        executor = python_executor.PythonExecutor(given, job, new_page())
+        executor = executor_for(job, folder, memory=memory)
         outputs.append(reduce_to_text(executor, commit_runs(executor, tmp_path, texts)))
     assert outputs[0] == outputs[1]
     assert outputs[0].count("b") > 1
@@ -348,8 +356,7 @@ def test_damage_caught_by_the_job_still_names_its_run(tmp_path: Path) -> None:
             except Exception:
                 yield key, "fine"
 
-    given = make_config(tmp_path, partitions=1)._replace(memory=1 << 20)
-    executor = python_executor.PythonExecutor(given, Careless(), new_page())
+    executor = executor_for(Careless(), tmp_path, memory=1 << 20)
     lines = "".join(f"b{number:050}\n" for number in range(4000))
     found = commit_runs(executor, tmp_path, [lines, lines])
     with pytest.raises(AttemptFailed) as caught:
@@ -395,7 +402,7 @@ def test_large_output_of_one_key_is_written_in_batches(
 ) -> None:
     job = Many()
     job.length, job.written, job.parts = length, [], tmp_path / "parts"
-    executor = python_executor.PythonExecutor(make_config(tmp_path, partitions=1), job, new_page())
+    executor = executor_for(job, tmp_path)
     report = executor.reduce(m.Reduce(900, 0, tuple(commit_runs(executor, tmp_path, ["x"]))))
     assert report.total == len(job.written)
     assert max(b - a for a, b in zip(job.written, job.written[1:], strict=False)) < held
@@ -442,7 +449,7 @@ class Exits(Echo):
 def test_sys_exit_in_a_job_fails_the_attempt_not_the_worker(tmp_path: Path, where: str) -> None:
     job = Exits()
     job.where = where
-    executor = python_executor.PythonExecutor(make_config(tmp_path, partitions=1), job, new_page())
+    executor = executor_for(job, tmp_path)
     sent: list[Any] = []
     worker = TaskRunner(executor, sent.append)
     path = tmp_path / "in"
@@ -505,9 +512,7 @@ def test_job_error_names_line_method_and_cause(
     tmp_path: Path, method: str, function: Any, problem: str
 ) -> None:
     """One sentence; a traceback only if the job's code raised, without the engine's frames."""
-    executor = python_executor.PythonExecutor(
-        make_config(tmp_path, partitions=1), Faulty(method, function), new_page()
-    )
+    executor = executor_for(Faulty(method, function), tmp_path)
     with pytest.raises(AttemptFailed) as caught:
         reduce_to_text(executor, commit_runs(executor, tmp_path, ["x\nx\n"]))
     text, detail = caught.value.text, caught.value.detail
@@ -554,8 +559,7 @@ class HalfBad(Echo):
 
 
 def test_a_key_that_fails_is_skipped_with_all_its_lines(tmp_path: Path) -> None:
-    given = make_config(tmp_path, partitions=1)._replace(skip_bad=1)
-    executor = python_executor.PythonExecutor(given, HalfBad(), new_page())
+    executor = executor_for(HalfBad(), tmp_path, skip_bad=1)
     found = commit_runs(executor, tmp_path, ["a\nb\nc\nd\n"])
     report = executor.reduce(m.Reduce(900, 0, tuple(found), (3,)))
     lines = [f"{key} {n}" for key in "ac" for n in range(5000)]
@@ -568,16 +572,14 @@ def test_a_key_that_fails_is_skipped_with_all_its_lines(tmp_path: Path) -> None:
 
 
 def test_more_bad_keys_than_allowed_fail_the_attempt(tmp_path: Path) -> None:
-    given = make_config(tmp_path, partitions=1)._replace(skip_bad=1)
     job = Faulty("reduce", lambda key, values: None)
-    executor = python_executor.PythonExecutor(given, job, new_page())
+    executor = executor_for(job, tmp_path, skip_bad=1)
     with pytest.raises(AttemptFailed, match="for key 'b': it returned None"):
         reduce_to_text(executor, commit_runs(executor, tmp_path, ["a\nb\n"]))
 
 
 def test_a_record_that_exits_can_be_skipped(tmp_path: Path) -> None:
-    given = make_config(tmp_path, partitions=1)._replace(skip_bad=1)
-    executor = python_executor.PythonExecutor(given, Exits(), new_page())
+    executor = executor_for(Exits(), tmp_path, skip_bad=1)
     path = tmp_path / "in"
     path.write_text("one\n")
     executor.scan(map_task(path, 0))
@@ -593,10 +595,7 @@ def test_a_document_whose_name_is_not_utf8(
     path = tmp_path / os.fsdecode(b"caf\xe9.txt")
     path.write_text("x\n")
     echo.scan(map_task(path, 0))
-    done = echo.commit()
-    assert done is not None
-    text = reduce_to_text(echo, [(1, done.path, done.size, done.digest)])
-    assert text == "x caf\ufffd.txt:x\n"
+    assert reduce_to_text(echo, [commit_run(echo, 1)]) == "x caf\ufffd.txt:x\n"
 
 
 @pytest.mark.parametrize("records", ["lines", "files"])

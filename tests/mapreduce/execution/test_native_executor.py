@@ -7,31 +7,25 @@ import shutil
 from pathlib import Path
 
 import pytest
+from mapreduce.execution.test_executor import make_config, map_task, new_page
 from support import ci_or_full, engine
 
 from engine.mapreduce import messages as m
-from engine.mapreduce import progress
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.native_executor import NativeExecutor
 from engine.mapreduce.execution.task_runner import make_executor
-from engine.mapreduce.inputs.input_files import file_identity
 
 
 def new_executor(folder: Path, **options: str) -> NativeExecutor:
-    for name in ("scratch", "parts"):
-        (folder / name).mkdir()
-    scratch, parts = str(folder / "scratch"), str(folder / "parts")
-    config = m.JobConfig(
-        7, "wordcount", tuple(options.items()), 2, 8 << 20, scratch, parts, "", 0, 0, ""
-    )
-    executor = make_executor(config, memoryview(bytearray(8 * progress.PAGE_WORDS)).cast("Q"))
+    config = make_config(folder)._replace(options=tuple(options.items()))
+    executor = make_executor(config, new_page())
     assert isinstance(executor, NativeExecutor)
     return executor
 
 
 def scan(executor: NativeExecutor, path: Path, text: bytes, task: int = 0) -> None:
     path.write_bytes(text)
-    executor.scan(m.Map(task + 1, task, str(path), 0, len(text), file_identity(str(path)), ()))
+    executor.scan(map_task(path, task))
 
 
 @pytest.mark.parametrize(("options", "keys"), [({}, 1), ({"words": "letters"}, 3)])

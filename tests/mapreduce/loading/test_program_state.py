@@ -7,6 +7,7 @@ import datetime
 import functools
 import itertools
 import operator
+import os
 import statistics
 import string
 import sys
@@ -20,6 +21,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from mapreduce.corpora import write
 
 from engine.errors import UsageError
 from engine.mapreduce.loading import object_codec
@@ -75,29 +77,36 @@ class Own(Job):
 """
 
 
+def import_job(patch: pytest.MonkeyPatch, name: str) -> types.ModuleType:
+    """Return a new module with the code of `JOB`."""
+    module = types.ModuleType(name)
+    module.__file__ = write(os.path.abspath(f"{name}.py"), JOB)
+    patch.setitem(sys.modules, name, module)
+    exec(compile(JOB, module.__file__, "exec"), vars(module))
+    return module
+
+
 @pytest.fixture
-def modules(tmp_path, monkeypatch):
-    """Return the module of the program, and a new import of it, as in a worker."""
-    (tmp_path / "state_helper.py").write_text("FACTOR = 1\nOTHER = object()\n")
+def program(tmp_path, monkeypatch):
+    """Module of the program, which has set the two globals that `JOB` uses but does not define."""
+    write("state_helper.py", "FACTOR = 1\nOTHER = object()\n")
     monkeypatch.syspath_prepend(str(tmp_path))
-    found = []
-    for name in ("state_program", "state_worker"):
-        path = tmp_path / f"{name}.py"
-        path.write_text(JOB)
-        module = types.ModuleType(name)
-        module.__file__ = str(path)
-        monkeypatch.setitem(sys.modules, name, module)
-        exec(compile(JOB, path, "exec"), vars(module))
-        found.append(module)
-    yield found
+    module = import_job(monkeypatch, "state_program")
+    module.args, module.VALUE = types.SimpleNamespace(n=1), 0
+    yield module
     sys.modules.pop("state_helper", None)
 
 
-def transfer_state(program, worker, tmp_path: Path) -> None:
+@pytest.fixture
+def worker(program, monkeypatch):
+    """New import of the program's module, as in a worker."""
+    return import_job(monkeypatch, "state_worker")
+
+
+def transfer_state(program, worker) -> None:
     """Capture the state in the program and apply it in the worker."""
-    path = str(tmp_path / "state")
-    write_state(path, ProgramState("", capture_values(program.Own)))
-    read_state(path).apply(worker)
+    write_state("state", ProgramState("", capture_values(program.Own)))
+    read_state("state").apply(worker)
 
 
 VALUES = [
@@ -112,40 +121,34 @@ VALUES = [
 
 
 @pytest.mark.parametrize("value", VALUES, ids=repr)
-def test_values_are_restored_in_the_worker(modules, tmp_path, value):
-    program, worker = modules
+def test_values_are_restored_in_the_worker(program, worker, value):
     program.VALUE = value
-    program.args = types.SimpleNamespace(n=1)
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert value == worker.VALUE
     assert type(worker.VALUE) is type(value)
 
 
-def test_operator_objects_are_restored_in_the_worker(modules, tmp_path):
-    program, worker = modules
+def test_operator_objects_are_restored_in_the_worker(program, worker):
     program.args = types.SimpleNamespace(n=string.Template("<$word>"))
     program.VALUE = [operator.itemgetter(1), operator.attrgetter("n"), operator.methodcaller("pop")]
     worker.args = types.SimpleNamespace(n=string.Template("$word"))
     worker.VALUE = [operator.itemgetter(0), operator.attrgetter("x"), operator.methodcaller("sort")]
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.args.n.substitute(word="a") == "<a>"
     item, attribute, method = worker.VALUE
     assert (item("ab"), attribute(types.SimpleNamespace(n=3)), method([4])) == ("b", 3, 4)
 
 
-def test_a_method_of_a_class_is_found_by_name(modules, tmp_path):
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
+def test_a_method_of_a_class_is_found_by_name(program, worker):
     program.VALUE = datetime.date.fromisoformat
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.VALUE("2026-01-02") == datetime.date(2026, 1, 2)
 
 
-def test_objects_of_the_jobs_own_classes_become_those_of_the_worker(modules, tmp_path):
-    program, worker = modules
+def test_objects_of_the_jobs_own_classes_become_those_of_the_worker(program, worker):
     program.args = types.SimpleNamespace(n=[program.Point(3), program.Colour.BLUE])
     program.VALUE = program.longer
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.args.n == [worker.Point(3), worker.Colour.BLUE]
     assert worker.VALUE is worker.longer
 
@@ -160,16 +163,13 @@ class Wrapper:
         return getattr(self.inner, name)
 
 
-def test_object_with_getattr_is_restored_in_the_worker(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), Wrapper("word")
-    transfer_state(program, worker, tmp_path)
+def test_object_with_getattr_is_restored_in_the_worker(program, worker):
+    program.VALUE = Wrapper("word")
+    transfer_state(program, worker)
     assert worker.VALUE.upper() == "WORD"
 
 
-def test_globals_of_helpers_and_class_attributes_are_captured(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), 0
+def test_globals_of_helpers_and_class_attributes_are_captured(program, worker):
     program.LEAST, program.Own.limit, program.Own.added = 3, 4, "new"
     program.state_helper.FACTOR = 5
     values = capture_values(program.Own)
@@ -180,22 +180,18 @@ def test_globals_of_helpers_and_class_attributes_are_captured(modules, tmp_path)
     assert worker.state_helper.FACTOR == 5
 
 
-def test_attributes_of_functions_are_captured(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), 0
+def test_attributes_of_functions_are_captured(program, worker):
     worker.longer.least, program.longer.least = 1, 5
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.longer.least == 5
 
 
-def test_unchanged_value_keeps_the_object_of_the_worker(modules, tmp_path):
+def test_unchanged_value_keeps_the_object_of_the_worker(program, worker):
     """Code such as `x is MISSING`, and default arguments, depend on it."""
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
-    for module in modules:
+    for module in (program, worker):
         module.VALUE = module.Point(1)
     own = worker.VALUE
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.VALUE is own
 
 
@@ -210,26 +206,24 @@ def counted(function):
 
 
 @pytest.mark.parametrize("wrap", [counted, functools.cache, functools.cached_property])
-def test_globals_of_decorated_functions_are_captured(modules, tmp_path, wrap):
-    program, worker = modules
-    for module in modules:
+def test_globals_of_decorated_functions_are_captured(program, worker, wrap):
+    for module in (program, worker):
         module.args, module.VALUE = types.SimpleNamespace(n=1), 0
         module.Own.extra = wrap(module.unused)
     program.FLOOR = 7
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.FLOOR == 7
 
 
-def test_objects_that_refer_to_each_other_are_left_to_the_worker(modules, tmp_path):
-    program, worker = modules
-    for module in modules:
+def test_objects_that_refer_to_each_other_are_left_to_the_worker(program, worker):
+    for module in (program, worker):
         module.args = types.SimpleNamespace(n=1)
         points = [module.Point(x) for x in range(2000)]
         for before, after in itertools.pairwise(points):
             before.next, after.others = after, {Key(before), Key(after)}
         module.VALUE = points[0]
     own = worker.VALUE
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.VALUE is own
 
 
@@ -240,15 +234,13 @@ class Key:
         self.value = value
 
 
-def test_attributes_of_unsendable_object_are_sent_one_by_one(modules, tmp_path):
+def test_attributes_of_unsendable_object_are_sent_one_by_one(program, worker):
     """The worker keeps its own lock and gets the number."""
-    program, worker = modules
-    program.VALUE = 0
-    for module in modules:
+    for module in (program, worker):
         module.args = types.SimpleNamespace(n=1, lock=threading.Lock())
     program.args.n = 5
     lock = worker.args.lock
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert (worker.args.n, worker.args.lock) == (5, lock)
 
 
@@ -261,133 +253,114 @@ class Slots:
 
 
 @pytest.mark.parametrize("kind", [Items, Slots])
-def test_items_and_slots_of_an_object_are_sent(modules, tmp_path, kind):
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
+def test_items_and_slots_of_an_object_are_sent(program, worker, kind):
     change = dict.__setitem__ if kind is Items else setattr
-    for module in modules:
+    for module in (program, worker):
         module.VALUE = kind()
         change(module.VALUE, "lock", threading.Lock())
         change(module.VALUE, "n", 1)
     own = worker.VALUE
     lock = own["lock"] if kind is Items else own.lock
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.VALUE is own
     change(program.VALUE, "n", 5)
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     sent = worker.VALUE
     assert (sent if kind is Items else {"lock": sent.lock, "n": sent.n}) == {"lock": lock, "n": 5}
 
 
-def test_a_table_with_a_default_of_its_own_is_sent(modules, tmp_path):
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
+def test_a_table_with_a_default_of_its_own_is_sent(program, worker):
     table = "import collections\nVALUE = collections.defaultdict(lambda: 'none')\n"
-    for module in modules:
+    for module in (program, worker):
         exec(table, vars(module))
     program.VALUE["a"] = "some"
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert (worker.VALUE["a"], worker.VALUE["b"]) == ("some", "none")
 
 
-def test_data_beside_an_object_that_cannot_be_sent_may_differ(modules, tmp_path):
+def test_data_beside_an_object_that_cannot_be_sent_may_differ(program, worker):
     """A time or a process ID differs although the program has not set it."""
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
-    for number, module in enumerate(modules):
+    for number, module in enumerate((program, worker)):
         module.VALUE = {"lock": threading.Lock(), "started": number}
     lock = worker.VALUE["lock"]
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert (worker.VALUE["lock"], worker.VALUE["started"]) == (lock, 0)
 
 
-def test_a_changed_value_that_cannot_be_sent_is_refused(modules, tmp_path, monkeypatch):
-    program, worker = modules
+def test_a_changed_value_that_cannot_be_sent_is_refused(program, worker, monkeypatch):
     program.args = worker.args = types.SimpleNamespace(n=1)
     program.VALUE, worker.VALUE = [threading.Lock(), 1], [threading.Lock(), 1]
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     program.VALUE[1] = threading.Lock()
     with pytest.raises(UsageError, match=r"uses VALUE.*type list"):
-        transfer_state(program, worker, tmp_path)
+        transfer_state(program, worker)
     monkeypatch.setattr(object_codec, "SENT_BYTES_MAX", 10)
     program.VALUE, worker.VALUE = "long" * 10, "long" * 10
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     program.VALUE = "longer" * 10
     with pytest.raises(UsageError, match=r"uses VALUE.*type str"):
-        transfer_state(program, worker, tmp_path)
+        transfer_state(program, worker)
 
 
 @pytest.mark.parametrize("decorator", ["", "@functools.cache\n"])
-def test_a_function_that_the_program_defines_again_is_refused(modules, tmp_path, decorator):
+def test_a_function_that_the_program_defines_again_is_refused(program, worker, decorator):
     """The worker has another function with the same name."""
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), 0
     again = f"import functools\n{decorator}def longer(word):\n    return None\n"
     exec(again, vars(program))
     with pytest.raises(UsageError, match=r"uses longer.*is different.*--on inline"):
-        transfer_state(program, worker, tmp_path)
+        transfer_state(program, worker)
 
 
-def test_a_function_to_which_the_program_has_given_a_cache_is_the_same(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), 0
+def test_a_function_to_which_the_program_has_given_a_cache_is_the_same(program, worker):
     program.longer = functools.cache(program.longer)
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.longer("word")
 
 
-def test_another_lambda_of_the_same_line_is_refused(modules, tmp_path):
-    program, worker = modules
-    program.args = types.SimpleNamespace(n=1)
-    for module in modules:
+def test_another_lambda_of_the_same_line_is_refused(program, worker):
+    for module in (program, worker):
         exec("ORDERS = [lambda x: x, lambda x: -x]\nVALUE = ORDERS[0]", vars(module))
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     program.VALUE = program.ORDERS[1]
     with pytest.raises(UsageError, match=r"uses VALUE.*type function"):
-        transfer_state(program, worker, tmp_path)
+        transfer_state(program, worker)
 
 
-def test_only_the_arguments_that_a_job_uses_are_captured(modules, tmp_path):
+def test_only_the_arguments_that_a_job_uses_are_captured(program, worker):
     """Others may differ when the job is resumed, such as the flag `resume`."""
-    program, worker = modules
-    program.VALUE = 0
     program.args = types.SimpleNamespace(n=1, resume=False)
     first = capture_values(program.Own)
     program.args.resume = True
     assert capture_values(program.Own) == first
     program.args.n = 2
     assert capture_values(program.Own) != first
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert vars(worker.args) == {"n": 2}
     program.VALUE = program.args
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert vars(worker.VALUE) == {"n": 2, "resume": True}
 
 
-def test_only_what_the_job_uses_is_captured(modules):
-    program, _ = modules
+def test_only_what_the_job_uses_is_captured(program):
+    del program.args, program.VALUE
     assert "UNUSED" not in capture_values(program.Own)[""]
     assert "LOCK" in capture_values(program.Own)[""]
 
 
-def test_an_object_that_each_import_makes_is_left_to_the_worker(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), 0
+def test_an_object_that_each_import_makes_is_left_to_the_worker(program, worker):
     lock = worker.LOCK
-    transfer_state(program, worker, tmp_path)
+    transfer_state(program, worker)
     assert worker.LOCK is lock
 
 
-def test_an_object_that_only_the_program_has_is_refused_by_name(modules, tmp_path):
-    program, worker = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), program.LOCK
+def test_an_object_that_only_the_program_has_is_refused_by_name(program, worker):
+    program.VALUE = program.LOCK
     with pytest.raises(UsageError, match=r"uses VALUE.*type lock.*--on inline"):
-        transfer_state(program, worker, tmp_path)
+        transfer_state(program, worker)
 
 
-def test_equal_values_have_equal_bytes(modules):
-    program, _ = modules
-    program.args, program.VALUE = types.SimpleNamespace(n=1), {"b", "a", "c"}
+def test_equal_values_have_equal_bytes(program):
+    program.VALUE = {"b", "a", "c"}
     first = encode_state(ProgramState("", capture_values(program.Own)))
     program.VALUE = {"c", "a", "b"}
     assert encode_state(ProgramState("", capture_values(program.Own))) == first

@@ -190,12 +190,18 @@ def test_a_worker_that_cannot_import_the_job_ends_it() -> None:
     assert scheduler.outcome.text == "job.py: no such file"
 
 
-def test_damaged_merge_is_retried_a_limited_number_of_times() -> None:
-    scheduler = start_scheduler(splits=1, workers=1)
+def start_reducing(**settings: int) -> Scheduler:
+    """Return a scheduler whose worker has the only partition, as attempt 2."""
+    scheduler = start_scheduler(splits=1, workers=1, **settings)
     deliver(scheduler, m.Join(1))
     deliver(scheduler, committed(FIRST + 1))
     scheduler.step(0, [Synced(1)])
     scheduler.ready()
+    return scheduler
+
+
+def test_damaged_merge_is_retried_a_limited_number_of_times() -> None:
+    scheduler = start_reducing()
     for attempt in range(FIRST + 2, FIRST + 3 + BAD_FILES_MAX):
         assert scheduler.outcome is None
         assert [a.kind for a in scheduler.attempts.current.values()] == [REDUCE]
@@ -207,12 +213,8 @@ def test_damaged_merge_is_retried_a_limited_number_of_times() -> None:
 
 def test_worker_failure_while_publishing_is_ignored() -> None:
     """A worker that lacks the job's file joins while the output is being published."""
-    scheduler = start_scheduler(splits=1, workers=1)
+    scheduler = start_reducing()
     late = Link("worker", 9, 9)
-    deliver(scheduler, m.Join(1))
-    deliver(scheduler, committed(FIRST + 1))
-    scheduler.step(0, [Synced(1)])
-    scheduler.ready()
     deliver(scheduler, m.Reduced(FIRST + 2, "part", 1, 2, 3, 4))
     deliver(scheduler, m.Join(1), m.Failed(0, "user", "job.py: no such file", 0, ""), link=late)
     assert scheduler.status().phase == "publish"
@@ -227,16 +229,6 @@ def test_skip_limit_applies_to_the_whole_job() -> None:
     assert scheduler.outcome is not None
     assert scheduler.outcome.text == "2 bad records, more than the 1 that --skip-bad allows"
     assert scheduler.outcome.samples == ("a.txt: record 3", "a.txt: record 3")
-
-
-def start_reducing(**settings: int) -> Scheduler:
-    """Return a scheduler whose worker has the only partition, as attempt 2."""
-    scheduler = start_scheduler(splits=1, workers=1, **settings)
-    deliver(scheduler, m.Join(1))
-    deliver(scheduler, committed(FIRST + 1))
-    scheduler.step(0, [Synced(1)])
-    scheduler.ready()
-    return scheduler
 
 
 @pytest.mark.parametrize(("allowed", "outcome"), [(2, True), (1, False)])
