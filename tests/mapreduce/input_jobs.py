@@ -72,22 +72,29 @@ def records(*inputs, **options) -> list:
     return [record for _, record in collected()]
 
 
+class Killed(BaseException):
+    """Ends a job where a test pretends that its process is killed."""
+
+
 def leave_killed_job(job_request: Request) -> None:
     """Leave the files of a job that was killed when its plan was in the journal."""
-
-    class Killed(BaseException):
-        pass
 
     def die(*_, **__):
         raise Killed
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(runners, "_run_scheduler", die)
+        run_until_killed(job_request)
+    assert Path(job_request.out, ".job", "journal").exists()
+
+
+def run_until_killed(job_request: Request) -> None:
+    """Run a job that raises `Killed`, without its cleanup."""
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(runners, "remove_tree", lambda path: None)
         patch.setattr(OutputDirectory, "release", lambda self, keep=False: self._unlock())
         with pytest.raises(Killed):
             run(job_request)
-    assert Path(job_request.out, ".job", "journal").exists()
 
 
 def reader_of(job: Job, encoding: str = "") -> DocumentReader:

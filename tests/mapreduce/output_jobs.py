@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+from mapreduce.input_jobs import Killed
 from support import import_or_skip
 
 from engine.mapreduce import Job, Pipeline, client
 from engine.mapreduce.apps.wordcount import WordCount
+from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.outputs.output_reader import read_output
+from engine.mapreduce.step_folder import LocalStepFolder
 
 
 class TwoSteps(Pipeline):
@@ -61,16 +66,22 @@ def contents(folder):
     return {path.name: path.read_bytes() for path in Path(folder).glob("mr-out-*")}
 
 
-class Killed(BaseException):
-    pass
+def output_lines(folder="out"):
+    """Return the lines of all files of a text output, sorted."""
+    return sorted(b"".join(contents(folder).values()).decode().splitlines())
 
 
-def kill_at(monkeypatch, point):
+@contextmanager
+def killed_at(point):
+    """Expect that the job of the block is killed at a crash point, and keep its files."""
+
     def crash_point(self, name):
         if name == point:
-            self.output.interrupted = True  # keeps the files, as a kill does
+            self.output.interrupted = True
             raise Killed
 
-    monkeypatch.setattr(
-        "engine.mapreduce.environments.job_environment.JobEnvironment.crash_point", crash_point
-    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(JobEnvironment, "crash_point", crash_point)
+        patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
+        with pytest.raises(Killed):
+            yield

@@ -7,6 +7,8 @@ import signal
 import threading
 
 import pytest
+from mapreduce.corpora import write
+from mapreduce.output_jobs import output_lines
 
 from engine.errors import DamagedData, JobFailed, NotFoundError, RefusedError, UsageError
 from engine.mapreduce import client
@@ -17,9 +19,8 @@ from engine.storage.journal import Journal
 
 @pytest.fixture
 def folder(tmp_path):
-    (tmp_path / "in").mkdir()
-    (tmp_path / "in" / "a.txt").write_text("a rose is a rose\n")
-    (tmp_path / "in" / "b.txt").write_text("is a\n")
+    write("in/a.txt", "a rose is a rose\n")
+    write("in/b.txt", "is a\n")
     return tmp_path
 
 
@@ -27,14 +28,9 @@ def request(**changes) -> Request:
     return Request("wordcount", ("in",), "out", on="inline", reducers=2)._replace(**changes)
 
 
-def lines(folder) -> list[str]:
-    texts = [path.read_text() for path in folder.glob("out/mr-out-*")]
-    return sorted("".join(texts).splitlines())
-
-
 def test_job_writes_outputs_and_returns_summary(folder):
     summary = run(request())
-    assert lines(folder) == ["a 3", "is 2", "rose 2"]
+    assert output_lines() == ["a 3", "is 2", "rose 2"]
     assert (summary.words, summary.distinct, summary.bytes) == (7, 3, 22)
     assert summary.attempts["committed"] == 4
     assert oct((folder / "out" / "mr-out-0").stat().st_mode & 0o777) == oct(0o666 & ~umask())
@@ -95,14 +91,12 @@ def test_resume_of_finished_job_compares_its_arguments(folder):
 
 
 def test_a_damaged_journal_is_refused_and_kept(folder):
-    os.makedirs("out/.job")
-    with open("out/.job/journal", "wb") as file:
-        file.write(b"not a journal at all" * 10)
+    write("out/.job/journal", b"not a journal at all" * 10)
     with pytest.raises((DamagedData, RefusedError)):
         run(request(resume=True))
     assert os.path.exists("out/.job/journal")
     run(request(force=True))
-    assert lines(folder) == ["a 3", "is 2", "rose 2"]
+    assert output_lines() == ["a 3", "is 2", "rose 2"]
 
 
 def test_failed_publish_can_be_resumed(folder, monkeypatch):
@@ -120,7 +114,7 @@ def test_failed_publish_can_be_resumed(folder, monkeypatch):
     monkeypatch.undo()
     monkeypatch.chdir(folder)
     run(request(resume=True))
-    assert lines(folder) == ["a 3", "is 2", "rose 2"]
+    assert output_lines() == ["a 3", "is 2", "rose 2"]
     assert sorted(os.listdir("out")) == ["manifest.json", "mr-out-0", "mr-out-1"]
 
 
@@ -191,7 +185,7 @@ def test_program_with_threads_runs_small_job_on_worker_process(folder, monkeypat
     finally:
         stop.set()
         thread.join()
-    assert lines(folder)
+    assert output_lines()
 
 
 def test_a_job_that_is_interrupted_leaves_no_file_open(folder, monkeypatch):

@@ -24,8 +24,7 @@ Flags = list[str]
 
 @pytest.fixture(params=[[], ["--workers", "2"]], ids=["one-worker", "two-workers"])
 def flags(request: pytest.FixtureRequest) -> Flags:
-    found: Flags = request.param
-    return found
+    return request.param
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import support
+from mapreduce.output_jobs import output_lines
 from support import eventually
 
 from engine.errors import JobFailed, NotFoundError, UsageError
@@ -66,9 +67,7 @@ def test_import_of_such_a_program_ends_at_run():
     Path("program.py").write_text(PROGRAM)
     ran = support.engine("mr", "run", "program.py", "books", "--out", "out", "--workers", "1")
     assert (ran.code, ran.err, ran.out.count("\n")) == (0, "", 1)
-    assert sorted("".join(p.read_text() for p in Path("out").glob("mr-*")).splitlines()) == [
-        f"{letter} {word}" for letter, word in LONGEST
-    ]
+    assert output_lines() == [f"{letter} {word}" for letter, word in LONGEST]
 
 
 def test_result_can_be_iterated_again_and_has_counters():

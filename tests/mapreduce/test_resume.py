@@ -6,10 +6,10 @@ import gzip
 import importlib
 import os
 import sys
-import zipfile
 from pathlib import Path
 
 import pytest
+from mapreduce.corpora import write, zip_of
 from mapreduce.input_jobs import leave_killed_job
 
 from engine.errors import JobFailed, RefusedError
@@ -20,6 +20,7 @@ from engine.mapreduce.apps import index
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs.input_files import InputFile, file_identity
 from engine.mapreduce.inputs.input_list import DisplayNames
+from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
 from engine.storage.journal import Journal
 
 JOB = """
@@ -36,8 +37,7 @@ HASHING = JOB.replace("resume_helper.N", "hash(line) * 0 + 1")
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    (tmp_path / "in").mkdir()
-    (tmp_path / "in" / "a.txt").write_text("nai\u0308ve\n")  # decomposed: a letter and its mark
+    write("in/a.txt", "nai\u0308ve\n")  # decomposed: a letter and its mark
     (tmp_path / "resume_helper.py").write_text("N = 1\n")
     (tmp_path / "job.py").write_text(JOB)
     monkeypatch.syspath_prepend(str(tmp_path))
@@ -69,8 +69,7 @@ def test_a_changed_module_is_noticed_like_a_changed_job_file(folder):
 
 def test_a_module_in_a_zip_file_is_compared_too(folder, monkeypatch):
     def pack(text: str) -> None:
-        with zipfile.ZipFile("library.zip", "w") as archive:
-            archive.writestr("resume_helper.py", text)
+        write("library.zip", zip_of([("resume_helper.py", text.encode())], "stored"))
         sys.modules.pop("resume_helper", None)
         importlib.invalidate_caches()
 
@@ -135,9 +134,6 @@ def test_inline_job_without_hash_is_resumed(folder, monkeypatch, app):
 
 def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
     """The program may have set other values, which are only compared for jobs on workers."""
-    from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
-
-    monkeypatch.syspath_prepend(str(folder))
     job = find_job_class("job:Count")
     job_request = request(job_name_of(job), job=job)
     leave_killed_job(job_request)
@@ -147,9 +143,6 @@ def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
 
 def test_job_on_workers_starts_over_when_program_values_changed(folder, monkeypatch):
     """This includes values that change by themselves, such as the program's start time."""
-    from engine.mapreduce.loading.job_loader import find_job_class, job_name_of
-
-    monkeypatch.syspath_prepend(str(folder))
     text = JOB.replace("class", "import time\nSTARTED = time.time()\nclass")
     (folder / "job.py").write_text(text.replace("resume_helper.N", "int(STARTED > 0)"))
     job = find_job_class("job:Count")
@@ -204,8 +197,7 @@ def test_built_in_class_is_resumed_after_its_source_has_changed(folder, app):
 
 def test_a_job_that_e89d710_began_keeps_base_names(folder):
     """Its committed runs have the base names of documents, even if two are equal."""
-    (folder / "in" / "b").mkdir()
-    (folder / "in" / "b" / "a.txt").write_text("ve\n")
+    write("in/b/a.txt", "ve\n")
     begin_like_e89d710(folder, "index", "in/a.txt", "in/b/a.txt")
     run(request("index", resume=True))
     assert output(folder) == "nai 1 a.txt\nve 1 a.txt\n"
@@ -224,8 +216,7 @@ def test_a_job_that_e89d710_began_reads_the_manifest_of_another_output(folder):
 
 
 def test_a_job_that_e89d710_began_reads_the_files_of_a_backup_folder(folder):
-    (folder / "in" / "old~").mkdir()
-    (folder / "in" / "old~" / "b.txt").write_text("old\n")
+    write("in/old~/b.txt", "old\n")
     begin_like_e89d710(folder, "wordcount", "in/a.txt", "in/old~/b.txt")
     run(request("wordcount", resume=True))
     assert output(folder) == "nai 1\nold 1\nve 1\n"
@@ -233,8 +224,7 @@ def test_a_job_that_e89d710_began_reads_the_files_of_a_backup_folder(folder):
 
 
 def test_inputs_keep_their_names_when_the_job_is_resumed_from_another_folder(folder, monkeypatch):
-    (folder / "in" / "b").mkdir()
-    (folder / "in" / "b" / "a.txt").write_text("ve\n")
+    write("in/b/a.txt", "ve\n")
     leave_killed_job(request("index"))
     monkeypatch.chdir(folder / "in")
     run(request("index", inputs=(".",), out="../out", resume=True))

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgpack
 import pytest
 import support
+from mapreduce.orders import files_of
 
 import engine
 import engine_cmd.main
@@ -46,7 +47,7 @@ def texts(tmp_path):
 def count_words(texts, out, *flags):
     ran = support.engine("mr", "run", "wordcount", str(texts), "--out", str(out), "--json", *flags)
     assert ran.code == 0, ran.out + ran.err
-    return json.loads(ran.out), {path.name: path.read_bytes() for path in out.iterdir()}
+    return json.loads(ran.out), files_of(out)
 
 
 def imported_by(folder, *arguments):
@@ -98,8 +99,7 @@ def count_in_process(texts, out, **fields):
     """Return the summary without its measurements, and the files."""
     summary = client.run(client.Request("wordcount", (str(texts),), str(out), **fields))
     summary.notes.update(memory_bytes=0, runs=0)  # these depend on the load of the machine
-    files = {path.name: path.read_bytes() for path in out.iterdir()}
-    return summary._replace(seconds=0, rss_max_bytes=0, output=""), files
+    return summary._replace(seconds=0, rss_max_bytes=0, output=""), files_of(out)
 
 
 MANY_WORDS = " ".join(map("".join, itertools.product("abcdefghijklmnop", repeat=4))).encode()

@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 from code_rules import ROOT
 from documented_examples import run_page
+from mapreduce.input_jobs import Killed
 from mapreduce.orders import JOBS, files_of, write_orders
 from support import engine, engine_command
 
 from engine.errors import JobFailed, UsageError
 from engine.mapreduce import Job, JoinJob, Loop, Max, Pipeline, Sum, client, pipeline, run
 from engine.mapreduce.loading.job_loader import find_job_class
+from engine.mapreduce.step_folder import LocalStepFolder
 
 pytestmark = pytest.mark.forked_programs
 EXAMPLES = ROOT / "tests/mapreduce/jobs"
@@ -83,10 +85,6 @@ def test_resume_within_a_loop_repeats_no_finished_round():
     assert files_of("a") == files_of("b")
 
 
-class Killed(BaseException):
-    pass
-
-
 @pytest.mark.parametrize("name", ["pagerank", "keywords"])
 def test_examples_resume_after_any_step(name, monkeypatch):
     Path("in").mkdir()
@@ -111,10 +109,7 @@ def test_examples_resume_after_any_step(name, monkeypatch):
     monkeypatch.setattr(client, "_run_job", run_and_die)
     for _ in range(steps):
         with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
-            patch.setattr(
-                "engine.mapreduce.step_folder.LocalStepFolder.close",
-                lambda folder, _: folder._lock.close(),
-            )
+            patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
             run(cls, "in", out="out", resume=True, **arguments)
     run(cls, "in", out="out", resume=True, **arguments)
     assert ran == list(range(1, steps + 1))

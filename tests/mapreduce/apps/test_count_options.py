@@ -20,7 +20,7 @@ from mapreduce.corpora import (
     run_inline,
     write,
 )
-from mapreduce.input_jobs import leave_killed_job
+from mapreduce.input_jobs import Killed, leave_killed_job, run_until_killed
 from mapreduce.orders import files_of
 from support import ci_or_full
 
@@ -167,10 +167,6 @@ def request(app: str = "wordcount", out: str = "out", **options) -> client.Reque
     return client.Request(app, ("in",), out, on="inline", reducers=2, options=given)
 
 
-class Killed(BaseException):
-    """Ends a job without any cleanup."""
-
-
 @pytest.mark.parametrize(
     ("app", "options"),
     [
@@ -202,11 +198,7 @@ def test_half_done_job_resumes_to_the_same_output(app, options, monkeypatch):
     monkeypatch.setattr(executor.Executor, "scan", scan_until_killed)
     whole = client.run(request(app, "whole", **options))
     total, limit, scanned = len(scanned), 4, []
-    with monkeypatch.context() as patch:
-        patch.setattr("engine.mapreduce.runners.remove_tree", lambda path: None)
-        patch.setattr(client.OutputDirectory, "release", lambda self, keep=False: self._unlock())
-        with pytest.raises(Killed):
-            client.run(request(app, **options))
+    run_until_killed(request(app, **options))
     limit, scanned = None, []
     resumed = client.run(request(app, **options)._replace(resume=True))
     assert len(scanned) < total

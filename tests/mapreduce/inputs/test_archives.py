@@ -30,6 +30,7 @@ from mapreduce.corpora import (
     write,
     zip_of,
 )
+from mapreduce.orders import files_of
 from support import ci_or_full
 
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
@@ -372,10 +373,10 @@ def test_late_damage_on_workers_keeps_the_earlier_output(job, monkeypatch):
     data = tar_of(books)
     write("books.tar.zip", zip_of([("books.tar", data[: data.index(b"29.txt") + 600])]))
     run_inline("wordcount", write("a.txt", "one\n"), out="out")
-    before = {path.name: path.read_bytes() for path in Path("out").iterdir()}
+    before = files_of("out")
     with pytest.raises(JobFailed, match=r"books\.tar\.zip: .* at its member 29\.txt"):
         run(job, "books.tar.zip", out="out", workers=2, force=True, skip_bad=5)
-    assert {path.name: path.read_bytes() for path in Path("out").iterdir()} == before
+    assert files_of("out") == before
 
 
 # --- limits --------------------------------------------------------------------------------------

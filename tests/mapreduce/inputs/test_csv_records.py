@@ -112,9 +112,8 @@ def test_unusual_tables(text, expected):
 
 
 def test_delimiter_of_the_job_replaces_detection():
-    assert records(write("a.csv", "a:b,c\n1:2,3\n"), csv_delimiter=":") == [
-        {"a": "1", "b,c": "2,3"}
-    ]
+    write("a.csv", "a:b,c\n1:2,3\n")
+    assert records("a.csv", csv_delimiter=":") == [{"a": "1", "b,c": "2,3"}]
     with pytest.raises(UsageError, match="csv_delimiter must be one ASCII character"):
         records("a.csv", csv_delimiter="\\t")
 

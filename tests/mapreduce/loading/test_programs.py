@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from mapreduce.output_jobs import output_lines
 from support import CommandResult, engine, run
 
 TEXT = "x y zz the one two\nx again three\n"
@@ -28,13 +29,8 @@ def script(folder: Path, text: str, *arguments: str, name: str = "job.py") -> Co
     return run([sys.executable, name, "in.txt", "--out", "out", "--force", *arguments])
 
 
-def lines(folder: Path) -> list[str]:
-    texts = [path.read_text() for path in (folder / "out").glob("mr-out-*")]
-    return sorted("".join(texts).splitlines())
-
-
-def keys(folder: Path) -> list[str]:
-    return [line.split()[0] for line in lines(folder)]
+def keys() -> list[str]:
+    return [line.split()[0] for line in output_lines()]
 
 
 COUNT = """
@@ -54,7 +50,7 @@ class Count(Job):
 def test_values_set_before_main_reach_workers(folder, where, setting):
     text = f"LEAST = 0\n{COUNT}\nif __name__ == '__main__':\n    {setting}\n    main(Count)\n"
     assert script(folder, text, *where).code == 0
-    assert keys(folder) == LONG
+    assert keys() == LONG
 
 
 ON_DEMAND = """
@@ -111,7 +107,7 @@ if __name__ == "__main__":
 def test_lazily_created_objects_are_created_by_workers(folder, where):
     ran = script(folder, ON_DEMAND, *where)
     assert ran.code == 0, ran.err
-    assert lines(folder) == [*(f"{number} 7" for number in range(5)), "numbers 1 2"]
+    assert output_lines() == [*(f"{number} 7" for number in range(5)), "numbers 1 2"]
 
 
 SETTINGS = """
@@ -140,7 +136,7 @@ if __name__ == "__main__":
 def test_standard_library_settings_reach_workers(folder, where):
     ran = script(folder, SETTINGS, *where)
     assert ran.code == 0, ran.err
-    assert lines(folder) == ["depth 2000", "digits 5001", "field x", "quotient 0.333"]
+    assert output_lines() == ["depth 2000", "digits 5001", "field x", "quotient 0.333"]
 
 
 LOGGING = """
@@ -179,7 +175,7 @@ if __name__ == "__main__":
     raise SystemExit(main(Count, rest))
 """
     assert script(folder, text, *where).code == 0
-    assert keys(folder) == LONG
+    assert keys() == LONG
 
 
 def test_a_module_of_a_package_with_relative_imports(folder):
@@ -192,7 +188,7 @@ def test_a_module_of_a_package_with_relative_imports(folder):
     )
     command = [sys.executable, "-m", "pack.job", "in.txt", "--out", "out", "--workers", "2"]
     assert run(command).code == 0
-    assert keys(folder) == LONG
+    assert keys() == LONG
     refused = engine("mr", "run", "pack/job.py", "in.txt", "--out", "other")
     assert (refused.code, "pack.job:CLASS" in refused.err) == (1, True), refused.err
 
@@ -208,7 +204,7 @@ code = main(Count)
 raise SystemExit(code)
 """
     assert script(folder, text).code == 0
-    assert keys(folder) == LONG
+    assert keys() == LONG
     assert (folder / "starts").read_text() == "x"
     ran = script(folder, text, "--workers", "1")
     assert ran.code == 1
@@ -236,7 +232,7 @@ def test_a_class_without_a_file_runs_in_one_process(folder, where):
             (folder / "made.py").write_text("from engine.mapreduce import main\n" + call)
             ran = run([sys.executable, "made.py"])
         if "--workers" not in arguments:
-            assert (ran.code, keys(folder)) == (0, LONG), ran.err
+            assert (ran.code, keys()) == (0, LONG), ran.err
         else:
             assert ran.code == 2
             assert "--on inline" in ran.err
@@ -246,7 +242,7 @@ def test_arguments_may_be_paths_and_numbers(folder):
     call = 'main(Count, [Path("in.txt"), "--out", Path("out"), "--force", "--reducers", 2])'
     text = f"from pathlib import Path\nLEAST = 3\n{COUNT}\nif __name__ == '__main__':\n    {call}\n"
     ran = script(folder, text)
-    assert (ran.code, keys(folder)) == (0, LONG), ran.err
+    assert (ran.code, keys()) == (0, LONG), ran.err
 
 
 def test_help_shows_job_description_and_options(folder):
@@ -355,7 +351,7 @@ def test_a_subclass_of_a_built_in_job_uses_its_own_methods(folder):
     (folder / "sub.py").write_text(SUBCLASS)
     for where in WHERE:
         ran = engine("mr", "run", "sub.py:Fewer", "in.txt", "--out", "out", "--force", *where)
-        assert (ran.code, keys(folder)) == (0, LONG), ran.err
+        assert (ran.code, keys()) == (0, LONG), ran.err
     ran = engine("mr", "run", "sub.py:Same", "in.txt", "--out", "out", "--force", "--json")
     assert json.loads(ran.out)["notes"]["native"], "a subclass without methods keeps the kernel"
 
@@ -378,9 +374,9 @@ def test_options_have_the_type_of_their_default(folder):
         return engine("mr", "run", "options.py", "in.txt", "--out", "out", "--force", *flags)
 
     assert with_options("n=5", "ratio=2", "flag=False", "name=7").code == 0
-    assert lines(folder) == ["k [5, 2.0, False, '7']"]
+    assert output_lines() == ["k [5, 2.0, False, '7']"]
     assert with_options("flag=yes").code == 0
-    assert lines(folder) == ["k [3, 0.5, True, 'x']"]
+    assert output_lines() == ["k [3, 0.5, True, 'x']"]
     for setting, text in (("n=x", "whole number"), ("flag=maybe", "yes or no"), ("odd=1", "list")):
         refused = with_options(setting)
         assert (refused.code, text in refused.err) == (2, True), refused.err
@@ -468,7 +464,7 @@ def test_a_small_job_survives_a_record_that_ends_its_process(folder, how):
     assert "record 1 of" in failed.err
     passed = engine(*command, "--skip-bad", "1", "--json")
     assert json.loads(passed.out)["skipped"] == 1
-    assert lines(folder) == ["n 2"]
+    assert output_lines() == ["n 2"]
 
 
 THREADED = """
@@ -494,7 +490,7 @@ def test_a_small_job_may_start_threads_in_its_constructor(folder):
     """A process that is forked later would not have these threads."""
     (folder / "upper.py").write_text(THREADED)
     assert engine("mr", "run", "upper.py", "in.txt", "--out", "out").code == 0
-    assert lines(folder) == sorted(f"{line} 1" for line in TEXT.upper().splitlines())
+    assert output_lines() == sorted(f"{line} 1" for line in TEXT.upper().splitlines())
 
 
 ENDED = """
@@ -518,7 +514,7 @@ def test_a_job_may_end_processes_of_its_own(folder, where):
     (folder / "ended.py").write_text(ENDED)
     ran = engine("mr", "run", "ended.py", "in.txt", "--out", "out", *where)
     assert (ran.code, ran.err) == (0, "")
-    assert lines(folder) == [f"-15 {20 * len(TEXT.splitlines())}"]
+    assert output_lines() == [f"-15 {20 * len(TEXT.splitlines())}"]
 
 
 # --- stdout --------------------------------------------------------------------------------------

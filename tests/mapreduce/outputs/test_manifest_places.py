@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from mapreduce.output_jobs import Killed, TwoSteps, contents, emitting, kill_at, run
+from mapreduce.output_jobs import TwoSteps, contents, emitting, killed_at, run
 from support import import_or_skip
 
 from engine import mapreduce
@@ -14,7 +14,6 @@ from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.mapreduce import Job
 from engine.mapreduce.outputs.output_committer import read_manifest
 from engine.mapreduce.outputs.output_reader import read_output
-from engine.mapreduce.step_folder import LocalStepFolder
 from engine.mapreduce.top_k import top_k
 
 PLACES = {"": "out/manifest.json", "hidden": "out/_manifest.json", "beside": ".out.manifest.json"}
@@ -62,14 +61,11 @@ def test_output_is_read_resumed_and_replaced(job, on, where):
 @moved
 @pytest.mark.parametrize("job", ["wordcount", TwoSteps])
 @pytest.mark.parametrize("point", ["renamed", "complete"])
-def test_killed_job_is_resumed_with_the_same_flag(job, point, where, monkeypatch):
+def test_killed_job_is_resumed_with_the_same_flag(job, point, where):
     run("index", "jsonl", manifest="beside", reducers=5)
     fields = {"manifest": where, "reducers": 12}
-    with monkeypatch.context() as patch:
-        kill_at(patch, f"publish {point}")
-        patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
-        with pytest.raises(Killed):
-            run(job, "csv", force=True, **fields)
+    with killed_at(f"publish {point}"):
+        run(job, "csv", force=True, **fields)
     if job == "wordcount":
         assert (read_manifest("out") is None) == (point == "renamed")
         with pytest.raises(RefusedError, match="its --manifest was different"):

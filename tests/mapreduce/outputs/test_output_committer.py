@@ -7,11 +7,13 @@ import os
 import shutil
 
 import pytest
+from mapreduce.output_jobs import contents
 
 from engine.errors import RefusedError
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.messages import OutputAccepted, Publish
 from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
+from engine.storage.files import DirectoryLock
 
 
 class Interrupted(Exception):
@@ -32,10 +34,6 @@ def write_parts(output: OutputDirectory, texts: list[bytes]) -> Publish:
     return Publish(tuple(accepted), (("bytes", 3),))
 
 
-def read_outputs(path) -> dict[str, bytes]:
-    return {p.name: p.read_bytes() for p in path.iterdir() if p.name.startswith("mr-out")}
-
-
 def publish_outputs(path, texts: list[bytes]) -> None:
     output = OutputDirectory(str(path))
     assert output.acquire(force=path.exists(), resume=False) == "fresh"
@@ -46,7 +44,7 @@ def publish_outputs(path, texts: list[bytes]) -> None:
 def test_publish_writes_only_outputs_and_manifest(tmp_path):
     out = tmp_path / "out"
     publish_outputs(out, [b"a 1\n", b"b 2\n"])
-    assert read_outputs(out) == {"mr-out-0": b"a 1\n", "mr-out-1": b"b 2\n"}
+    assert contents(out) == {"mr-out-0": b"a 1\n", "mr-out-1": b"b 2\n"}
     assert sorted(p.name for p in out.iterdir()) == ["manifest.json", "mr-out-0", "mr-out-1"]
     manifest = read_manifest(str(out))
     assert manifest is not None
@@ -73,7 +71,7 @@ def test_finished_output_is_only_replaced_with_force(tmp_path):
         OutputDirectory(str(out)).acquire(force=False, resume=False)
     (out / "notes.txt").write_text("beside")
     publish_outputs(out, [b"d 4\n"])
-    assert read_outputs(out) == {"mr-out-0": b"d 4\n"}
+    assert contents(out) == {"mr-out-0": b"d 4\n"}
     assert (out / "notes.txt").read_text() == "beside"
 
 
@@ -83,9 +81,9 @@ def test_old_output_remains_until_the_new_one_is_published(tmp_path):
     output = OutputDirectory(str(out))
     output.acquire(force=True, resume=False)
     write_parts(output, [b"new 1\n"])
-    assert read_outputs(out) == {"mr-out-0": b"old 1\n"}
+    assert contents(out) == {"mr-out-0": b"old 1\n"}
     output.release()
-    assert read_outputs(out) == {"mr-out-0": b"old 1\n"}
+    assert contents(out) == {"mr-out-0": b"old 1\n"}
     assert read_manifest(str(out)) is not None
 
 
@@ -134,13 +132,11 @@ def test_interrupted_publish_can_be_repeated(tmp_path):
             output.publish(work, {}, point)
         except Interrupted:
             manifest = read_manifest(str(out))
-            whole = manifest is None or len(manifest["files"]) == len(read_outputs(out))
+            whole = manifest is None or len(manifest["files"]) == len(contents(out))
             assert whole, "a manifest stands beside outputs of two jobs"
             assert output.publish(work, {}, no_crash_point) == ()
         output.release()
-        assert list(read_outputs(out).values()) == texts or set(read_outputs(out).values()) == set(
-            texts
-        )
+        assert set(contents(out).values()) == set(texts)
         assert len(json.loads((out / "manifest.json").read_text())["files"]) == 3
         shutil.rmtree(out)
         if cuts > seen:
@@ -157,7 +153,7 @@ def test_lost_and_damaged_parts_are_named_and_nothing_is_renamed(tmp_path):
         file.write(b"B")
     shutil.move(work.parts[2].path, tmp_path / "elsewhere")
     assert output.publish(work, {}, no_crash_point) == (1, 2)
-    assert read_outputs(tmp_path / "out") == {}
+    assert contents(tmp_path / "out") == {}
     output.release()
 
 
@@ -208,8 +204,6 @@ def test_force_removes_partially_published_outputs(tmp_path):
 
 
 def test_a_lock_whose_file_was_removed_is_not_held(tmp_path):
-    from engine.storage.files import DirectoryLock
-
     first = DirectoryLock(str(tmp_path))
     assert first.is_valid()
     (tmp_path / "lock").unlink()

@@ -16,7 +16,16 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
-from mapreduce.output_jobs import Killed, Span, TwoSteps, contents, emitting, kill_at, run, written
+from mapreduce.corpora import PythonCount
+from mapreduce.output_jobs import (
+    Span,
+    TwoSteps,
+    contents,
+    emitting,
+    killed_at,
+    run,
+    written,
+)
 from support import import_or_skip
 
 from engine.errors import JobFailed, NotFoundError, RefusedError, UsageError
@@ -41,12 +50,6 @@ COUNTS = Counter(TEXT.split())
 class Point:
     x: int
     y: float
-
-
-class PythonCount(WordCount):
-    def map(self, document, record):
-        for word in record.split():
-            yield word, 1
 
 
 @pytest.fixture(autouse=True)
@@ -194,16 +197,14 @@ def test_top_refuses_values_that_are_not_integers():
 
 @pytest.mark.parametrize("point", ["synced", "renamed", "placed", "complete"])
 @pytest.mark.parametrize("then", ["resume", "force"])
-def test_killed_replacement_leaves_no_stale_file_and_keeps_others(point, then, monkeypatch):
+def test_killed_replacement_leaves_no_stale_file_and_keeps_others(point, then):
     run("wordcount", "jsonl", reducers=14)
     own = {"mr-out-0.jsonl.gz": b"a copy", "mr-out-20.csv": b"another one"}
     for name, data in own.items():
         Path("out", name).write_bytes(data)
     job = emitting([("a", {"x": 1}), ("b", {"y": 2})])
-    with monkeypatch.context() as patch:
-        kill_at(patch, f"publish {point}")
-        with pytest.raises(Killed):
-            run("wordcount" if then == "resume" else job, "parquet", force=True, reducers=12)
+    with killed_at(f"publish {point}"):
+        run("wordcount" if then == "resume" else job, "parquet", force=True, reducers=12)
     form = "parquet" if then == "resume" else "text"
     run("wordcount", form, reducers=12, **{then: True})
     run("wordcount", form, "expected", reducers=12)

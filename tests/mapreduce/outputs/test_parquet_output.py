@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from mapreduce.corpora import write
-from mapreduce.outputs.test_output_formats import Killed, kill_at
+from mapreduce.output_jobs import killed_at
 from mapreduce.parquet_jobs import Rows, output_table, run_rows, save_table
 from support import import_or_skip
 
@@ -99,12 +99,10 @@ class Mixed(Job):
 
 
 @pytest.mark.parametrize("point", ["synced", "renamed"])
-def test_job_that_is_killed_while_it_publishes_widens_from_the_same_rows(point, monkeypatch):
+def test_job_that_is_killed_while_it_publishes_widens_from_the_same_rows(point):
     inputs, arguments = write("in.txt", "x"), {"reducers": 3, "on": "local", "workers": 1}
-    with monkeypatch.context() as patch:
-        kill_at(patch, f"publish {point}")
-        with pytest.raises(Killed):
-            run(Mixed, inputs, out="out", **arguments)
+    with killed_at(f"publish {point}"):
+        run(Mixed, inputs, out="out", **arguments)
     run(Mixed, inputs, out="out", resume=True, **arguments)
     assert output_table()["v"].to_pylist() == [str(LARGE), "6", "0.5", "7", "1.5", "n/a"]
 

@@ -11,6 +11,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from mapreduce.orders import files_of
 from s3_server import s3_server
 from support import engine, import_or_skip
 
@@ -46,7 +47,7 @@ def remote_files(memory):
 
 def local_files(**fields):
     run("local", force=True, **fields)
-    return {path.name: path.read_bytes() for path in Path("local").iterdir()}
+    return files_of("local")
 
 
 def test_upload_equals_the_local_output(memory):

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 import support
-from mapreduce.output_jobs import Killed, contents, emitting, kill_at, run, written
+from mapreduce.output_jobs import contents, emitting, killed_at, run, written
 
 from engine.errors import RefusedError, UsageError
 from engine.mapreduce import Job, Pipeline
@@ -163,12 +163,10 @@ def test_numbers_and_other_text_give_no_warning():
     assert not run(emitting([("k", "=1")]), "jsonl", force=True).warnings
 
 
-def test_killed_job_keeps_its_warning_and_its_format(monkeypatch):
+def test_killed_job_keeps_its_warning_and_its_format():
     Path("in.txt").write_text("=A1\n")
-    with monkeypatch.context() as patch:
-        kill_at(patch, "publish renamed")
-        with pytest.raises(Killed):
-            run("sort", "csv")
+    with killed_at("publish renamed"):
+        run("sort", "csv")
     with pytest.raises(RefusedError, match="its --format"):
         run("sort", "csv", resume=True, spreadsheet=True)
     assert len(run("sort", "csv", resume=True).warnings) == 1

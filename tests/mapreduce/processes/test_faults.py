@@ -117,27 +117,27 @@ def check_nothing_left(world, *programs_run):
 # --- killed workers ------------------------------------------------------------------------------
 
 PHASES = {
-    "before reading": ("executor", "Executor", "scan", "before"),
-    "read, not reported": ("executor", "Executor", "scan", "after"),
-    "before the run is written": ("executor", "Executor", "commit", "before"),
-    "within the run": ("executor", "Executor", "_spill", "after"),
-    "run written, not reported": ("executor", "Executor", "commit", "after"),
-    "before the reduce": ("executor", "Executor", "reduce", "before"),
-    "output written, not reported": ("executor", "Executor", "reduce", "after"),
+    "before reading": ("scan", "before"),
+    "read, not reported": ("scan", "after"),
+    "before the run is written": ("commit", "before"),
+    "within the run": ("_spill", "after"),
+    "run written, not reported": ("commit", "after"),
+    "before the reduce": ("reduce", "before"),
+    "output written, not reported": ("reduce", "after"),
 }
 
 
-def kill_during(world, module, cls, method, when, name="SIGKILL"):
-    """Return code that sends a signal to the first worker that reaches this point."""
+def kill_during(world, method, when, name="SIGKILL"):
+    """Return code that sends a signal to the first worker that is before or after a method."""
     code = STRIKE_ONCE.format(marker=str(world.marker), signal=name)
-    code += f"import engine.mapreduce.execution.{module} as module\n"
-    code += f"original = module.{cls}.{method}\n"
+    code += "from engine.mapreduce.execution.executor import Executor\n"
+    code += f"original = Executor.{method}\n"
     code += "def replaced(self, *arguments):\n"
     code += "    strike()\n" if when == "before" else ""
     code += "    result = original(self, *arguments)\n"
     code += "    strike()\n" if when == "after" else ""
     code += "    return result\n"
-    code += f"module.{cls}.{method} = replaced\n"
+    code += f"Executor.{method} = replaced\n"
     return code + RUN
 
 
@@ -182,7 +182,7 @@ def test_repeatedly_killed_workers_finish_job(world, gate):
 def test_killed_workers_keep_value_order(world):
     app = f"{APPS}/slow.py:Order"
     expected = world.clean(app)
-    code = kill_during(world, "executor", "Executor", "commit", "before")
+    code = kill_during(world, "commit", "before")
     world.run(app, "--workers", 3, code=code).succeed()
     assert digest(world.out) == expected
 
@@ -238,10 +238,7 @@ def test_killed_coordinator_ends_workers_and_resumes(world, gate, monkeypatch):
     gate.wait_for_worker()
     family = until(lambda: len(first.workers()) == 2 and first.family(), description="workers")
     first.kill()
-    until(
-        lambda: not any(is_running(process) for process in family),
-        description="all of them to be gone",
-    )
+    until(lambda: not any(map(is_running, family)), "all of them to be gone")
     gate.open()
     refused = world.run(app, "--workers", 2)
     assert refused.wait() == 6
@@ -313,7 +310,7 @@ SHORT_LEASE = "import engine.mapreduce.runners as runners\nrunners.LEASE_SECONDS
 
 def test_suspended_worker_is_replaced(world):
     expected = world.clean("index")
-    code = SHORT_LEASE + kill_during(world, "executor", "Executor", "scan", "after", "SIGSTOP")
+    code = SHORT_LEASE + kill_during(world, "scan", "after", "SIGSTOP")
     run = world.run("index", "--workers", 1, code=code).succeed()  # no other can run a copy
     assert world.marker.exists()
     assert run.json()["deaths"] >= 1
@@ -342,7 +339,7 @@ def test_resumed_stale_worker_changes_nothing(world):
         "mr", "coordinator", "index", world.texts, "--out", world.out, "--listen", address,
         "--workers", 0, "--reducers", 3, "--json", code=SHORT_LEASE + RUN,
     )  # fmt: skip
-    code = kill_during(world, "executor", "Executor", "commit", "after", "SIGSTOP")
+    code = kill_during(world, "commit", "after", "SIGSTOP")
     zombie = world.start("mr", "worker", "--join", address, code=code)
     until(lambda: world.marker.exists(), description="the worker to be stopped")
     other = world.start("mr", "worker", "--join", address)
@@ -555,10 +552,7 @@ def test_interrupt_leaves_no_files(world, gate, monkeypatch):
     family = until(lambda: len(run.workers()) == 2 and run.family(), description="workers")
     run.interrupt()
     assert run.wait() == -signal.SIGINT
-    until(
-        lambda: not any(is_running(process) for process in family),
-        description="all processes to exit",
-    )
+    until(lambda: not any(map(is_running, family)), "all processes to exit")
     assert not world.out.exists()
 
 

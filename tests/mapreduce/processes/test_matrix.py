@@ -145,20 +145,12 @@ def test_disk_is_full(bench, phase):
     bench.check_failure(bench.run("fill_disk", phase), "no space left", place)
 
 
-def check_recomputed(bench, fault, phase):
+@every_phase
+@pytest.mark.parametrize("fault", ["flip", "remove"])
+def test_damaged_or_missing_file_is_recomputed(bench, fault, phase):
     bench.check_success(bench.run(fault, phase))
     dropped = messages.OutputDropped if phase == "reduce" else messages.RunDropped
     assert any(isinstance(record, dropped) for record in bench.journal())
-
-
-@every_phase
-def test_bits_of_a_file_are_flipped(bench, phase):
-    check_recomputed(bench, "flip", phase)
-
-
-@every_phase
-def test_file_is_missing(bench, phase):
-    check_recomputed(bench, "remove", phase)
 
 
 @every_phase

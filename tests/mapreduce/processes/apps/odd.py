@@ -4,23 +4,14 @@ import os
 import subprocess
 import sys
 
-from engine.mapreduce import Job
+from slow import Poison
 
 
-class Odd(Job):
+class Odd(Poison):
     """Counts words; `what` names the method that is called at the marked record."""
 
-    split_bytes = 64 << 10
-    options = {"marker": "poison", "what": ""}
-
-    def map(self, document, record):
-        if self.settings["marker"] in record:
-            getattr(self, self.settings["what"])()
-        for word in record.split():
-            yield word, 1
-
-    def reduce(self, key, values):
-        yield key, sum(values)
+    def suffer(self):
+        getattr(self, self.settings["what"])()
 
     def fork_and_exit(self):
         """The child leaves through the engine's code, and its exit code is the one it gave."""
