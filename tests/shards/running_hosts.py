@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import random
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -15,6 +14,7 @@ from typing import Any
 
 import psutil
 from network_namespaces import PROGRAM
+from service_manager import free_ports
 from store_checks import check_digests, check_exit
 from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
@@ -32,12 +32,7 @@ CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(2000, 10_000, HOST_POR
 
 def free_host() -> str:
     """Return localhost with free ports for several replicas."""
-    while True:
-        port = next(CANDIDATE_PORTS)
-        with suppress(OSError), ExitStack() as sockets:
-            for offset in range(HOST_PORTS):
-                sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
-            return f"localhost:{port}"
+    return f"localhost:{free_ports(HOST_PORTS, CANDIDATE_PORTS)}"
 
 
 class ShardedHosts:

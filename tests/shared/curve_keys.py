@@ -5,16 +5,17 @@ from __future__ import annotations
 import os
 import struct
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import zmq
-from support import WATCHDOG
+from support import WATCHDOG, eventually
 
 from engine.mapreduce.messages import Scanned, Stop
 from engine.sansio import Event, Link, LinkChanged, Received
 from engine.wire import keyring
-from engine.wire.endpoint import Listener
+from engine.wire.endpoint import Listener, ReconnectingDialer
 from engine.wire.keyring import Allowed
 
 LOOPBACK = "tcp://127.0.0.1:*"
@@ -141,3 +142,13 @@ def curve_options(ring: keyring.Keyring, server: str) -> dict[str, Any]:
         "CURVE_SECRETKEY": secret,
         "CURVE_SERVERKEY": bytes.fromhex(server),
     }
+
+
+def poll_until(dialer: ReconnectingDialer, condition: Callable[[], object]) -> None:
+    """Poll a dialer until a condition holds."""
+
+    def holds() -> object:
+        dialer.poll()
+        return condition()
+
+    eventually(holds)

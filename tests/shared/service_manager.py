@@ -5,10 +5,14 @@ from __future__ import annotations
 import http.client
 import random
 import socket
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import Self
 
 from support import WATCHDOG, eventually
+
+RANDOM_PORTS = iter(lambda: random.SystemRandom().randrange(10_000, 30_000), None)
+"""Ports below those that the system assigns to connections, so that they stay free."""
 
 
 def probe(address: str, path: str) -> tuple[int, str]:
@@ -66,16 +70,11 @@ class NotifySocket:
         )
 
 
-def free_ports(count: int = 1) -> int:
-    """Return the first of consecutive free ports. They lie below those that the system assigns to
-    connections, so that they stay free."""
-
-    def try_range() -> int:
-        first = random.SystemRandom().randrange(10_000, 30_000)
+def free_ports(count: int = 1, candidates: Iterator[int] = RANDOM_PORTS) -> int:
+    """Return the next candidate that is the first of `count` free ports."""
+    while True:
+        first = next(candidates)
         with suppress(OSError):
             for port in range(first, first + count):
                 socket.create_server(("127.0.0.1", port)).close()
             return first
-        return 0
-
-    return eventually(try_range, description="free ports")

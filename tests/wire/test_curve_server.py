@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 import zmq
-from curve_keys import LOOPBACK, KeyFolders, ListenerThread, RawDealer, curve_options
+from curve_keys import LOOPBACK, KeyFolders, ListenerThread, RawDealer, curve_options, poll_until
 from support import WATCHDOG, ci_or_full, eventually
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
@@ -82,18 +82,6 @@ def assert_working(
     with Dialer(service.address, role=role, token=people.path(name)) as dialer:
         dialer.connect(WATCHDOG)
         assert exchange(dialer, 5) == Stop("5")
-
-
-def poll_until(outgoing: ReconnectingDialer, true: Callable[[], Any]) -> list[Any]:
-    """Poll the endpoints until the condition holds; return its value."""
-    events: list[Any] = []
-
-    def turned() -> Any:
-        events.extend(outgoing.poll())
-        return true()
-
-    eventually(turned)
-    return events
 
 
 # --- accepted and refused keys -------------------------------------------------------------------

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from curve_keys import KeyFolders
+from curve_keys import KeyFolders, poll_until
 from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError
@@ -106,16 +106,6 @@ def connect_raw(address: str) -> tuple[socket.socket, bool]:
     return made, len(made.recv(4096)) == 10
 
 
-def turned(outgoing: ReconnectingDialer, true: Callable[[], object]) -> None:
-    """Wait for this while the loop of a client runs."""
-
-    def turn() -> object:
-        outgoing.poll()
-        return true()
-
-    eventually(turn)
-
-
 def test_too_many_connections_do_not_stop_server(start: Callable[..., Server]) -> None:
     """The loop is stopped meanwhile, and its limit is lowered below the number of open files."""
     server = start("ipc://*")
@@ -196,10 +186,10 @@ def test_refused_client_reports_reason(
             server.fill()
             return str(outgoing.last_error) == why
 
-        turned(outgoing, refused)
+        poll_until(outgoing, refused)
         server.limit(LIMIT)
         server.go()
-        turned(outgoing, lambda: outgoing.link)
+        poll_until(outgoing, lambda: outgoing.link)
         assert outgoing.last_error is None
     finally:
         outgoing.close()

@@ -11,13 +11,13 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from network_namespaces import PROGRAM
 from raw_redis_client import encode_command
+from service_manager import free_ports
 from store_checks import check_digests, check_exit
 from support import WATCHDOG, engine, eventually
 
@@ -42,12 +42,7 @@ CANDIDATE_PORTS = iter(random.SystemRandom().sample(range(12_000, 32_000, 10), 2
 
 def free_address(ports: int = PORTS) -> str:
     """Return localhost with free consecutive ports, below those that the system assigns."""
-    while True:
-        port = next(CANDIDATE_PORTS)
-        with suppress(OSError), ExitStack() as sockets:
-            for offset in range(ports):
-                sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
-            return f"localhost:{port}"
+    return f"localhost:{free_ports(ports, CANDIDATE_PORTS)}"
 
 
 class Cluster(Closeable):
