@@ -25,8 +25,8 @@ KEYS_PER_SHARD = 5
 class CheckedStore:
     """Store in a folder or with a cluster file, and the `expected` value of each key.
 
-    As a context manager, it checks at the end the keys of all shards that a group serves, whatever
-    the block raised. The other shards may be lost, and requests for them would wait."""
+    As a context manager, it checks at the end the keys of all shards that a group serves, even if
+    the block fails. The other shards may be lost, and requests for them would wait."""
 
     def __init__(self, location: str, shard_count: int) -> None:
         self.location, self.shard_count = location, shard_count

@@ -109,7 +109,7 @@ class Hosts:
         return self
 
     def __exit__(self, *error: object) -> None:
-        """End all processes, and check that none has crashed, whatever the block has raised."""
+        """End all processes, and check that none has crashed, even if the block fails."""
         for process in self.processes:
             process.kill()
             process.wait()

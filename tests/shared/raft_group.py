@@ -10,7 +10,7 @@ members directly; only the traffic between members uses the proxy.
 
 With snapshots a member's log does not start at the beginning, so `check` cannot read all of it.
 Then an `Observer` records the entries during the test, for `check_observed`.
-`raft_partitions.under_load` runs these checks, whatever its block has raised.
+`raft_partitions.under_load` runs these checks, even if its block fails.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ RETRY_SECONDS = 2.0
 class RaftGroup(ReplicaGroup):
     """A `ReplicaGroup` of the command log, with checks.
 
-    The founding members run when the block begins. At its end, whatever it has raised, no member
+    The founding members run when the block begins. At its end, even after a failure, no member
     may have crashed, and members that have applied equally many entries must have one digest.
     """
 

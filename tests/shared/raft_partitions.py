@@ -24,8 +24,8 @@ PAUSES = {"pause": 0.002, "idle_pause": ci_or_full(0.05, 0.0)}
 def under_load(
     group: RaftGroup, clients: int = 2, *, observed: bool = False, **how: Any
 ) -> Iterator[Load]:
-    """Run commands and reads during the block. Then check the history, whatever the block has
-    raised; a group with snapshots must be `observed` for that."""
+    """Run commands and reads during the block. Then check the history, even if the block
+    fails; a group with snapshots must be `observed` for that."""
     with Observer(group) if observed else nullcontext() as observer:
         load, has_failed = Load(group, clients, **PAUSES | how), True
         load.watchers += [observer] if observer else []
@@ -52,7 +52,7 @@ def under_load(
 
 @contextmanager
 def checked_traces(group: RaftGroup) -> Iterator[None]:
-    """Check the traces of a group that ends within the block, whatever the block has raised."""
+    """Check the traces of a group that ends within the block, even if the block fails."""
     try:
         yield
     finally:

@@ -1,4 +1,4 @@
-"""Checks at the end of every store of real processes, which run whatever the test has raised.
+"""Checks at the end of every store of real processes, which run even if the test fails.
 
 A supervisor restarts a replica that has crashed, and clients find another leader, so only the logs
 show a crash. If a check fails after the test did, its exception is chained to that of the test.

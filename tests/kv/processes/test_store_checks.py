@@ -1,4 +1,4 @@
-"""The fixtures of stores report a planted crash or divergence, whatever else a test raises."""
+"""The fixtures of stores report a planted crash or divergence, even if the test fails too."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fixtures of process tests report a crash or a lost write, whatever the test has raised."""
+"""The fixtures of process tests report a crash or a lost write, even if the test fails too."""
 
 from __future__ import annotations
 
