@@ -10,9 +10,9 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
@@ -23,7 +23,8 @@ import pytest
 from curve_keys import LOOPBACK, KeyFolders
 from fixed_leader import FIXED_TIMING
 from harness import programs
-from kv.running_cluster import Cluster, cluster, complete_status
+from in_process import InProcess
+from kv.running_cluster import Cluster, cluster, complete_status, three
 from store_checks import stores_checked  # noqa: F401
 from support import WATCHDOG, CommandResult, engine, eventually, is_running
 
@@ -35,8 +36,8 @@ from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
 from engine.storage.member_dir import create_member_dir
 from engine.storage.snapshots import Snapshot, SnapshotWriter
-from engine_cmd import main as program
 
+__all__ = ["three"]
 pytestmark = pytest.mark.processes
 
 VERBS = (
@@ -62,50 +63,24 @@ def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ENGINE_CLUSTER", raising=False)
 
 
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("k"), *FIXED_TIMING) as made:
-        yield made
+@pytest.fixture
+def cli(capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys, "kv")
 
 
 @pytest.fixture
-def kv(
-    three: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> Callable[..., CommandResult]:
-    """Return a function that runs a verb in this process on the shared cluster: `kv("get",
-    "k")`."""
+def kv(cli: InProcess, three: Cluster, monkeypatch: pytest.MonkeyPatch) -> InProcess:
+    """Return `cli` with the shared cluster as its default: `kv("get", "k")`."""
     monkeypatch.setenv("ENGINE_CLUSTER", three.dir)
-    return lambda *words: run_cli(capsys, *words)
+    return cli
 
 
-def run_cli(capsys: pytest.CaptureFixture[str], *words: str) -> CommandResult:
-    """Run `engine kv …` in this process, which takes a few milliseconds."""
-    capsys.readouterr()
-    code = program.main(["kv", *words])
-    return CommandResult(code, *capsys.readouterr())
-
-
-def assert_fails(capsys: pytest.CaptureFixture[str], code: int, word: str, *words: str) -> None:
-    """Check that a command fails with one sentence on stderr, or with `--json` one object on
-    stdout."""
-    ran = run_cli(capsys, *words)
-    assert (ran.code, ran.out) == (code, ""), ran
-    assert ran.err.startswith("engine: ")
-    assert ran.err.count("\n") == 1, ran.err
-    assert word in ran.err, ran.err
-    ran = run_cli(capsys, *words, "--json")
-    assert (ran.code, ran.err) == (code, ""), ran
-    output = json.loads(ran.out)
-    assert output == {"error": output["error"], "exit_code": code, "detail": ""}
-    assert word in output["error"]
-
-
-def assert_times_out(capsys: pytest.CaptureFixture[str], word: str, *words: str) -> None:
+def assert_times_out(cli: InProcess, word: str, *words: str) -> None:
     """Check that a read fails with exit code 4, and gives this reason once the replicas respond
     within its timeout."""
 
     def has_reason(*flags: str) -> bool:
-        ran = run_cli(capsys, *words, *SHORT_TIMEOUT, *flags)
+        ran = cli(*words, *SHORT_TIMEOUT, *flags)
         assert ran.code == 4, ran
         return word in (json.loads(ran.out)["error"] if flags else ran.err)
 
@@ -137,7 +112,7 @@ def sockets_of(folder: str) -> str:
 # --- keys -----------------------------------------------------------------------------------------
 
 
-def test_get_and_put(kv: Callable[..., CommandResult]) -> None:
+def test_get_and_put(kv: InProcess) -> None:
     ran = kv("put", "greeting", "hello")
     assert (ran.code, ran.err) == (0, "")
     first = int(ran.out)
@@ -153,7 +128,7 @@ def test_get_and_put(kv: Callable[..., CommandResult]) -> None:
     assert kv("get", "") == (0, "\n", "")
 
 
-def test_get_local(kv: Callable[..., CommandResult], three: Cluster) -> None:
+def test_get_local(kv: InProcess, three: Cluster) -> None:
     """Every replica has the value sooner or later."""
     kv("put", "near", "v")
     for replica in load_cluster(three.dir):
@@ -163,33 +138,33 @@ def test_get_local(kv: Callable[..., CommandResult], three: Cluster) -> None:
         )
 
 
-def test_delete(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]) -> None:
+def test_delete(kv: InProcess) -> None:
     for key in ("del/1", "del/2", "del/3", "dem"):
         kv("put", key, "v")
     assert kv("delete", "del/1") == (0, "1\n", "")
-    assert_fails(capsys, 3, "The key 'del/1' does not exist", "delete", "del/1")
-    assert_fails(capsys, 3, "The key 'del/1' does not exist", "get", "del/1")
+    kv.fails(3, "The key 'del/1' does not exist", "delete", "del/1")
+    kv.fails(3, "The key 'del/1' does not exist", "get", "del/1")
     assert json_result(kv("delete", "del/", "--prefix", "--json")) == {"deleted": 2}
-    assert_fails(capsys, 3, "The key 'del/' does not exist", "delete", "del/", "--prefix")
+    kv.fails(3, "The key 'del/' does not exist", "delete", "del/", "--prefix")
     assert json_result(kv("delete", "dem", "--json")) == {"deleted": 1}
 
 
-def test_cas(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]) -> None:
+def test_cas(kv: InProcess) -> None:
     no = "The key 'cas' is not as expected; nothing was done."
-    assert_fails(capsys, 3, no, "cas", "cas", "v", "--expected", "")
+    kv.fails(3, no, "cas", "cas", "v", "--expected", "")
     assert kv("cas", "cas", "v", "--absent") == (0, "", "")
-    assert_fails(capsys, 3, no, "cas", "cas", "w", "--absent")
+    kv.fails(3, no, "cas", "cas", "w", "--absent")
     assert json_result(kv("cas", "cas", "w", "--expected", "v", "--json")) == {"done": True}
     revision = json_result(kv("get", "cas", "--json"))["modified"]
-    assert_fails(capsys, 3, no, "cas", "cas", "x", "--revision", str(revision - 1))
+    kv.fails(3, no, "cas", "cas", "x", "--revision", str(revision - 1))
     assert kv("cas", "cas", "x", "--revision", str(revision)).code == 0
     assert kv("get", "cas").out == "x\n"
-    assert_fails(capsys, 2, "one of the arguments", "cas", "cas", "v")
-    assert_fails(capsys, 2, "not allowed with", "cas", "cas", "v", "--absent", "--revision", "1")
-    assert_fails(capsys, 2, "Invalid arguments:", "cas", "cas", "v", "--revision", "9" * 20)
+    kv.fails(2, "one of the arguments", "cas", "cas", "v")
+    kv.fails(2, "not allowed with", "cas", "cas", "v", "--absent", "--revision", "1")
+    kv.fails(2, "Invalid arguments:", "cas", "cas", "v", "--revision", "9" * 20)
 
 
-def test_values_with_any_bytes(three: Cluster, kv: Callable[..., CommandResult]) -> None:
+def test_values_with_any_bytes(three: Cluster, kv: InProcess) -> None:
     at = ("--cluster", three.dir)
     code, out, _ = run_with_stdin(ALL_BYTES, "put", "bin", "-", *at)
     assert (code, out[-1:]) == (0, b"\n")
@@ -210,12 +185,7 @@ def test_values_with_any_bytes(three: Cluster, kv: Callable[..., CommandResult])
     assert json_result(kv("get", "é", "--json"))["value"] == "\N{SNOWMAN}"
 
 
-def test_values_are_copied_through_files(
-    three: Cluster,
-    kv: Callable[..., CommandResult],
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_values_are_copied_through_files(three: Cluster, kv: InProcess, tmp_path: Path) -> None:
     """Files and pipes are copied byte for byte."""
     source, copy = tmp_path / "source", tmp_path / "copy"
     source.write_bytes(ALL_BYTES)
@@ -244,28 +214,24 @@ def test_values_are_copied_through_files(
         ALL_BYTES,
         b"",
     )
-    assert_fails(capsys, 3, "The key 'gone' does not exist", "get", "gone", "--output", str(copy))
+    kv.fails(3, "The key 'gone' does not exist", "get", "gone", "--output", str(copy))
     assert copy.read_bytes() == 2 * ALL_BYTES, "nothing is written for a missing key"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["copy", "link", "source"]
 
 
-def test_unusable_value_files_are_refused(
-    kv: Callable[..., CommandResult], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_unusable_value_files_are_refused(kv: InProcess, tmp_path: Path) -> None:
     none, folder = str(tmp_path / "none"), str(tmp_path)
     kv("put", "file", "v")
     for verb in (("put", "file"), ("append", "file"), ("cas", "file", "--expected", "v")):
-        assert_fails(capsys, 2, f"{none} cannot be read: No such file", *verb, "--file", none)
-        assert_fails(capsys, 2, f"{folder} cannot be read: Is a directory", *verb, "--file", folder)
-        assert_fails(capsys, 2, "the following arguments are required: VALUE", *verb)
-        assert_fails(capsys, 2, "unrecognized arguments: v", *verb, "v", "--file", none)
+        kv.fails(2, f"{none} cannot be read: No such file", *verb, "--file", none)
+        kv.fails(2, f"{folder} cannot be read: Is a directory", *verb, "--file", folder)
+        kv.fails(2, "the following arguments are required: VALUE", *verb)
+        kv.fails(2, "unrecognized arguments: v", *verb, "v", "--file", none)
     with open(none, "wb") as file:
         file.truncate(10 << 30)  # takes no space on the disk, and no memory
-    assert_fails(capsys, 6, f"{none} has 10,737,418,240 bytes", "put", "file", "--file", none)
-    assert_fails(capsys, 2, "cannot be written: Is a directory", "get", "file", "--output", folder)
-    assert_fails(
-        capsys, 2, "cannot be written: No such file", "get", "file", "--output", f"{folder}/x/y"
-    )
+    kv.fails(6, f"{none} has 10,737,418,240 bytes", "put", "file", "--file", none)
+    kv.fails(2, "cannot be written: Is a directory", "get", "file", "--output", folder)
+    kv.fails(2, "cannot be written: No such file", "get", "file", "--output", f"{folder}/x/y")
     assert kv("get", "file", "--raw", "--json").code == 2
     assert kv("get", "file", "--raw") == (0, "v", "")
     assert kv("put", "file", "--lease", "0", "w").code == 0, "VALUE may follow flags"
@@ -283,7 +249,7 @@ def test_values_that_are_too_long(three: Cluster, megabytes: int) -> None:
     assert (b"is too large" if megabytes == 2 else b"which is the limit for a request") in err
 
 
-def test_range(kv: Callable[..., CommandResult]) -> None:
+def test_range(kv: InProcess) -> None:
     for number in range(5):
         kv("put", f"r/{number}", f"v{number}")
     kv("put", "r0", "beyond")
@@ -302,7 +268,7 @@ def test_range(kv: Callable[..., CommandResult]) -> None:
     assert len(json_result(kv("range", "--json"))["keys"]) == everything > 5
 
 
-def test_range_of_several_pages(three: Cluster, kv: Callable[..., CommandResult]) -> None:
+def test_range_of_several_pages(three: Cluster, kv: InProcess) -> None:
     """A response contains at most 1 MiB of keys and values."""
     keys = [f"pages/{number:02}" for number in range(25)]
     with Store(three.dir, timeout=WATCHDOG) as store:
@@ -319,9 +285,7 @@ def test_range_of_several_pages(three: Cluster, kv: Callable[..., CommandResult]
     assert kv("delete", "pages/", "--prefix").code == 0
 
 
-def test_txn(
-    kv: Callable[..., CommandResult], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_txn(kv: InProcess, tmp_path: Path) -> None:
     name = str(tmp_path / "txn")
 
     def txn(**parts: Any) -> CommandResult:
@@ -352,9 +316,9 @@ def test_txn(
     assert "at most 128 compares in a list, not 129" in refused.err
     assert kv("get", "t/a").code == 3, "no write was carried out"
     assert txn(**{"if": [["t/b", "value", "<", None]]}).code == 2
-    assert_fails(capsys, 2, "cannot be read", "txn", str(tmp_path / "none"))
+    kv.fails(2, "cannot be read", "txn", str(tmp_path / "none"))
     Path(name).write_text("{")
-    assert_fails(capsys, 2, "is not valid JSON", "txn", name)
+    kv.fails(2, "is not valid JSON", "txn", name)
 
 
 def test_txn_from_stdin(three: Cluster) -> None:
@@ -367,7 +331,7 @@ def test_txn_from_stdin(three: Cluster) -> None:
 # --- leases, watches, locks -----------------------------------------------------------------------
 
 
-def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]) -> None:
+def test_leases(kv: InProcess) -> None:
     number = kv("lease", "grant", "5000").out.strip()
     assert kv("put", "leased", "v", "--lease", number).code == 0
     assert json_result(kv("get", "leased", "--json"))["lease"] == int(number)
@@ -376,24 +340,22 @@ def test_leases(kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[
     assert 4000 < shown.pop("remaining") <= 5000
     assert shown == {"lease": int(number), "ttl": 5000, "keys": 1}
     assert kv("lease", "alive", number) == (0, "5000\n", "")
-    assert_fails(capsys, 2, "--once is only valid with", "lease", "revoke", number, "--once")
+    kv.fails(2, "--once is only valid with", "lease", "revoke", number, "--once")
     assert json_result(kv("lease", "keep-alive", number, "--once", "--json")) == {
         "lease": int(number), "remaining": 5000,
     }  # fmt: skip
     assert kv("lease", "revoke", number) == (0, "", "")
-    assert_fails(capsys, 3, "The key 'leased' does not exist", "get", "leased")
+    kv.fails(3, "The key 'leased' does not exist", "get", "leased")
     for what in ("show", "alive", "revoke"):
-        assert_fails(capsys, 3, "The key or lease does not exist", "lease", what, number)
-    assert_fails(capsys, 3, "The lease does not exist", "put", "k", "v", "--lease", number)
-    assert_fails(capsys, 2, "is not a lease id", "lease", "show", "x")
-    assert_fails(capsys, 2, "is not a number of seconds", "lease", "grant", "x")
+        kv.fails(3, "The key or lease does not exist", "lease", what, number)
+    kv.fails(3, "The lease does not exist", "put", "k", "v", "--lease", number)
+    kv.fails(2, "is not a lease id", "lease", "show", "x")
+    kv.fails(2, "is not a number of seconds", "lease", "grant", "x")
     for seconds in ("0", "nan", "inf", "1e10"):
-        assert_fails(
-            capsys, 2, "a positive number of seconds, at most 315360000", "lease", "grant", seconds
-        )
+        kv.fails(2, "a positive number of seconds, at most 315360000", "lease", "grant", seconds)
 
 
-def test_a_lease_ends(kv: Callable[..., CommandResult]) -> None:
+def test_a_lease_ends(kv: InProcess) -> None:
     made = json_result(kv("lease", "grant", "0.3", "--json"))
     assert made["ttl"] == 0.3
     put = kv("put", "brief", "v", "--lease", str(made["lease"]))
@@ -405,7 +367,7 @@ def test_a_lease_ends(kv: Callable[..., CommandResult]) -> None:
     assert kv("get", "brief").code == 3
 
 
-def test_watch(kv: Callable[..., CommandResult]) -> None:
+def test_watch(kv: InProcess) -> None:
     first = int(kv("put", "w/a", "1").out)
     kv("put", "w/b", "2")
     kv("delete", "w/a")
@@ -425,9 +387,7 @@ def test_watch(kv: Callable[..., CommandResult]) -> None:
     ]
 
 
-def test_watch_from_now_on(
-    three: Cluster, kv: Callable[..., CommandResult], tmp_path: Path
-) -> None:
+def test_watch_from_now_on(three: Cluster, kv: InProcess, tmp_path: Path) -> None:
     """The watch runs until Ctrl-C and prints each event at once, also to a file."""
     kv("put", "now", "before")
     with programs(tmp_path) as start:
@@ -444,9 +404,7 @@ def test_watch_from_now_on(
         assert re.fullmatch(r"engine: watching after revision \d+\n", watch.stderr())
 
 
-def test_watch_of_compacted_revision_fails(
-    three: Cluster, kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_watch_of_compacted_revision_fails(three: Cluster, kv: InProcess) -> None:
     revision = int(kv("put", "old", "v").out)
     with Store(three.dir, timeout=WATCHDOG) as store:
         store.compact(revision)
@@ -455,7 +413,7 @@ def test_watch_of_compacted_revision_fails(
     for replica in load_cluster(three.dir):  # a lagging replica may still have the events
         at = ("--cluster", replica.client)
         eventually(lambda at=at: kv(*words, *at).code == 1, description="the compaction")
-    assert_fails(capsys, 1, word, *words)
+    kv.fails(1, word, *words)
 
 
 def test_lock_runs_a_command(three: Cluster) -> None:
@@ -527,7 +485,7 @@ def test_status(three: Cluster) -> None:
         assert {"member", "client", "commit", "applied", "revision", "digest"} <= one.keys()
 
 
-def test_member_list_and_hash(three: Cluster, kv: Callable[..., CommandResult]) -> None:
+def test_member_list_and_hash(three: Cluster, kv: InProcess) -> None:
     replicas = load_cluster(three.dir)
     assert kv("member", "list").out == "".join(
         f"{replica.id}\t{replica.client}\n" for replica in replicas
@@ -549,9 +507,7 @@ def test_member_list_and_hash(three: Cluster, kv: Callable[..., CommandResult]) 
     assert (ran.code, len(sums), len(set(sums))) == (0, 3, 1)
 
 
-def test_named_by_endpoints(
-    three: Cluster, kv: Callable[..., CommandResult], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_named_by_endpoints(three: Cluster, kv: InProcess) -> None:
     ends = ",".join(replica.client for replica in load_cluster(three.dir))
     kv("put", "named", "v")
     assert kv("get", "named", "--cluster", ends) == (0, "v\n", "")
@@ -559,21 +515,16 @@ def test_named_by_endpoints(
     assert kv("get", "named", "--cluster", leader.client) == (0, "v\n", "")
     other = next(replica for replica in load_cluster(three.dir) if replica.id != leader.id)
     word = "1 of 1 replicas reachable; this member is not the leader"
-    assert_times_out(capsys, word, "get", "k", "--cluster", other.client)
+    assert_times_out(kv, word, "get", "k", "--cluster", other.client)
     brief = ("--cluster", other.client, *SHORT_TIMEOUT)
-    ran = run_cli(capsys, "put", "k", "v", *brief)  # the last retry may have been received
+    ran = kv("put", "k", "v", *brief)  # the last retry may have been received
     assert (ran.code, ran.out) in [(4, ""), (5, "")], ran
     for verb in ADMIN_VERBS:
         word = "is not accepted here. Are these the replicas' --admin endpoints?"
-        assert_fails(capsys, 6, word, verb, *CLUSTER_VERBS[verb].split(), "--cluster", ends)
+        kv.fails(6, word, verb, *CLUSTER_VERBS[verb].split(), "--cluster", ends)
 
 
-def test_admin_verbs_accept_endpoints(
-    three: Cluster,
-    kv: Callable[..., CommandResult],
-    tmp_path: Path,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_admin_verbs_accept_endpoints(three: Cluster, kv: InProcess, tmp_path: Path) -> None:
     """Endpoints are the way to reach replicas on other machines; ids follow the given order."""
     replicas = load_cluster(three.dir)[::-1]
     ends = ("--cluster", ",".join(replica.admin for replica in replicas))
@@ -594,55 +545,38 @@ def test_admin_verbs_accept_endpoints(
     wanted = output["leader"] % 3 + 1
     assert kv("member", "lead", str(wanted), *ends) == (0, "", "")
     assert three.leader() == replicas[wanted - 1].id
-    assert_fails(
-        capsys,
-        3,
-        "Replica 4 does not exist; the replicas are 1, 2, 3",
-        "member",
-        "lead",
-        "4",
-        *ends,
-    )
+    kv.fails(3, "Replica 4 does not exist; the replicas are 1, 2, 3", "member", "lead", "4", *ends)
     for what in (["add"], ["remove", "1"], ["replace", "1"]):
-        assert_fails(capsys, 2, "needs the folder of `engine kv up`", "member", *what, *ends)
+        kv.fails(2, "needs the folder of `engine kv up`", "member", *what, *ends)
     twice = ("--cluster", f"{replicas[0].admin},{replicas[0].admin}")
-    assert_fails(capsys, 2, "is listed twice", "hash", *twice)
-    remote = ("--cluster", "tcp://127.0.0.1:1")
-    assert_fails(capsys, 3, "There is no token file", "hash", *remote, "--token", "/nowhere")
+    kv.fails(2, "is listed twice", "hash", *twice)
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        remote = ("--cluster", f"tcp://127.0.0.1:{own.getsockname()[1]}")
+        kv.fails(3, "There is no token file", "hash", *remote, "--token", tmp_path / "none")
 
 
 def test_admin_verbs_report_unreachable_endpoints(
-    three: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    three: Cluster, tmp_path: Path, cli: InProcess
 ) -> None:
     replicas, gone = load_cluster(three.dir), f"ipc://{tmp_path}/x"
     some = ("--cluster", ",".join([gone, *[replica.admin for replica in replicas]]))
-    ran = run_cli(capsys, "status", *some)
+    ran = cli("status", *some)
     assert (ran.code, ran.out.count("\n")) == (0, 4), ran
     assert ran.out.startswith(f"replica 1: no answer at {gone}\n")
-    one = json_result(run_cli(capsys, "status", *some, "--json"))["replicas"][0]
+    one = json_result(cli("status", *some, "--json"))["replicas"][0]
     assert one == {"id": 1, "member": None, "client": None, "reachable": False}
-    assert run_cli(capsys, "member", "list", *some).out.startswith("1\tno answer\n2\tipc://")
-    assert json_result(run_cli(capsys, "hash", *some, "--json"))["replicas"][0] == {
+    assert cli("member", "list", *some).out.startswith("1\tno answer\n2\tipc://")
+    assert json_result(cli("hash", *some, "--json"))["replicas"][0] == {
         "id": 1, "reachable": False,
     }  # fmt: skip
-    assert_fails(
-        capsys,
-        4,
-        f"No answer at {gone}, so nothing was changed.",
-        "member",
-        "lead",
-        "1",
-        *some,
-    )
+    cli.fails(4, f"No answer at {gone}, so nothing was changed.", "member", "lead", "1", *some)
     none = ("--cluster", gone, "--timeout", "0.2")
-    assert_fails(capsys, 4, "0 of 1 replicas reachable", "snapshot", str(tmp_path / "f"), *none)
-    assert_fails(capsys, 4, "No leader, so nothing was changed: 0 of 1", "member", "lead", *none)
-    assert run_cli(capsys, "hash", *none) == (0, "replica 1: no answer\n", "")
+    cli.fails(4, "0 of 1 replicas reachable", "snapshot", str(tmp_path / "f"), *none)
+    cli.fails(4, "No leader, so nothing was changed: 0 of 1", "member", "lead", *none)
+    assert cli("hash", *none) == (0, "replica 1: no answer\n", "")
 
 
-def test_admin_verbs_work_over_tcp_with_keys(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_admin_verbs_work_over_tcp_with_keys(tmp_path: Path, cli: InProcess) -> None:
     """A single replica on loopback addresses reports its endpoints."""
     people = KeyFolders(tmp_path)
     people.create("host", "ann")
@@ -654,31 +588,24 @@ def test_admin_verbs_work_over_tcp_with_keys(
     with programs(tmp_path) as start:
         one = start("kv", "serve", "--dir", folder, "--initial", f"{number}=ipc://{folder}/peers",
                     *ends, "--keys", people.path("host"), "--json")  # fmt: skip
-        eventually(lambda: one.stdout().endswith("\n") or not one.running, description="a replica")
-        assert one.running, one.stderr()
-        served = one.json()
+        served = one.announcement()
         at = ("--cluster", served["admin"], "--keys", people.path("ann"))
-        eventually(lambda: run_cli(capsys, "status", *at).code == 0, description="a leader")
-        output = json_result(run_cli(capsys, "status", *at, "--json"))
+        eventually(lambda: cli("status", *at).code == 0, description="a leader")
+        output = json_result(cli("status", *at, "--json"))
         (row,) = output["replicas"]
         assert (row["member"], row["client"]) == (number, served["clients"])
         assert row["redis"] == served["redis"]
         assert served["redis"].startswith("127.0.0.2:")
         put = ("put", "k", "v", "--cluster", served["clients"], "--keys", people.path("ann"))
-        revision = int(run_cli(capsys, *put).out)
-        ran = run_cli(capsys, "snapshot", str(tmp_path / "f"), *at)
+        revision = int(cli(*put).out)
+        ran = cli("snapshot", str(tmp_path / "f"), *at)
         assert ran.out.startswith(f"revision {revision}, "), ran
-        assert (
-            json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"][0]["revision"]
-            == revision
-        )
-        assert_fails(
-            capsys, 6, "--admin endpoints?", "hash", "--cluster", served["clients"], *at[2:]
-        )
+        assert json_result(cli("hash", *at, "--json"))["replicas"][0]["revision"] == revision
+        cli.fails(6, "--admin endpoints?", "hash", "--cluster", served["clients"], *at[2:])
 
 
 def test_hash_waits_for_a_replica_that_starts(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, cli: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two of three replicas are enough for a leader. The third is a running process that does not
     listen yet, so `hash` waits for it, but no longer after the process has exited."""
@@ -705,23 +632,19 @@ def test_hash_waits_for_a_replica_that_starts(
             late = pool.submit(get_hashes, resolve_cluster(made.dir), timeout=None)
             os.kill(pid, signal.SIGKILL)
             assert late.result()[replica.id] is None
-        ran = run_cli(capsys, "hash", *at, "--timeout", "never")
+        ran = cli("hash", *at, "--timeout", "never")
         assert f"replica {replica.id}: no answer\n" in ran.out
 
 
 @pytest.mark.parametrize("verb", CLUSTER_VERBS)
-def test_a_cluster_is_needed(verb: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert_fails(
-        capsys, 2, "No service address: give --cluster", verb, *arguments_for(verb, tmp_path)
-    )
+def test_a_cluster_is_needed(verb: str, tmp_path: Path, cli: InProcess) -> None:
+    cli.fails(2, "No service address: give --cluster", verb, *arguments_for(verb, tmp_path))
 
 
 @pytest.mark.parametrize("verb", CLUSTER_VERBS)
-def test_missing_cluster_is_reported(
-    verb: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_missing_cluster_is_reported(verb: str, tmp_path: Path, cli: InProcess) -> None:
     words = (verb, *arguments_for(verb, tmp_path), "--cluster", str(tmp_path / "none"))
-    assert_fails(capsys, 3, "has no store: create one with `engine kv up --dir`", *words)
+    cli.fails(3, "has no store: create one with `engine kv up --dir`", *words)
 
 
 def arguments_for(verb: str, folder: Path) -> list[str]:
@@ -732,10 +655,10 @@ def arguments_for(verb: str, folder: Path) -> list[str]:
 
 @pytest.mark.parametrize("verb", ["get", "put", "range", "watch", "lease", "lock"])
 def test_unreachable_cluster_fails_with_exit_code_4(
-    verb: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    verb: str, tmp_path: Path, cli: InProcess
 ) -> None:
     at = ("--cluster", f"ipc://{tmp_path}/x,ipc://{tmp_path}/y", "--timeout", "0.2")
-    assert_fails(capsys, 4, "0 of 2 replicas reachable", verb, *CLUSTER_VERBS[verb].split(), *at)
+    cli.fails(4, "0 of 2 replicas reachable", verb, *CLUSTER_VERBS[verb].split(), *at)
 
 
 @pytest.mark.parametrize(
@@ -749,20 +672,18 @@ def test_unreachable_cluster_fails_with_exit_code_4(
     ],
 )
 def test_damaged_cluster_file_is_refused(
-    text: str, word: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    text: str, word: str, tmp_path: Path, cli: InProcess
 ) -> None:
     (tmp_path / "cluster.json").write_text(text)
-    assert_fails(capsys, 6, word, "get", "k", "--cluster", str(tmp_path))
-    assert_fails(capsys, 6, word, "up", "--dir", str(tmp_path))
+    cli.fails(6, word, "get", "k", "--cluster", str(tmp_path))
+    cli.fails(6, word, "up", "--dir", str(tmp_path))
     assert (tmp_path / "cluster.json").read_text() == text
 
 
 # --- up and down ----------------------------------------------------------------------------------
 
 
-def test_up_prints_addresses_and_down_stops_cluster(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_prints_addresses_and_down_stops_cluster(tmp_path: Path, cli: InProcess) -> None:
     """Check text and JSON output. A second `up` is refused, and the data is still there
     after a restart."""
     folder = str(tmp_path / "s")
@@ -775,7 +696,7 @@ def test_up_prints_addresses_and_down_stops_cluster(
         "only log lines about the start"
     )
     try:
-        assert run_cli(capsys, "put", "k", "v", *at).code == 0
+        assert cli("put", "k", "v", *at).code == 0
         sockets = sockets_of(folder)
         assert os.stat(sockets).st_mode & 0o077 == 0
         for flags in ((), ("--detach",), ("--json",), ("--detach", "--json")):
@@ -785,34 +706,31 @@ def test_up_prints_addresses_and_down_stops_cluster(
             assert re.search(rf"{folder} is in use by process \d+", output), (flags, ran)
             assert (ran.err if "--json" in flags else ran.out) == "", (flags, ran)
     finally:
-        ran = run_cli(capsys, "down", "--dir", folder)
+        ran = cli("down", "--dir", folder)
     assert ran == (0, "", "")
     assert not os.path.exists(sockets)
-    assert_fails(capsys, 3, f"No store is up in {folder}", "down", "--dir", folder)
-    assert_fails(
-        capsys, 3, f"The folder {folder}/none does not exist", "down", "--dir", f"{folder}/none"
-    )
-    assert_fails(capsys, 4, "0 of 1 replicas reachable", "get", "k", *at, "--timeout", "0.2")
-    assert_fails(capsys, 6, "has 1 replicas, not 3", "up", "--dir", folder, "--replicas", "3")
+    cli.fails(3, f"No store is up in {folder}", "down", "--dir", folder)
+    cli.fails(3, f"The folder {folder}/none does not exist", "down", "--dir", f"{folder}/none")
+    cli.fails(4, "0 of 1 replicas reachable", "get", "k", *at, "--timeout", "0.2")
+    cli.fails(6, "has 1 replicas, not 3", "up", "--dir", folder, "--replicas", "3")
     ran = engine("kv", "up", "--dir", folder, "--detach", "--json")
     output = json.loads(ran.out)
     try:
-        assert run_cli(capsys, "get", "k", *at) == (0, "v\n", "")
+        assert cli("get", "k", *at) == (0, "v\n", "")
         assert sockets_of(folder) == sockets
     finally:
-        ended = json_result(run_cli(capsys, "down", "--dir", folder, "--json"))
+        ended = json_result(cli("down", "--dir", folder, "--json"))
     assert output.keys() == {"dir", "replicas"}
     assert output["dir"] == ended["dir"] == folder
     assert [one.keys() for one in output["replicas"]] == [{"id", "pid", "client"}]
     assert not any(map(is_running, [ended["ended"], *[one["pid"] for one in output["replicas"]]]))
 
 
-def test_up_refuses_invalid_flags(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_up_refuses_invalid_flags(tmp_path: Path, cli: InProcess) -> None:
     folder = str(tmp_path / "s")
-    assert_fails(capsys, 2, "A group has 1 to 9 replicas, not 10", "up", "--dir", folder,
-          "--replicas", "10")  # fmt: skip
-    assert_fails(capsys, 2, "--dir", "up")
-    assert_fails(capsys, 2, "is not a number", "up", "--dir", folder, "--replicas", "x")
+    cli.fails(2, "A group has 1 to 9 replicas, not 10", "up", "--dir", folder, "--replicas", "10")
+    cli.fails(2, "--dir", "up")
+    cli.fails(2, "is not a number", "up", "--dir", folder, "--replicas", "x")
 
 
 def test_killed_replica_is_restarted(tmp_path: Path) -> None:
@@ -859,55 +777,53 @@ def test_cluster_recovers_after_supervisor_is_killed(tmp_path: Path) -> None:
             )
 
 
-def test_no_restart_leaves_killed_replicas_down(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_no_restart_leaves_killed_replicas_down(tmp_path: Path, cli: InProcess) -> None:
     """With --no-restart, one of three replicas may be down; without a majority the error gives
     their number."""
     with cluster(tmp_path, "--no-restart", *FIXED_TIMING) as made:
         at = ("--cluster", made.dir)
-        assert run_cli(capsys, "put", "k", "v", *at).code == 0
+        assert cli("put", "k", "v", *at).code == 0
         dead = made.leader()
         made.kill(dead)
-        revision = int(run_cli(capsys, "put", "k", "w", *at).out)
+        revision = int(cli("put", "k", "w", *at).out)
         eventually(lambda: {one.commands for one in made.statuses().values()} == {revision})
-        output = json_result(run_cli(capsys, "status", *at, "--json"))
+        output = json_result(cli("status", *at, "--json"))
         assert output["leader"] not in (None, dead)
         (gone,) = [one for one in output["replicas"] if one["id"] == dead]
         assert gone == {key: gone[key] for key in ("id", "member", "client")} | {"reachable": False}
-        ran = run_cli(capsys, "status", *at)
+        ran = cli("status", *at)
         assert ran.code == 0
         assert f"replica {dead}: no answer at ipc://" in ran.out
-        ran = run_cli(capsys, "hash", *at)
+        ran = cli("hash", *at)
         assert f"replica {dead}: no answer\n" in ran.out
         made.kill(output["leader"])
 
         def leader_is_lost() -> bool:
-            return run_cli(capsys, "status", *at).code == 4
+            return cli("status", *at).code == 4
 
         eventually(leader_is_lost, description="the last replica to notice")
         few = "1 of 3 replicas reachable"
-        ran = run_cli(capsys, "status", *at)
+        ran = cli("status", *at)
         assert ran.err == f"engine: No leader: {few}.\n"
-        ran = run_cli(capsys, "status", *at, "--json")
+        ran = cli("status", *at, "--json")
         output = json.loads(ran.out)
         assert (ran.code, output["leader"], output["error"]) == (4, None, f"No leader: {few}.")
-        assert_times_out(capsys, few, "get", "k", *at)
-        ran = run_cli(capsys, "put", "k", "x", *at, *SHORT_TIMEOUT)
+        assert_times_out(cli, few, "get", "k", *at)
+        ran = cli("put", "k", "x", *at, *SHORT_TIMEOUT)
         # The replica refuses every attempt, but the timeout may come before the last refusal.
         assert ran.code == (4 if "nothing was done" in ran.err else 5), ran
         assert re.search("[01] of 3 replicas reachable", ran.err)
-        assert_times_out(capsys, few, "snapshot", str(tmp_path / "f"), *at)
-        assert_times_out(capsys, f"No leader, so nothing was changed: {few}", "member", "add", *at)
+        assert_times_out(cli, few, "snapshot", str(tmp_path / "f"), *at)
+        assert_times_out(cli, f"No leader, so nothing was changed: {few}", "member", "add", *at)
         assert [replica.id for replica in load_cluster(made.dir)] == [1, 2, 3]
-        assert run_cli(capsys, "get", "k", "--local", *at) == (0, "w\n", "")
+        assert cli("get", "k", "--local", *at) == (0, "w\n", "")
 
 
-def test_quarantine(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_quarantine(tmp_path: Path, cli: InProcess) -> None:
     """A corrupt replica does not start; the others continue to serve, and it can be replaced."""
     with cluster(tmp_path) as made:
         at = ("--cluster", made.dir)
-        run_cli(capsys, "put", "k", "v", *at)
+        cli("put", "k", "v", *at)
         made.down()
         Path(made.dir, "2", "quarantine").write_text("its memory is broken\n")
         made.up()
@@ -917,9 +833,9 @@ def test_quarantine(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         )
         sentence = f"{made.dir}/2 is in quarantine: its memory is broken. Replace it"
         assert sentence in Path(made.dir, "2.log").read_text()
-        assert_fails(capsys, 6, sentence, "serve", "--dir", f"{made.dir}/2")
-        assert run_cli(capsys, "get", "k", *at) == (0, "v\n", "")
-        assert run_cli(capsys, "member", "replace", "2", *at) == (0, "4\n", "")
+        cli.fails(6, sentence, "serve", "--dir", f"{made.dir}/2")
+        assert cli("get", "k", *at) == (0, "v\n", "")
+        assert cli("member", "replace", "2", *at) == (0, "4\n", "")
         assert [replica.id for replica in load_cluster(made.dir)] == [1, 3, 4]
         assert made.supervisor.stderr().count("replica 2 ended") == 1, (
             "the replica was not restarted"
@@ -937,10 +853,10 @@ def test_serve_needs_its_parent(tmp_path: Path) -> None:
 # --- members and backups --------------------------------------------------------------------------
 
 
-def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_members(tmp_path: Path, cli: InProcess) -> None:
     with cluster(tmp_path, *FIXED_TIMING) as made:
         at = ("--cluster", made.dir)
-        run_cli(capsys, "put", "k", "v", *at)
+        cli("put", "k", "v", *at)
 
         def ids() -> list[int]:
             return [replica.id for replica in load_cluster(made.dir)]
@@ -949,47 +865,39 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
             one = made.statuses()[made.leader()]
             return [replica.role for replica in one.seats].count("voter")
 
-        assert run_cli(capsys, "member", "add", *at) == (0, "4\n", "")
+        assert cli("member", "add", *at) == (0, "4\n", "")
         assert (ids(), voters()) == ([1, 2, 3, 4], 4)
         wanted = next(number for number in ids() if number != made.leader())
-        assert run_cli(capsys, "member", "lead", str(wanted), *at) == (0, "", "")
+        assert cli("member", "lead", str(wanted), *at) == (0, "", "")
         assert made.leader() == wanted
-        assert run_cli(capsys, "member", "lead", str(wanted), *at).code == 0
-        output = json_result(run_cli(capsys, "member", "lead", *at, "--json"))
+        assert cli("member", "lead", str(wanted), *at).code == 0
+        output = json_result(cli("member", "lead", *at, "--json"))
         assert [one["id"] for one in output["replicas"]] == ids()
         assert made.leader() != wanted
-        assert run_cli(capsys, "member", "remove", "1", *at) == (0, "", "")
+        assert cli("member", "remove", "1", *at) == (0, "", "")
         assert (ids(), voters()) == ([2, 3, 4], 3)
-        new = json_result(run_cli(capsys, "member", "replace", "3", *at, "--json"))
+        new = json_result(cli("member", "replace", "3", *at, "--json"))
         assert new["id"] == 5
         assert (ids(), voters()) == ([2, 4, 5], 3)
         eventually(lambda: made.pids().keys() == {2, 4, 5}, description="all replicas")
-        assert_fails(
-            capsys,
-            3,
-            "Replica 1 does not exist; the replicas are 2, 4, 5",
-            "member",
-            "remove",
-            "1",
-            *at,
+        cli.fails(
+            3, "Replica 1 does not exist; the replicas are 2, 4, 5", "member", "remove", "1", *at
         )
-        assert_fails(capsys, 3, "Replica 9", "member", "lead", "9", *at)
-        assert_fails(capsys, 2, "needs the ID of a replica", "member", "replace", *at)
-        assert run_cli(capsys, "get", "k", *at) == (0, "v\n", "")
+        cli.fails(3, "Replica 9", "member", "lead", "9", *at)
+        cli.fails(2, "needs the ID of a replica", "member", "replace", *at)
+        assert cli("get", "k", *at) == (0, "v\n", "")
         made.down()
         made.up()
-        assert run_cli(capsys, "get", "k", *at) == (0, "v\n", "")
+        assert cli("get", "k", *at) == (0, "v\n", "")
 
 
-def test_the_only_replica_stays(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_only_replica_stays(tmp_path: Path, cli: InProcess) -> None:
     with cluster(tmp_path, "--replicas", "1") as made:
         word = "Replica 1 is the only one"
-        assert_fails(capsys, 6, word, "member", "remove", "1", "--cluster", made.dir)
+        cli.fails(6, word, "member", "remove", "1", "--cluster", made.dir)
 
 
-def test_a_removal_that_would_lose_the_majority_is_refused(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_removal_that_would_lose_the_majority_is_refused(tmp_path: Path, cli: InProcess) -> None:
     """With one of three replicas dead, removing another one would leave the leader without a
     majority. A timer ends the attempt, so the leader cannot be a fixed one."""
     with cluster(tmp_path, "--no-restart") as made:
@@ -998,72 +906,66 @@ def test_a_removal_that_would_lose_the_majority_is_refused(
         dead, other = [number for number in made.pids() if number != leader]
         made.kill(dead)
         why = f"remove replica {dead}, which does not respond"
-        assert_fails(capsys, 6, why, "member", "remove", str(other), *at)
-        assert run_cli(capsys, "put", "a", "1", *at).code == 0
-        assert run_cli(capsys, "member", "remove", str(dead), *at).code == 0
-        assert run_cli(capsys, "put", "a", "2", *at).code == 0
+        cli.fails(6, why, "member", "remove", str(other), *at)
+        assert cli("put", "a", "1", *at).code == 0
+        assert cli("member", "remove", str(dead), *at).code == 0
+        assert cli("put", "a", "2", *at).code == 0
 
 
-def test_snapshot_and_restore(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_snapshot_and_restore(tmp_path: Path, cli: InProcess) -> None:
     """The new cluster has the same keys, revisions and leases, and new revisions for its writes."""
     backup, folder = str(tmp_path / "backup"), str(tmp_path / "new")
     with cluster(tmp_path) as made:
         at = ("--cluster", made.dir)
-        lease = run_cli(capsys, "lease", "grant", "1000", *at).out.strip()
-        run_cli(capsys, "put", "a", "1", "--lease", lease, *at)
-        run_cli(capsys, "put", "b", "2", *at)
-        revision = int(run_cli(capsys, "put", "b", "3", *at).out)
-        before = json_result(run_cli(capsys, "range", *at, "--json"))["keys"]
-        hashes = {
-            row["hash"] for row in json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"]
-        }
+        lease = cli("lease", "grant", "1000", *at).out.strip()
+        cli("put", "a", "1", "--lease", lease, *at)
+        cli("put", "b", "2", *at)
+        revision = int(cli("put", "b", "3", *at).out)
+        before = json_result(cli("range", *at, "--json"))["keys"]
+        hashes = {row["hash"] for row in json_result(cli("hash", *at, "--json"))["replicas"]}
         size = os.path.getsize
-        ran = run_cli(capsys, "snapshot", backup, *at)
+        ran = cli("snapshot", backup, *at)
         assert ran == (0, f"revision {revision}, {size(backup)} bytes\n", "")
-        again = json_result(run_cli(capsys, "snapshot", f"{backup}2", *at, "--json"))
+        again = json_result(cli("snapshot", f"{backup}2", *at, "--json"))
         assert again == {
             "file": f"{backup}2", "revision": revision, "bytes": size(f"{backup}2"),
         }  # fmt: skip
-        assert_fails(capsys, 6, "exists already: name a new file", "snapshot", backup, *at)
-        assert_fails(capsys, 2, "cannot be created", "snapshot", str(tmp_path / "no" / "f"), *at)
-        assert_fails(capsys, 6, "is not empty", "restore", backup, "--dir", made.dir)
+        cli.fails(6, "exists already: name a new file", "snapshot", backup, *at)
+        cli.fails(2, "cannot be created", "snapshot", str(tmp_path / "no" / "f"), *at)
+        cli.fails(6, "is not empty", "restore", backup, "--dir", made.dir)
     assert not [name for name in os.listdir(tmp_path) if name.startswith("backup.")]
-    damaged_backups(tmp_path, capsys)
-    half_restored(tmp_path, capsys)
-    ran = run_cli(capsys, "restore", backup, "--dir", folder)
+    damaged_backups(tmp_path, cli)
+    half_restored(tmp_path, cli)
+    ran = cli("restore", backup, "--dir", folder)
     assert ran == (0, f"engine kv up --dir {folder}\n", "")
     assert not os.path.exists(sockets_of(folder))
-    assert_fails(capsys, 6, "is not empty: name a new folder", "restore", backup, "--dir", folder)
+    cli.fails(6, "is not empty: name a new folder", "restore", backup, "--dir", folder)
     with programs(tmp_path) as start:
         at = ("--cluster", folder)
         with Cluster(start, Path(folder)):
-            assert json_result(run_cli(capsys, "range", *at, "--json"))["keys"] == before
-            rows = json_result(run_cli(capsys, "hash", *at, "--json"))["replicas"]
+            assert json_result(cli("range", *at, "--json"))["keys"] == before
+            rows = json_result(cli("hash", *at, "--json"))["replicas"]
             assert {row["hash"] for row in rows} & hashes
-            assert json_result(run_cli(capsys, "lease", "show", lease, *at, "--json"))["keys"] == 1
-            assert int(run_cli(capsys, "put", "c", "4", *at).out) > 1000 * revision
-            assert_fails(
-                capsys, 1, "read the keys again", "watch", "b", "--after", str(revision), *at
-            )
+            assert json_result(cli("lease", "show", lease, *at, "--json"))["keys"] == 1
+            assert int(cli("put", "c", "4", *at).out) > 1000 * revision
+            cli.fails(1, "read the keys again", "watch", "b", "--after", str(revision), *at)
 
 
-def damaged_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def damaged_backups(tmp_path: Path, cli: InProcess) -> None:
     """Check that damaged backups create no cluster."""
     whole = (tmp_path / "backup").read_bytes()
     bad, folder = tmp_path / "bad", str(tmp_path / "never")
     for data in (b"", b"text", whole[:-1], whole[:100], flip_bit(whole, len(whole) // 2)):
         bad.write_bytes(data)
-        assert_fails(capsys, 1, "damaged at byte", "restore", str(bad), "--dir", folder)
+        cli.fails(1, "damaged at byte", "restore", str(bad), "--dir", folder)
         assert not os.path.exists(folder)
-    assert_fails(
-        capsys, 3, f"The backup {bad}s does not exist", "restore", f"{bad}s", "--dir", folder
-    )
-    assert_fails(capsys, 2, "Is a directory", "restore", str(tmp_path), "--dir", folder)
+    cli.fails(3, f"The backup {bad}s does not exist", "restore", f"{bad}s", "--dir", folder)
+    cli.fails(2, "Is a directory", "restore", str(tmp_path), "--dir", folder)
     one, too_many = str(tmp_path / "backup"), "10"
-    assert_fails(capsys, 2, "not 10", "restore", one, "--dir", folder, "--replicas", too_many)
+    cli.fails(2, "not 10", "restore", one, "--dir", folder, "--replicas", too_many)
 
 
-def half_restored(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def half_restored(tmp_path: Path, cli: InProcess) -> None:
     """Check that a restore that dies at its second replica leaves nothing that looks like an empty
     cluster."""
     folder, finish = str(tmp_path / "half"), SnapshotWriter.finish
@@ -1079,9 +981,9 @@ def half_restored(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         patch.setattr(SnapshotWriter, "finish", finish_one)
         with pytest.raises(KeyboardInterrupt):
             backups.restore(str(tmp_path / "backup"), folder, 3)
-    assert_fails(capsys, 6, "a restore was interrupted", "up", "--dir", folder, "--detach")
-    assert_fails(capsys, 3, "has no store", "status", "--cluster", folder)
-    assert_fails(capsys, 6, "is not empty", "restore", str(tmp_path / "backup"), "--dir", folder)
+    cli.fails(6, "a restore was interrupted", "up", "--dir", folder, "--detach")
+    cli.fails(3, "has no store", "status", "--cluster", folder)
+    cli.fails(6, "is not empty", "restore", str(tmp_path / "backup"), "--dir", folder)
 
 
 def flip_bit(data: bytes, at: int) -> bytes:
@@ -1105,16 +1007,16 @@ def test_a_rolling_restart_loses_nothing(tmp_path: Path) -> None:
 # --- help -----------------------------------------------------------------------------------------
 
 
-def test_help(capsys: pytest.CaptureFixture[str]) -> None:
-    ran = run_cli(capsys, "--help")
+def test_help(cli: InProcess) -> None:
+    ran = cli("--help")
     assert ran.code == 0
     listed = re.findall(r"^  (\w+) ", ran.out.partition("examples:")[0], re.MULTILINE)
     assert set(VERBS) <= set(listed)
     for verb in listed:
-        assert run_cli(capsys, verb, "--help").code == 0
+        assert cli(verb, "--help").code == 0
 
 
-def test_unknown_verb_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
-    ran = run_cli(capsys, "gett")
+def test_unknown_verb_is_refused(cli: InProcess) -> None:
+    ran = cli("gett")
     assert ran.code == 2
     assert "There is no `engine kv gett`: perhaps you mean `engine kv get`" in ran.err

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from cli.test_kv_transfer import (  # noqa: F401
-    Kv,
     both_kinds,
     folders,
     kind,
@@ -19,6 +18,7 @@ from cli.test_kv_transfer import (  # noqa: F401
     store,
     write_records,
 )
+from in_process import InProcess
 from kv.effects import AS_PYTHON, SAMPLES, effects, import_records, sample, write_string
 from store_checks import stopped_and_checked
 from support import WATCHDOG, engine
@@ -44,7 +44,7 @@ def lines_of(text: str) -> list[Any]:
     return list(map(json.loads, text.splitlines()))
 
 
-def test_get_prints_members(kv: Kv, store: Store) -> None:
+def test_get_prints_members(kv: InProcess, store: Store) -> None:
     import_records(store, *[sample(name, name) for name in SAMPLES])
     import_records(store, sample("text", "hash", members=[["f", "v"]]))
     assert [kv("get", name).out for name in ("text", "list", "set", "zset", "stream")] == [
@@ -66,7 +66,7 @@ def test_get_prints_members(kv: Kv, store: Store) -> None:
     assert "keeps no earlier members" in kv("get", "set", "--revision", revision).err
 
 
-def test_rows_and_events_show_the_kind(kv: Kv, store: Store) -> None:
+def test_rows_and_events_show_the_kind(kv: InProcess, store: Store) -> None:
     after = str(store.put("a", "<list>"))
     import_records(store, sample("b", "list"))
     assert kv("range").out == kv("get", "a", "b").out == "a\t<list>\nb\t<list>\n"
@@ -95,7 +95,7 @@ def test_job_refuses_containers_as_input(store: Store, folders: dict[str, str]) 
 
 @both_kinds
 def test_containers_arrive_in_the_other_kind_of_store(
-    kv: Kv, store: Store, folders: dict[str, str], kind: str
+    kv: InProcess, store: Store, folders: dict[str, str], kind: str
 ) -> None:
     numbered = bytes_to_json(key_prefix(3) + b"k")
     write_records(
@@ -125,7 +125,7 @@ def test_containers_arrive_in_the_other_kind_of_store(
     assert first[-1] == sample(numbered, "hash")
 
 
-def test_string_with_a_lease_of_its_own_is_exported_as_ever(kv: Kv, store: Store) -> None:
+def test_string_with_a_lease_of_its_own_is_exported_as_ever(kv: InProcess, store: Store) -> None:
     command = effects(write_string(b"k", b"v", 5_000_000, AT))
     store.run(operations.put("k", "")._replace(command=command, decode=unwrap))
     (line,) = lines_of(kv("export").out)
@@ -149,7 +149,7 @@ def test_export_reports_containers_that_have_changed(store: Store) -> None:
 
 @pytest.mark.parametrize("fault", ["connection", "deletion", "quota"])
 def test_incomplete_container_never_replaces_its_key(
-    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch, fault: str
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
     def fail(*arguments: Any) -> Any:
         if fault == "connection":
@@ -174,7 +174,7 @@ def test_incomplete_container_never_replaces_its_key(
 
 
 def test_import_checks_level_and_members_first(
-    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     string = {"key": "a", "value": ""}
     write_records(string, sample("k", "set", members=["x" * (Limits().value_bytes + 1)]))
@@ -191,7 +191,7 @@ def test_import_checks_level_and_members_first(
 
 @both_kinds
 def test_restored_store_has_containers_and_their_expiry(
-    kv: Kv, store: Store, kind: str, tmp_path: Path
+    kv: InProcess, store: Store, kind: str, tmp_path: Path
 ) -> None:
     import_records(store, *[sample(name, name) for name in SAMPLES])
     import_records(store, sample("large", "zset", members=LARGE, expires_at_ms=AT))

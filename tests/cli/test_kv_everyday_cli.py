@@ -9,32 +9,24 @@ import signal
 import subprocess
 import sys
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT
 from documented_examples import run_page
-from fixed_leader import FIXED_TIMING
-from harness import Program, programs
-from kv.running_cluster import Cluster, cluster
+from harness import Start, start
+from in_process import InProcess
+from kv.running_cluster import Cluster, cluster, three
 from shards.running_store import sharded_store
-from support import WATCHDOG, CommandResult, eventually, is_running, status_after
+from support import WATCHDOG, eventually, is_running, status_after
 
 from engine.kv import commands
 from engine.kv.client.store import Store
 from engine.kv.locks.fenced import FencedLock, NotAcquired
-from engine_cmd import main as program
 
+__all__ = ["start", "three"]
 pytestmark = pytest.mark.processes
-Start = Callable[..., Program]
-Kv = Callable[..., CommandResult]
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("e"), *FIXED_TIMING) as made:
-        yield made
 
 
 @pytest.fixture(autouse=True)
@@ -46,21 +38,9 @@ def store(three: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> It
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    with programs(tmp_path) as starter:
-        yield starter
-
-
-@pytest.fixture
-def kv(capfd: pytest.CaptureFixture[str]) -> Kv:
+def kv(capfd: pytest.CaptureFixture[str]) -> InProcess:
     """Return a function that runs a verb in this process, and captures its commands' output too."""
-
-    def run_verb(*words: object) -> CommandResult:
-        capfd.readouterr()
-        code = program.main(["kv", *map(str, words)])
-        return CommandResult(code, *capfd.readouterr())
-
-    return run_verb
+    return InProcess(capfd, "kv")
 
 
 def test_documented_examples_print_the_documented_output(
@@ -72,7 +52,7 @@ def test_documented_examples_print_the_documented_output(
         run_page(ROOT / "docs/store/using.md", capfd)
 
 
-def test_verbs_work_in_a_sharded_store(kv: Kv, tmp_path: Path, start: Start) -> None:
+def test_verbs_work_in_a_sharded_store(kv: InProcess, tmp_path: Path, start: Start) -> None:
     with sharded_store(tmp_path / "sharded", "--groups", "2", "--replicas", "1") as folder:
         at = ("--cluster", folder)
         after = json.loads(kv("range", "--json", *at).out)["revision"]
@@ -95,7 +75,7 @@ def test_verbs_work_in_a_sharded_store(kv: Kv, tmp_path: Path, start: Start) -> 
 # --- watch ----------------------------------------------------------------------------------------
 
 
-def test_command_gets_each_event_in_order_with_its_bytes(kv: Kv, store: Store) -> None:
+def test_command_gets_each_event_in_order_with_its_bytes(kv: InProcess, store: Store) -> None:
     key, large = b"cmd/\xff\0;$(x)", os.urandom(1 << 20)
     first = store.put(key, large)
     store.txn([], [commands.put(b"cmd/a", b"1"), commands.put(b"cmd/b", b"2")])
@@ -117,7 +97,9 @@ def test_command_gets_each_event_in_order_with_its_bytes(kv: Kv, store: Store) -
     assert kv("watch", "cmd/", *flags, "--", "true") == (0, "", ""), "stdin need not be read"
 
 
-def test_failing_command_ends_the_watch_and_names_where_to_continue(kv: Kv, store: Store) -> None:
+def test_failing_command_ends_the_watch_and_names_where_to_continue(
+    kv: InProcess, store: Store
+) -> None:
     first, second, _ = (store.put("fails", code) for code in "070")
     watch = ("watch", "fails", "--after", first - 1, "--limit", 3)
     command = ("--", "sh", "-c", 'code=$(cat); echo "$code"; exit "$code"')
@@ -129,13 +111,13 @@ def test_failing_command_ends_the_watch_and_names_where_to_continue(kv: Kv, stor
     assert ran.err.endswith(f"at revision {second}.\n")
 
 
-def test_missing_command_is_reported_before_the_watch_begins(kv: Kv) -> None:
+def test_missing_command_is_reported_before_the_watch_begins(kv: InProcess) -> None:
     ran = kv("watch", "quiet", "--", "no-such-program")
     assert (ran.code, ran.out) == (2, "")
     assert ran.err.startswith("engine: 'no-such-program' cannot be run")
 
 
-def test_key_may_follow_two_dashes(kv: Kv, store: Store) -> None:
+def test_key_may_follow_two_dashes(kv: InProcess, store: Store) -> None:
     revision = store.put("-dash", "v")
     watch = ("watch", "--after", revision - 1, "--limit", 1, "--")
     assert kv(*watch, "-dash") == (0, f"{revision}\tPUT\t-dash\tv\n", "")
@@ -197,7 +179,9 @@ def test_announced_watch_misses_nothing_and_ends_with_its_pipe(store: Store) -> 
 # --- locks ----------------------------------------------------------------------------------------
 
 
-def test_holder_is_shown_and_named_after_a_timeout(kv: Kv, store: Store, start: Start) -> None:
+def test_holder_is_shown_and_named_after_a_timeout(
+    kv: InProcess, store: Store, start: Start
+) -> None:
     assert kv("lock", "job", "--holder") == (3, "", "engine: The lock job is free.\n")
     holder = start("kv", "lock", "job", "--ttl", 1000, "--", "sleep", 1000)
     found = eventually(FencedLock(store, "job").holder, description="a holder")
@@ -214,7 +198,7 @@ def test_holder_is_shown_and_named_after_a_timeout(kv: Kv, store: Store, start: 
     assert kv("lock", "job", "--value", "x" * 1025).code == 2
 
 
-def test_name_of_a_lock_must_be_text(kv: Kv) -> None:
+def test_name_of_a_lock_must_be_text(kv: InProcess) -> None:
     for words in (("--holder",), ("--", "true")):
         code, _, message = kv("lock", os.fsdecode(b"caf\xe9"), *words)
         assert (code, "must be UTF-8" in message) == (2, True)
@@ -229,7 +213,7 @@ def test_large_values_do_not_hide_the_queue_of_a_lock(store: Store) -> None:
 # --- leases ---------------------------------------------------------------------------------------
 
 
-def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
+def test_put_with_ttl_is_listed_and_expires(kv: InProcess, store: Store) -> None:
     assert kv("put", "long", "v", "--ttl", 5000).code == 0
     lease = store.get("long").lease
     assert re.search(rf"^{lease}\t[\d.]+ of 5000 s, 1 key$", kv("lease", "list").out, re.MULTILINE)
@@ -243,7 +227,7 @@ def test_put_with_ttl_is_listed_and_expires(kv: Kv, store: Store) -> None:
 
 
 def test_keep_alive_outlasts_a_leader_until_the_lease_is_revoked(
-    three: Cluster, kv: Kv, store: Store, start: Start
+    three: Cluster, kv: InProcess, store: Store, start: Start
 ) -> None:
     lease = store.lease(5000)
     keeper = start("kv", "lease", "keep-alive", lease.id)
@@ -265,7 +249,7 @@ def test_keep_alive_outlasts_a_leader_until_the_lease_is_revoked(
     assert kv("lease", "keep-alive", lease.id) == (3, "", missing)
 
 
-def test_lease_show_keeps_its_released_format(kv: Kv, store: Store) -> None:
+def test_lease_show_keeps_its_released_format(kv: InProcess, store: Store) -> None:
     lease = store.lease(1234.5678)
     store.put("shown", "v", lease=lease.id)
     assert kv("lease", "show", lease.id).out.endswith(" of 1234.57 s, 1 keys\n")

@@ -6,24 +6,23 @@ from __future__ import annotations
 import asyncio
 import json
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 import pytest
 from documented_examples import code_blocks
+from in_process import InProcess
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import WATCHDOG, CommandResult, eventually
+from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Compacted, Page, Store
-from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
 
-Kv = Callable[..., CommandResult]
 LARGE = b"x" * 400_000
 """Value of which two fit into a response."""
 
@@ -50,12 +49,8 @@ def store(folder: str) -> Iterator[Store]:
 
 
 @pytest.fixture
-def kv(folder: str, capsys: pytest.CaptureFixture[str]) -> Kv:
-    def run(*words: object) -> CommandResult:
-        code = program.main(["kv", *map(str, words), "--cluster", folder])
-        return CommandResult(code, *capsys.readouterr())
-
-    return run
+def kv(folder: str, capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys, "kv", last=("--cluster", folder))
 
 
 def put_all(store: Store, keys: str) -> None:
@@ -98,13 +93,13 @@ def test_put_with_ttl_has_one_lease_and_a_refused_one_has_none(store: Store) -> 
         ("b --prefix --after b1 --count", "2"),
     ],
 )
-def test_range_flags_combine(store: Store, kv: Kv, flags: str, expected: str) -> None:
+def test_range_flags_combine(store: Store, kv: InProcess, flags: str, expected: str) -> None:
     put_all(store, "a b1 b2 b3 c")
     lines = "".join(f"{key}\n" for key in expected.split())
     assert kv("range", *flags.split(), "--keys-only") == (0, lines, "")
 
 
-def test_pages_continue_in_both_directions_and_at_one_revision(store: Store, kv: Kv) -> None:
+def test_pages_continue_in_both_directions_and_at_one_revision(store: Store, kv: InProcess) -> None:
     keys = [b"", *[b"%d" % number for number in range(7)]]
     for key in keys:
         store.put(key, LARGE)
@@ -122,7 +117,7 @@ def test_pages_continue_in_both_directions_and_at_one_revision(store: Store, kv:
     assert store.count(revision=page.revision) == len(keys)
 
 
-def test_watch_after_revision_of_range_begins_with_next_change(store: Store, kv: Kv) -> None:
+def test_watch_after_revision_of_range_begins_with_next_change(store: Store, kv: InProcess) -> None:
     put_all(store, "a b c")
     assert not json.loads(kv("range", "--json", "--limit", 3).out)["more"]
     listed = json.loads(kv("range", "--json", "--limit", 2, "--keys-only").out)
@@ -135,7 +130,7 @@ def test_watch_after_revision_of_range_begins_with_next_change(store: Store, kv:
 
 
 def test_failure_after_first_page_ends_the_json_object(
-    kv: Kv, monkeypatch: pytest.MonkeyPatch
+    kv: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def pages(*_: Any, **__: Any) -> Iterator[Page]:
         yield Page(5, (), True, 9)
@@ -146,7 +141,7 @@ def test_failure_after_first_page_ends_the_json_object(
     assert (result.code, json.loads(result.out)["error"]) == (4, "No leader.")
 
 
-def test_escaped_and_null_output_restore_the_bytes(store: Store, kv: Kv) -> None:
+def test_escaped_and_null_output_restore_the_bytes(store: Store, kv: InProcess) -> None:
     value = bytes(range(128)) + b"\\n\\c\x001"
     store.put("a\tb", value)
     key, escaped = kv("range", "--escape").out.removesuffix("\n").split("\t")
@@ -161,7 +156,7 @@ def test_escaped_and_null_output_restore_the_bytes(store: Store, kv: Kv) -> None
 # --- get ------------------------------------------------------------------------------------------
 
 
-def test_get_of_several_keys_prints_those_that_exist(store: Store, kv: Kv) -> None:
+def test_get_of_several_keys_prints_those_that_exist(store: Store, kv: InProcess) -> None:
     put_all(store, "a b")
     assert kv("get", "b", "a") == (0, "b\tB\na\tA\n", "")
     assert kv("get", "x", "a", "y") == (3, "a\tA\n", "engine: The keys 'x', 'y' do not exist.\n")
@@ -174,7 +169,9 @@ def test_get_of_several_keys_prints_those_that_exist(store: Store, kv: Kv) -> No
         store.get_many("ab")
 
 
-def test_value_from_before_the_history_can_be_read_after_a_mistake(store: Store, kv: Kv) -> None:
+def test_value_from_before_the_history_can_be_read_after_a_mistake(
+    store: Store, kv: InProcess
+) -> None:
     put_all(store, "a b")
     before = store.compact(store.info().revision)
     mistake = store.put("a", "mistake")

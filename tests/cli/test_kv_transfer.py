@@ -15,9 +15,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from in_process import InProcess
 from kv.running_cluster import cluster
 from shards.running_store import sharded_store
-from support import WATCHDOG, CommandResult, eventually, run
+from support import WATCHDOG, eventually, run
 
 from engine.errors import ConnectionFailed
 from engine.kv.client import key_import, operations
@@ -25,10 +26,8 @@ from engine.kv.client.key_export import KeyExport
 from engine.kv.client.key_records import KeyRecord, format_records, parse_records
 from engine.kv.client.store import Store
 from engine.kv.locks.fenced import FencedLock
-from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
-Kv = Callable[..., CommandResult]
 TEXT = '{"key": "f/a", "value": "é\u2028"}\n{"key": "f/b", "value": {"base64": "/w=="}}\n'
 HALF_PAGE = 600_000
 """Size of a value of which a page holds one."""
@@ -67,13 +66,8 @@ def store(
 
 
 @pytest.fixture
-def kv(capsys: pytest.CaptureFixture[str]) -> Kv:
-    def run_verb(*words: str) -> CommandResult:
-        capsys.readouterr()
-        code = program.main(["kv", *words])
-        return CommandResult(code, *capsys.readouterr())
-
-    return run_verb
+def kv(capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys, "kv")
 
 
 def values(store: Store) -> dict[bytes, bytes]:
@@ -90,7 +84,7 @@ def records_of(chunks: Iterator[bytes]) -> list[KeyRecord]:
 
 @both_kinds
 def test_keys_and_leases_arrive_in_the_other_kind_of_store(
-    kv: Kv, store: Store, folders: dict[str, str], kind: str
+    kv: InProcess, store: Store, folders: dict[str, str], kind: str
 ) -> None:
     shared = store.lease(5000)
     for key in (b"", b"\xff\0\n", "é\u2028\r".encode()):
@@ -137,7 +131,7 @@ def test_key_is_exported_only_if_it_outlives_its_lease(store: Store) -> None:
 
 
 def test_failed_export_keeps_the_old_file(
-    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> None:
         raise ConnectionFailed("No leader.")
@@ -153,7 +147,7 @@ def test_failed_export_keeps_the_old_file(
 
 @both_kinds
 def test_repeated_import_completes_the_keys_without_more_leases(
-    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_import, "BATCH_KEYS", 4)
     write_records(
@@ -192,7 +186,7 @@ def test_keys_of_a_lease_that_ends_during_the_import_are_left_out(store: Store) 
 
 
 @both_kinds
-def test_import_does_not_take_a_shorter_lease_with_the_same_id(kv: Kv, store: Store) -> None:
+def test_import_does_not_take_a_shorter_lease_with_the_same_id(kv: InProcess, store: Store) -> None:
     write_records({"key": "k", "value": "v", "ttl": 500})
     assert kv("import", "in").code == 0
     write_records({"key": "k", "value": "v", "ttl": 1000, "lease": store.get("k").lease})
@@ -200,7 +194,7 @@ def test_import_does_not_take_a_shorter_lease_with_the_same_id(kv: Kv, store: St
     assert [lease.ttl for lease in store.leases() if lease.keys] == [1000]
 
 
-def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: Store) -> None:
+def test_import_leaves_a_held_lock_with_its_holder(kv: InProcess, store: Store) -> None:
     lock = FencedLock(store, "job", ttl=1000)
     with lock:
         held = lock.holder()
@@ -229,7 +223,7 @@ def test_import_leaves_a_held_lock_with_its_holder(kv: Kv, store: Store) -> None
     ids=lambda value: str(value)[:20],
 )
 def test_bad_record_is_named_and_nothing_is_written(
-    kv: Kv, store: Store, line: str, code: int, message: str
+    kv: InProcess, store: Store, line: str, code: int, message: str
 ) -> None:
     good = "".join(f'{{"key": "{n}", "value": ""}}\n' for n in range(key_import.BATCH_KEYS))
     Path("in").write_text(f"{good}\n{line}\n")
@@ -251,7 +245,7 @@ def test_bad_record_is_named_and_nothing_is_written(
     ids=["bom-crlf", "utf-16", "utf-16-be", "gzip", "bz2"],
 )
 def test_files_are_read_as_people_save_them(
-    kv: Kv, store: Store, save: Callable[[str], bytes]
+    kv: InProcess, store: Store, save: Callable[[str], bytes]
 ) -> None:
     Path("in").write_bytes(save(TEXT))
     assert kv("import", "in").code == 0
@@ -271,7 +265,9 @@ def test_files_are_read_as_people_save_them(
     ],
     ids=["cp1252", "cut-utf-16", "cut-gzip"],
 )
-def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message: str) -> None:
+def test_unreadable_file_names_the_cause(
+    kv: InProcess, verb: str, data: bytes, message: str
+) -> None:
     Path("in").write_bytes(data)
     ran = kv(verb, "in")
     assert ran.code
@@ -279,7 +275,7 @@ def test_unreadable_file_names_the_cause(kv: Kv, verb: str, data: bytes, message
 
 
 @pytest.mark.parametrize("pack", ["gzip", "zip", "none"])
-def test_long_pipe_is_read_twice(kv: Kv, store: Store, pack: str) -> None:
+def test_long_pipe_is_read_twice(kv: InProcess, store: Store, pack: str) -> None:
     rows = {f"{n}".encode(): os.urandom(40_000).hex().encode() for n in range(40)}
     data = format_records(KeyRecord(*row) for row in rows.items())
     if pack == "zip":
@@ -292,7 +288,7 @@ def test_long_pipe_is_read_twice(kv: Kv, store: Store, pack: str) -> None:
 
 
 def test_copy_of_an_endless_pipe_leaves_free_space(
-    kv: Kv, store: Store, monkeypatch: pytest.MonkeyPatch
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     free = itertools.count(2_000_000, -300_000)
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=next(free), f_frsize=1))

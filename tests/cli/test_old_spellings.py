@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from support import CommandResult
+from in_process import InProcess
 
 from engine_cmd import main as program
 from engine_cmd.command_tree import CommandTree
@@ -26,8 +26,9 @@ OLD_VERBS = r"kv (snapshot|page)|raft (members|lead)\b|(?<!keep-)\balive\b"
 OLD_OPTION = r"engine (kv|raft|shards) (?!up|init|serve|restore)[^`\n]*--dir"
 
 
-def run_in_process(capsys, *words):
-    return CommandResult(program.run(list(words)), *capsys.readouterr())
+@pytest.fixture
+def cli(capsys):
+    return InProcess(capsys)
 
 
 @pytest.fixture(autouse=True)
@@ -37,16 +38,16 @@ def _no_store(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("old", "new"), SPELLINGS.items())
-def test_old_spelling_does_the_same(capsys, old, new):
-    ran = run_in_process(capsys, *old.split())
+def test_old_spelling_does_the_same(cli, old, new):
+    ran = cli(*old.split())
     assert ran.code in (3, 4), "the line is valid, and names no store"
-    assert ran == run_in_process(capsys, *new.split())
+    assert ran == cli(*new.split())
 
 
-def test_help_shows_no_old_spelling(capsys):
+def test_help_shows_no_old_spelling(cli):
     for command in TREE.commands():
         if command[0] in program.GROUPS["store"]:
-            text = run_in_process(capsys, *command, "--help").out
+            text = cli(*command, "--help").out
             assert not re.search(f"{OLD_VERBS}|{OLD_OPTION}", f"{' '.join(command)}\n{text}")
             if re.search("^  --dir", text, re.MULTILINE) and command[0] != "keys":
                 assert command[1] in ("up", "serve", "restore")
@@ -67,9 +68,9 @@ def test_help_shows_no_old_spelling(capsys):
         ("shards up --", "--cluster", "--dir"),
     ],
 )
-def test_completion_and_errors_show_only_the_new_spelling(capsys, line, old, new):
+def test_completion_and_errors_show_only_the_new_spelling(cli, line, old, new):
     assert {old, new} & {*complete(f"engine {line}").words} == {new}
-    words = re.findall(r"[\w-]+", run_in_process(capsys, *f"{line}xyzzy".split()).err)
+    words = re.findall(r"[\w-]+", cli(*f"{line}xyzzy".split()).err)
     assert {old, new} & {*words} == {new}
 
 

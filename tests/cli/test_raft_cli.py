@@ -20,10 +20,9 @@ from typing import Any
 import pytest
 from fixed_leader import FIXED_TIMING
 from harness import Program, programs
+from in_process import InProcess
 from store_checks import check_digests
-from support import WATCHDOG, CommandResult, engine, eventually
-
-from engine_cmd import main as program
+from support import WATCHDOG, engine, eventually
 
 pytestmark = pytest.mark.processes
 
@@ -51,7 +50,7 @@ class ThreeMembers:
             words = ("raft", "serve", "--dir", path, "--initial", self.initial, "--json")
             self.servers[path] = start(*words, *FIXED_TIMING)
         for server in self.servers.values():
-            eventually(lambda server=server: server.stdout().endswith("\n"), description="a member")
+            server.announcement()
         assert engine("raft", "submit", "first", "--cluster", self.cluster) == (0, "1\n", "")
         eventually(lambda: [one["commands"] for one in self.status()] == [1] * 3)
 
@@ -75,45 +74,28 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThreeMembers]:
         three.status()
 
 
-def run_in_process(capsys: pytest.CaptureFixture[str], *arguments: str) -> CommandResult:
-    """Run a command in this process, which takes a millisecond."""
-    capsys.readouterr()
-    code = program.main(list(arguments))
-    return CommandResult(code, *capsys.readouterr())
-
-
-def fails(capsys: pytest.CaptureFixture[str], code: int, word: str, *line: str) -> None:
-    """Check that a command fails with one sentence on stderr, or with `--json` one object on
-    stdout."""
-    ran = run_in_process(capsys, *line)
-    assert (ran.code, ran.out) == (code, ""), ran
-    assert ran.err.startswith("engine: ")
-    assert ran.err.count("\n") == 1, ran.err
-    assert word in ran.err, ran.err
-    ran = run_in_process(capsys, *line, "--json")
-    assert (ran.code, ran.err) == (code, ""), ran
-    result = json.loads(ran.out)
-    assert (result["exit_code"], result["detail"]) == (code, "")
-    assert word in result["error"]
+@pytest.fixture
+def raft(capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys, "raft")
 
 
 # --- init and serve ------------------------------------------------------------------------------
 
 
-def test_init_prints_member_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_init_prints_member_numbers(tmp_path: Path, raft: InProcess) -> None:
     paths = [str(tmp_path / name) for name in "ab"]
-    ran = run_in_process(capsys, "raft", "init", *paths)
+    ran = raft("init", *paths)
     found = dict(line.split(" ", 1)[::-1] for line in ran.out.splitlines())
     assert (ran.code, list(found)) == (0, paths)
-    again = run_in_process(capsys, "raft", "init", *paths, "--json")
+    again = raft("init", *paths, "--json")
     numbers = {path: int(number) for path, number in found.items()}
     assert json.loads(again.out) == {"members": numbers, "error": None}
 
 
-def test_init_refuses_used_folder(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_init_refuses_used_folder(tmp_path: Path, raft: InProcess) -> None:
     (tmp_path / "mine").touch()
-    fails(capsys, 6, "is not empty: name a new folder", "raft", "init", str(tmp_path))
-    fails(capsys, 2, "cannot be created", "raft", "init", str(tmp_path / "mine"))
+    raft.fails(6, "is not empty: name a new folder", "init", str(tmp_path))
+    raft.fails(2, "cannot be created", "init", str(tmp_path / "mine"))
 
 
 def test_serve_prints_addresses_as_json(three: ThreeMembers) -> None:
@@ -149,14 +131,14 @@ def test_serve_begins_with_one_sentence(tmp_path: Path) -> None:
     ],
 )
 def test_serve_refuses_invalid_flags(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], code: int, word: str, flags: tuple[str, ...]
+    tmp_path: Path, raft: InProcess, code: int, word: str, flags: tuple[str, ...]
 ) -> None:
     path = tmp_path / "m"
     path.mkdir()
     if code == 6:
-        run_in_process(capsys, "raft", "init", str(path))
+        raft("init", str(path))
         flags = (*flags, "--token", str(tmp_path / "token"))
-    fails(capsys, code, word, "raft", "serve", "--dir", str(path), *flags)
+    raft.fails(code, word, "serve", "--dir", str(path), *flags)
 
 
 @pytest.mark.parametrize("flag", ["--snapshot-every", "--segment-bytes"])
@@ -170,13 +152,13 @@ def test_invalid_number_flag_is_refused(tmp_path: Path, flag: str, value: str) -
 # --- clients -------------------------------------------------------------------------------------
 
 
-def test_submit_and_look(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None:
+def test_submit_and_look(three: ThreeMembers, raft: InProcess) -> None:
     at = ("--cluster", three.cluster)
-    before = int(run_in_process(capsys, "raft", "look", *at).out)
-    assert run_in_process(capsys, "raft", "submit", "hello", *at) == (0, f"{before + 1}\n", "")
-    ran = run_in_process(capsys, "raft", "submit", "--json", "hello", *at)
+    before = int(raft("look", *at).out)
+    assert raft("submit", "hello", *at) == (0, f"{before + 1}\n", "")
+    ran = raft("submit", "--json", "hello", *at)
     assert json.loads(ran.out) == {"command": before + 2, "error": None}
-    ran = run_in_process(capsys, "raft", "look", "--json", *at)
+    ran = raft("look", "--json", *at)
     found = json.loads(ran.out)
     assert (found["commands"], found["error"]) == (before + 2, None)
     assert 0 < found["digest"] < 1 << 32
@@ -206,24 +188,22 @@ def test_oversized_command_is_refused(three: ThreeMembers) -> None:
 
 
 def test_cluster_is_read_from_environment(
-    three: ThreeMembers, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    three: ThreeMembers, raft: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ENGINE_CLUSTER", three.cluster)
-    assert run_in_process(capsys, "raft", "look").code == 0
+    assert raft("look").code == 0
 
 
-def test_leader_alone_is_a_sufficient_endpoint(
-    three: ThreeMembers, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_leader_alone_is_a_sufficient_endpoint(three: ThreeMembers, raft: InProcess) -> None:
     """Endpoints are accepted as well as folders."""
     leader = next(one for one in three.status() if one["role"] == "leader")
     for cluster in (leader["clients"], os.path.dirname(leader["clients"].removeprefix("ipc://"))):
-        assert run_in_process(capsys, "raft", "look", "--cluster", cluster).code == 0
+        assert raft("look", "--cluster", cluster).code == 0
     follower = next(one for one in three.status() if one["role"] != "leader")["clients"]
     word = "this member is not the leader"
 
     def names_reason() -> bool:  # once the follower responds within the timeout
-        ran = run_in_process(capsys, "raft", "look", "--cluster", follower, *SHORTLY)
+        ran = raft("look", "--cluster", follower, *SHORTLY)
         assert (ran.code, ran.out) == (4, "")
         return word in ran.err
 
@@ -231,9 +211,9 @@ def test_leader_alone_is_a_sufficient_endpoint(
 
 
 @pytest.mark.parametrize("verb", ["look", "status", "lead", "metrics", "submit", "members"])
-def test_missing_cluster_flag_is_an_error(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
-    words = ("raft", verb, *(("x",) if verb == "submit" else ()))
-    ran = run_in_process(capsys, *words)
+def test_missing_cluster_flag_is_an_error(verb: str, raft: InProcess) -> None:
+    words = (verb, "x") if verb == "submit" else (verb,)
+    ran = raft(*words)
     assert ran.code == 2
     assert "--cluster" in ran.err
 
@@ -248,15 +228,15 @@ def test_missing_cluster_flag_is_an_error(verb: str, capsys: pytest.CaptureFixtu
     ],
 )
 def test_unreachable_cluster_is_an_error(
-    verb: str, word: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    verb: str, word: str, tmp_path: Path, raft: InProcess
 ) -> None:
-    fails(capsys, 4, word, "raft", *verb.split(), "--cluster", str(tmp_path / "m"), *SHORTLY)
+    raft.fails(4, word, *verb.split(), "--cluster", str(tmp_path / "m"), *SHORTLY)
 
 
 # --- administrators ------------------------------------------------------------------------------
 
 
-def test_status(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status(three: ThreeMembers, raft: InProcess) -> None:
     found = three.status()
     assert {one["member"] for one in found} == set(three.members.values())
     assert {one["pid"] for one in found} == {server.pid for server in three.servers.values()}
@@ -267,7 +247,7 @@ def test_status(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None
         assert one["counters"]["turns"] > 0
         assert (one["lost"], one["full"], one["joint"]) == (False, False, False)
         assert "number" not in one
-    ran = run_in_process(capsys, "raft", "status", "--cluster", three.cluster)
+    ran = raft("status", "--cluster", three.cluster)
     line = r"ipc://\S+/admin: member \d+ \(pid \d+\), (leader|follower) of term \d+, \d+ commands, "
     assert len(ran.out.splitlines()) == 3
     for printed in ran.out.splitlines():
@@ -275,19 +255,19 @@ def test_status(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None
 
 
 def test_status_reports_unreachable_replicas(
-    three: ThreeMembers, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    three: ThreeMembers, tmp_path: Path, raft: InProcess
 ) -> None:
     """Status succeeds if any replica answers, and fails with their number if none does."""
     missing = str(tmp_path / "gone")
-    some = ("raft", "status", "--cluster", f"{three.paths[0]},{missing}", *SHORTLY)
-    ran = eventually(lambda: (ran := run_in_process(capsys, *some)).code == 0 and ran)
+    some = ("status", "--cluster", f"{three.paths[0]},{missing}", *SHORTLY)
+    ran = eventually(lambda: (ran := raft(*some)).code == 0 and ran)
     assert f"ipc://{missing}/admin: no answer\n" in ran.out
-    ran = run_in_process(capsys, *some, "--json")
+    ran = raft(*some, "--json")
     assert json.loads(ran.out)["replicas"][1] == {
         "admin": f"ipc://{missing}/admin",
         "reachable": False,
     }
-    ran = run_in_process(capsys, "raft", "status", "--cluster", missing, *SHORTLY)
+    ran = raft("status", "--cluster", missing, *SHORTLY)
     assert ran.code == 4
     assert ran.err == "engine: 0 of 1 replicas reachable.\n"
 
@@ -299,8 +279,7 @@ def test_metrics(three: ThreeMembers, tmp_path: Path) -> None:
     with programs(tmp_path) as start:
         words = ("raft", "metrics", "--cluster", three.cluster, "--listen", "127.0.0.1:0", "--json")
         server = start(*words)
-        eventually(lambda: server.stdout().endswith("\n"), description="the figures")
-        address = server.json()["address"]
+        address = server.announcement()["address"]
         with urllib.request.urlopen(address, timeout=WATCHDOG) as answer:
             assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
             assert answer.read().decode().count("engine_raft_up{") == 3
@@ -314,21 +293,21 @@ def test_metrics(three: ThreeMembers, tmp_path: Path) -> None:
         assert server.wait() == 0
 
 
-def test_lead(three: ThreeMembers, capsys: pytest.CaptureFixture[str]) -> None:
+def test_lead(three: ThreeMembers, raft: InProcess) -> None:
     at = ("--cluster", three.cluster)
     wanted = next(one["member"] for one in three.status() if one["role"] != "leader")
-    ran = run_in_process(capsys, "raft", "member", "lead", str(wanted), *at, "--json")
+    ran = raft("member", "lead", str(wanted), *at, "--json")
     assert (ran.code, json.loads(ran.out)["error"]) == (0, None)
 
     def is_leader() -> bool:
         return any(one["role"] == "leader" and one["member"] == wanted for one in three.status())
 
     eventually(is_leader, description="it to lead")
-    fails(capsys, 6, "cannot become leader", "raft", "member", "lead", "17", *at)
-    assert run_in_process(capsys, "raft", "lead", *at) == (0, "", "")
+    raft.fails(6, "cannot become leader", "member", "lead", "17", *at)
+    assert raft("lead", *at) == (0, "", "")
 
 
-def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_members(tmp_path: Path, raft: InProcess) -> None:
     """Add a learner, move it, promote it to a voter, replace it, and remove members."""
     with programs(tmp_path) as start:
         three = ThreeMembers(tmp_path, start)
@@ -344,7 +323,7 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
         def becomes(wanted: str, *flags: str) -> None:
             def succeeds() -> bool:
-                ran = run_in_process(capsys, "raft", *flags, *at)
+                ran = raft(*flags, *at)
                 later = ("in progress", "its term", "caught up")
                 assert ran.code == 0 or any(why in ran.err for why in later), ran
                 return ran.code == 0
@@ -355,7 +334,7 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         address = f"{number}=ipc://{path}/peers"
         becomes("learner", "member", "add", "--learner", f"{number}=ipc://{path}/elsewhere")
         becomes("learner", "member", "move", address)
-        listing = run_in_process(capsys, "raft", "member", "list", *at).out.splitlines()
+        listing = raft("member", "list", *at).out.splitlines()
         assert (len(listing), f"{number}\tipc://{path}/peers\tlearner" in listing) == (4, True)
         becomes("voter", "member", "add", address)
         becomes("none", "member", "replace", str(number), f"18=ipc://{path}/absent")
@@ -363,24 +342,24 @@ def test_members(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         becomes("learner", "members", "--learner", address)
         becomes("none", "members", "--remove", str(number))
         for words in (("remove", "17"), ("move", f"17=ipc://{path}/peers")):
-            fails(capsys, 2, "There is no member 17", "raft", "member", *words, *at)
-        fails(capsys, 2, "is not MEMBER=ENDPOINT", "raft", "members", "--add", "17", *at)
+            raft.fails(2, "There is no member 17", "member", *words, *at)
+        raft.fails(2, "is not MEMBER=ENDPOINT", "members", "--add", "17", *at)
         everyone = map(str, three.members.values())
-        fails(capsys, 6, "a group needs a voter", "raft", "member", "remove", *everyone, *at)
+        raft.fails(6, "a group needs a voter", "member", "remove", *everyone, *at)
 
 
 # --- command group -------------------------------------------------------------------------------
 
 
-def test_help(capsys: pytest.CaptureFixture[str]) -> None:
-    ran = run_in_process(capsys, "raft", "--help")
+def test_help(raft: InProcess) -> None:
+    ran = raft("--help")
     assert ran.code == 0
     for verb in VERBS:
         assert re.search(rf"^ +{verb} ", ran.out, re.MULTILINE), verb
-        assert run_in_process(capsys, "raft", verb, "--help").code == 0
+        assert raft(verb, "--help").code == 0
 
 
-def test_unknown_verb_suggests_a_known_one(capsys: pytest.CaptureFixture[str]) -> None:
-    ran = run_in_process(capsys, "raft", "submitt")
+def test_unknown_verb_suggests_a_known_one(raft: InProcess) -> None:
+    ran = raft("submitt")
     assert ran.code == 2
     assert "submit" in ran.err

@@ -10,6 +10,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
+import pytest
+from fixed_leader import FIXED_TIMING
 from harness import Program, programs
 from store_checks import check_logs, compare_replicas, statuses_of
 from support import WATCHDOG, CommandResult, engine, eventually, is_running
@@ -41,14 +43,8 @@ class Cluster:
     def up(self) -> dict[str, Any]:
         """Start the cluster and return its JSON output once it serves."""
         self.supervisor = self._start("kv", "up", "--dir", self.dir, "--json", *self._flags)
-        supervisor = self.supervisor
-        self._supervisor_logs.append(supervisor.err)
-        eventually(
-            lambda: supervisor.stdout().endswith("\n") or not supervisor.running, "a cluster"
-        )
-        assert supervisor.running, supervisor.stdout() + supervisor.stderr()
-        output: dict[str, Any] = supervisor.json()
-        return output
+        self._supervisor_logs.append(self.supervisor.err)
+        return self.supervisor.announcement()
 
     def down(self) -> None:
         """Compare the replicas, stop them, and check that none has ever failed by itself."""
@@ -116,11 +112,18 @@ def cluster(folder: Path, *flags: str) -> Iterator[Cluster]:
         yield started
 
 
-def complete_status(cluster: str, *flags: str, verb: str = "kv") -> CommandResult:
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Return three replicas with a fixed leader, one cluster for each module that imports this."""
+    with cluster(tmp_path_factory.mktemp("k"), *FIXED_TIMING) as started:
+        yield started
+
+
+def complete_status(cluster: str, *flags: str) -> CommandResult:
     """Return the result of `status` once it has a leader and all replicas have answered in time."""
 
     def complete() -> CommandResult | None:
-        ran = engine(verb, "status", "--cluster", cluster, *flags)
+        ran = engine("kv", "status", "--cluster", cluster, *flags)
         lacks_answer = "no answer" in ran.out or '"reachable": false' in ran.out
         return None if ran.code == 4 or lacks_answer else ran
 

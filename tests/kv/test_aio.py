@@ -4,26 +4,20 @@ leaders. Its operations are tested in `tests/kv/client_suite`."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+from collections.abc import Coroutine
 from typing import Any
 
 import pytest
-from fixed_leader import FIXED_TIMING
-from kv.running_cluster import Cluster, cluster
+from kv.running_cluster import Cluster, three
 from support import WATCHDOG
 
 from engine.errors import ConnectionFailed
 from engine.kv.aio import AsyncStore
 from engine.kv.client.watches.watch import Event
 
+__all__ = ["three"]
 pytestmark = pytest.mark.processes
 UNUSED_ADDRESS = "ipc:///nowhere/at/all"
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("a"), *FIXED_TIMING) as started:
-        yield started
 
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:

@@ -30,8 +30,7 @@ class RunningPlayground:
 
     def __init__(self, program: Program) -> None:
         self.program = program
-        eventually(lambda: program.stdout().endswith("\n"), description="its address")
-        started = program.json()
+        started = program.announcement()
         assert (started["error"], started["pid"]) == (None, program.pid)
         self.address, self.cluster = started["address"], started["cluster"]
         self.folder = Path(started["dir"])

@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from in_process import InProcess
 from store_checks import stopped_and_checked
-from support import WATCHDOG, CommandResult, engine, eventually
+from support import WATCHDOG, engine, eventually
 
 from engine.shards.controller import ShardController
 from engine.shards.deployments.local_store import (
@@ -19,7 +20,6 @@ from engine.shards.deployments.local_store import (
     group_folder,
 )
 from engine.shards.group_client import GroupClient
-from engine_cmd import main as program
 
 
 def start(folder: Path, *flags: str) -> None:
@@ -59,12 +59,7 @@ class Commands:
     """Runs `engine shards …` for the store in this process."""
 
     def __init__(self, folder: str, capsys: pytest.CaptureFixture[str]) -> None:
-        self.folder, self._capsys = folder, capsys
-
-    def run(self, *words: str) -> CommandResult:
-        self._capsys.readouterr()
-        code = program.main(["shards", *words, "--dir", self.folder])
-        return CommandResult(code, *self._capsys.readouterr())
+        self.folder, self.run = folder, InProcess(capsys, "shards", last=("--dir", folder))
 
     def json(self, *words: str) -> Any:
         """Run a command that succeeds, and return its JSON output."""

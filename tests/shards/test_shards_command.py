@@ -228,15 +228,13 @@ def test_store_continues_from_disk(
     assert "is down: start it with `engine shards up --dir" in commands.run("status").err
     with programs(tmp_path) as start_program:
         up = start_program("shards", "up", "--dir", commands.folder, "--json")
-        eventually(lambda: up.stdout().endswith("\n") or not up.running, description="the store")
-        assert up.running, up.stderr()
-        assert up.json()["shards"] == configuration["shards"]
+        assert up.announcement()["shards"] == configuration["shards"]
         check_content(grown_store)
         commands.json("join", "--replicas", "1")
         up.interrupt()
         assert up.wait() == 0
         assert commands.run("down").code == 3
         up = start_program("shards", "up", "--dir", commands.folder, "--json")
-        eventually(lambda: up.stdout().endswith("\n") or not up.running, description="the store")
+        up.announcement()
         assert commands.run("down").code == 0
         assert up.wait() == 0

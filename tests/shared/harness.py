@@ -77,6 +77,12 @@ class Program:
     def json(self) -> Any:
         return json.loads(self.stdout())
 
+    def announcement(self) -> Any:
+        """Wait until a server has printed its JSON line, and return that."""
+        until(lambda: self.stdout().endswith("\n") or not self.running, f"{self.arguments}")
+        assert self.running, self.stdout() + self.stderr()
+        return self.json()
+
     def succeed(self) -> Program:
         code = self.wait()
         assert code == 0, f"exit {code}: {self.stdout()}\n{self.stderr()}"
@@ -115,10 +121,13 @@ class Program:
         self.process.send_signal(signal.SIGINT)
 
 
+Start = Callable[..., Program]
+
+
 @contextmanager
-def programs(folder: Path) -> Iterator[Callable[..., Program]]:
+def programs(folder: Path) -> Iterator[Start]:
     """Return a function that starts programs; all of them, and their children, end with the
-    block. A crash fails the block, whatever it has raised."""
+    block. A crash fails the block, even if that has raised an error."""
     started: list[Program] = []
 
     def start(*arguments: object, code: str | None = None) -> Program:
@@ -142,6 +151,13 @@ def programs(folder: Path) -> Iterator[Callable[..., Program]]:
         for program in filter(Program.has_crashed, started):
             problems.append(f"a process of {program.arguments} has crashed:\n{program.stderr()}")
         assert not problems, "\n".join(problems)
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    """Apply `programs` to the `tmp_path` of a test, in a module that imports this."""
+    with programs(tmp_path) as start_program:
+        yield start_program
 
 
 @contextmanager

@@ -640,9 +640,9 @@ def test_command_reports_violations(tmp_path: Path, call) -> None:
         (["x.jsonl"], 2, "--model"),
     ],
 )
-def test_misuse_is_one_sentence(arguments, code, why, tmp_path, check_misuse) -> None:
+def test_misuse_is_one_sentence(arguments, code, why, tmp_path, call) -> None:
     (tmp_path / "x.jsonl").write_text("hello\n")
-    check_misuse(arguments, code, why)
+    call.fails(code, why, *arguments)
 
 
 def test_installed_command_checks_traces(tmp_path: Path) -> None:

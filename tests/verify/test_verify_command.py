@@ -178,9 +178,9 @@ def test_from_stdin(call, monkeypatch: pytest.MonkeyPatch) -> None:
         (["history.jsonl", "--model", "register", "--html", "no/x"], 6, "no/x cannot be written"),
     ],
 )
-def test_misuse_is_one_sentence(arguments, code, reason, tmp_path, check_misuse) -> None:
+def test_misuse_is_one_sentence(arguments, code, reason, tmp_path, call) -> None:
     saved(tmp_path, BAD)
-    check_misuse(arguments, code, reason)
+    call.fails(code, reason, *arguments)
 
 
 def test_installed_command_checks_histories(tmp_path: Path) -> None:

@@ -11,8 +11,7 @@ from contextlib import ExitStack
 from functools import partial
 
 import pytest
-from fixed_leader import FIXED_TIMING
-from kv.running_cluster import Cluster, cluster
+from kv.running_cluster import Cluster, three
 from support import WATCHDOG, eventually
 
 from engine.errors import RefusedError
@@ -21,6 +20,7 @@ from engine.kv.client.store import Store
 from engine.kv.locks import fenced
 from engine.kv.locks.fenced import LockLost, NotAcquired
 
+__all__ = ["three"]
 pytestmark = pytest.mark.processes
 CLIENTS, ROUNDS = 10, 3
 TTL = 3600.0
@@ -45,12 +45,6 @@ with Store(folder, timeout=None) as store:
             store.append("log", f"out {token};")
 """
 """Takes the lock repeatedly; a victim prints its token and keeps the lock."""
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("f"), *FIXED_TIMING) as made:
-        yield made
 
 
 @pytest.fixture

@@ -6,15 +6,14 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 import pytest
-from fixed_leader import FIXED_TIMING
-from harness import Program, programs
+from harness import Program, Start, start
 from kv.locks.pseudo_terminal import Terminal, terminal
-from kv.running_cluster import Cluster, cluster
+from kv.running_cluster import Cluster, three
 from support import WATCHDOG, eventually, is_running, status_after
 
 from engine.kv.client import operations
@@ -22,8 +21,8 @@ from engine.kv.client.store import Store
 from engine.kv.locks.locked_command import signal_due
 from engine.kv.locks.signals import FORWARDED_SIGNALS
 
+__all__ = ["start", "three"]
 pytestmark = pytest.mark.processes
-Start = Callable[..., Program]
 LONG = ("--ttl", "100000")
 """A lease that outlives every test: a lock that is released was released by its holder."""
 CLEANS = r"""
@@ -49,23 +48,11 @@ TWO = "sleep 1000; exit 0"
 """Two processes: a shell that waits for its child."""
 
 
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("h"), *FIXED_TIMING) as made:
-        yield made
-
-
 @pytest.fixture(autouse=True)
 def store(three: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     monkeypatch.setenv("ENGINE_CLUSTER", three.dir)
     with Store(three.dir, timeout=WATCHDOG) as made:
         yield made
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    with programs(tmp_path) as starter:
-        yield starter
 
 
 @pytest.fixture

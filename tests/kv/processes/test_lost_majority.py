@@ -179,8 +179,7 @@ def test_client_with_the_old_member_id_learns_the_reason(tmp_path: Path) -> None
     with programs(tmp_path) as start:
         flags += ["--clients", LOOPBACK, "--keys", keys.path("host"), "--json"]
         survivor = start("kv", "serve", *flags)
-        eventually(lambda: survivor.stdout().endswith("\n"), description="its addresses")
-        endpoints = f"{survivor.json()['clients']},ipc://{tmp_path}/lost"
+        endpoints = f"{survivor.announcement()['clients']},ipc://{tmp_path}/lost"
         options = {"token": keys.path("application"), "timeout": 0.5}
 
         def names_reason(get) -> bool:

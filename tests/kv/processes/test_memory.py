@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 import resource
 import signal
-from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
 from fixed_leader import FIXED_TIMING
-from harness import Program, programs
+from harness import Start, start
 from kv.running_cluster import Cluster
 from support import WATCHDOG, ci_or_full, engine, eventually, import_or_skip
 
@@ -22,16 +21,10 @@ from engine.kv.client import Store, operations
 from engine.kv.cluster_config import load_cluster
 from engine.kv.quota import quota_of
 
+__all__ = ["start"]
 pytestmark = pytest.mark.processes
 MIB = 1 << 20
 VALUE = os.urandom(MIB // 2)
-Start = Callable[..., Program]
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    with programs(tmp_path) as start:
-        yield start
 
 
 def limited(start: Start, kind: int, mebibytes: int) -> Start:

@@ -7,11 +7,11 @@ import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import psutil
 import pytest
-from harness import Program, programs
+from harness import programs
 from kv.running_cluster import Cluster
 from service_manager import NotifySocket, free_ports, probe, wait_for_probe
 from store_checks import stopped_and_checked
@@ -28,12 +28,6 @@ def wait_for_line(log: Path, pattern: str, offset: int = 0) -> re.Match[str]:
     return eventually(
         lambda: re.search(pattern, log.read_text()[offset:]), description=f"{pattern} in {log}"
     )
-
-
-def announcement(program: Program) -> dict[str, Any]:
-    eventually(lambda: program.stdout().endswith("\n") or not program.running)
-    assert program.running, program.stdout() + program.stderr()
-    return program.json()
 
 
 # --- a cluster of `engine kv up` -----------------------------------------------------------------
@@ -186,7 +180,7 @@ def test_replica_is_healthy_while_it_loads_and_without_a_leader_but_not_when_stu
         (tmp_path / "loaded").touch()
         manager.wait_for("READY=1")
         manager.wait_for("STATUS=no leader")
-        assert announcement(replica)["health"] == address
+        assert replica.announcement()["health"] == address
         wait_for_probe(address, "/health", 200)
         wait_for_probe(address, "/ready", 503, "no leader")
 
@@ -216,7 +210,7 @@ def test_bad_disk_is_logged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
             for name, value in {**disk.environment(), "ENGINE_LOG_ALL": "1"}.items():
                 patch.setenv(name, value)
             replica = start("raft", "serve", "--dir", folder, *flags)
-        wait_for_probe(announcement(replica)["health"], "/ready", 200, "ready: leader")
+        wait_for_probe(replica.announcement()["health"], "/ready", 200, "ready: leader")
         disk.delay_syncs(300)
         assert engine("raft", "submit", "a", "--cluster", str(folder)).code == 0
         wait_for_line(replica.err, r"WARNING slow fsync: took ([3-9]\d\d|\d{4,}) ms")

@@ -16,16 +16,16 @@ from pathlib import Path
 
 import pytest
 from harness import Program, programs
+from in_process import InProcess
 from kv.running_cluster import Cluster, cluster, complete_status
 from store_checks import stopped_and_checked
-from support import WATCHDOG, CommandResult, engine, eventually, run
+from support import WATCHDOG, engine, eventually, run
 
 from engine.errors import RefusedError
 from engine.kv import cluster_config
 from engine.kv.admin.cluster_control import is_listening
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import address_overrides, load_cluster
-from engine_cmd import main as program
 from engine_cmd.kv.admin import _status_json, _status_line
 
 pytestmark = pytest.mark.processes
@@ -41,11 +41,9 @@ SHORT_STUCK_TIMEOUT = (
 )
 
 
-def run_cli(capsys: pytest.CaptureFixture[str], *words: str) -> CommandResult:
-    """Run `engine kv …` in this process."""
-    capsys.readouterr()
-    code = program.main(["kv", *words])
-    return CommandResult(code, *capsys.readouterr())
+@pytest.fixture
+def kv(capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys, "kv")
 
 
 def value_of(folder: Path | str, key: str) -> bytes | None:
@@ -66,7 +64,7 @@ def remove_config_keys(folder: Path, *keys: str) -> None:
 # --- copies ---------------------------------------------------------------------------------------
 
 
-def test_a_copy_is_a_cluster_of_its_own(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_copy_is_a_cluster_of_its_own(tmp_path: Path, kv: InProcess) -> None:
     """The copies have two replicas, which must reach each other to elect a leader."""
     with programs(tmp_path) as start, stopped_and_checked(tmp_path):
         original = Cluster(start, tmp_path / "original", "--replicas", "2")
@@ -77,14 +75,14 @@ def test_a_copy_is_a_cluster_of_its_own(tmp_path: Path, capsys: pytest.CaptureFi
         copies = []
         for name, source in (("one", "original"), ("two", "one")):
             shutil.copytree(tmp_path / source, tmp_path / name)
-            ran = run_cli(capsys, "get", "k", "--cluster", str(tmp_path / name))
+            ran = kv("get", "k", "--cluster", str(tmp_path / name))
             assert ran.code == 4, "clients must not reach the original instead"
             assert f"start it with `engine kv up --dir {tmp_path / name}`" in ran.err
             copies.append(Cluster(start, tmp_path / name))
             if name == "one":
                 copies[0].down()
         copies[0].up()
-        ran = run_cli(capsys, "get", "k", "--cluster", endpoints, *SHORT_TIMEOUT)
+        ran = kv("get", "k", "--cluster", endpoints, *SHORT_TIMEOUT)
         assert ran.code == 4, "copies must not serve clients of the original"
         original.up()
         every = [original, *copies]
@@ -97,14 +95,14 @@ def test_a_copy_is_a_cluster_of_its_own(tmp_path: Path, capsys: pytest.CaptureFi
         ]  # fmt: skip
         for first in copies:
             first.down()
-        assert run_cli(capsys, "get", "k", "--cluster", endpoints).out == "original\n"
+        assert kv("get", "k", "--cluster", endpoints).out == "original\n"
         original.down()
 
 
 @contextmanager
-def open_cluster(folder: Path) -> Iterator[str]:
+def open_cluster(folder: Path, replicas: int = 1) -> Iterator[str]:
     """Open a cluster as the supervisor does, and yield its socket folder."""
-    _, sockets = cluster_config.open_or_create(str(folder), 1)
+    _, sockets = cluster_config.open_or_create(str(folder), replicas)
     try:
         yield sockets.path
     finally:
@@ -204,9 +202,7 @@ def test_sockets_that_a_cleaner_removed(tmp_path: Path) -> None:
 # --- folder ---------------------------------------------------------------------------------------
 
 
-def test_the_folder_is_moved_and_removed_while_it_is_up(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_folder_is_moved_and_removed_while_it_is_up(tmp_path: Path, kv: InProcess) -> None:
     """The cluster continues at the new path, where replicas can also restart. It stops when the
     folder is removed."""
     with cluster(tmp_path, "--replicas", "2") as made:
@@ -215,7 +211,7 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(
         place = tmp_path / "there"
         os.rename(made.dir, place)
         made.dir = str(place)
-        ran = run_cli(capsys, "snapshot", str(tmp_path / "backup"), "--cluster", made.dir)
+        ran = kv("snapshot", str(tmp_path / "backup"), "--cluster", made.dir)
         assert ran.code == 0, "the leader creates a file in its folder"
         shutil.rmtree(load_cluster(made.dir)[0].sockets)  # so that a restart has to create it again
         supervisor = made.supervisor
@@ -224,7 +220,7 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(
         eventually(
             lambda: is_listening(load_cluster(made.dir)[0]), description="the replica to be back"
         )
-        assert run_cli(capsys, "down", "--dir", made.dir) == (0, "", "")
+        assert kv("down", "--dir", made.dir) == (0, "", "")
         assert supervisor.wait() == 0, supervisor.stderr()
         made.up()
         assert value_of(made.dir, "k") == b"v"
@@ -244,12 +240,12 @@ def test_the_folder_is_moved_and_removed_while_it_is_up(
 
 @pytest.mark.parametrize("flags", [(), ("--detach",)], ids=["foreground", "detached"])
 def test_unusable_directory_is_refused(
-    flags: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    flags: tuple[str, ...], tmp_path: Path, kv: InProcess
 ) -> None:
     (tmp_path / "file").write_text("")
     for name in ("file", "file/below"):
         folder = str(tmp_path / name)
-        ran = run_cli(capsys, "up", "--dir", folder, *flags)
+        ran = kv("up", "--dir", folder, *flags)
         assert (ran.code, ran.out) == (2, "")
         sentence = rf"engine: {folder} cannot be the folder of a store \(.*\): name another one\.\n"
         assert re.fullmatch(sentence, ran.err)
@@ -313,7 +309,7 @@ def test_elections_that_fail_are_no_progress(tmp_path: Path) -> None:
         made.down()
         copy = tmp_path / "copy"
         shutil.copytree(made.dir, copy)
-        with open_copy(copy):
+        with open_cluster(copy, replicas=0):
             remove_config_keys(copy, "former")
         # Founders would find each other with --initial.
         replicas = cluster_config.load_cluster(str(copy))
@@ -327,15 +323,6 @@ def test_elections_that_fail_are_no_progress(tmp_path: Path) -> None:
             )
             error = rf"engine: No leader after \d+ s, and no progress lately \({seen}; .*\): see "
             assert re.fullmatch(rf"{error}{copy}/\*\.log\.", last), last
-
-
-@contextmanager
-def open_copy(folder: Path) -> Iterator[None]:
-    _, sockets = cluster_config.open_or_create(str(folder), 0)
-    try:
-        yield
-    finally:
-        sockets.remove()
 
 
 @pytest.mark.parametrize(("variable", "size"), [("", 4 << 20), ("65536", 65536)])

@@ -204,8 +204,7 @@ def test_single_replica_keeps_the_ports_that_it_has_chosen(tmp_path: Path) -> No
     flags += ["--clients=tcp://127.0.0.1:*", "--admin", "tcp://127.0.0.1:*", "--redis", "0"]
     with programs(tmp_path) as start:
         replica = start("kv", "serve", *flags, "--token", token, "--json")
-        eventually(lambda: replica.stdout().endswith("\n"))
-        first = replica.json()
+        first = replica.announcement()
         ran = upgrade(first["admin"], "--token", token)
         assert ran.code == 0, ran
         assert "warning: a single replica" in ran.err

@@ -69,10 +69,9 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
             make_slow_put(store, key)
         with programs(folder) as start:
             page = start("kv", "dashboard", "--cluster", store.dir, "--show-keys", "--json")
-            eventually(lambda: page.stdout().endswith("\n"), description="the page")
             tab = chrome.tab()
             tab.size(1280, 900)
-            address = page.json()["address"]
+            address = page.announcement()["address"]
             tab.open(address)
             yield Stage(store, page, tab, address)
 

@@ -57,10 +57,9 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
                 client.put(*keys_of(shard, SHARDS, 1), b"v" * (1000 * shard + 1050))
         with programs(folder) as start:
             page = start("kv", "dashboard", "--cluster", store, "--json")
-            eventually(lambda: page.stdout().endswith("\n"), description="the page")
             tab = chrome.tab()
             tab.size(1280, 900)
-            tab.open(page.json()["address"])
+            tab.open(page.announcement()["address"])
             yield Stage(store, tab)
 
 
@@ -137,10 +136,9 @@ def test_shard_map_is_accessible(stage: Stage) -> None:
 def test_page_of_a_cluster_file_follows_the_file(stage: Stage, tmp_path: Path) -> None:
     with sharded_hosts(tmp_path, 2, "--replicas", "1") as hosts, programs(tmp_path) as start:
         page = start("kv", "dashboard", "--cluster", hosts.folder, "--json")
-        eventually(lambda: page.stdout().endswith("\n"), description="the page")
         local = stage.tab.run("location.href")
         try:
-            stage.tab.open(page.json()["address"])
+            stage.tab.open(page.announcement()["address"])
             stage.wait_for("2 groups serve all 4 shards.")
             assert [len(shards) for shards in stage.map().values()] == [2, 2]
             assert "controller, replica 3" in stage.tab.text("#rows")

@@ -15,9 +15,8 @@ from typing import Any
 
 import pytest
 from curve_keys import KeyFolders
-from fixed_leader import FIXED_TIMING
 from harness import Program, programs
-from kv.running_cluster import Cluster, cluster, complete_status, make_slow_put
+from kv.running_cluster import Cluster, cluster, complete_status, make_slow_put, three
 from shards.running_store import sharded_store
 from store_checks import statuses_of
 from support import WATCHDOG, engine, eventually, import_or_skip
@@ -37,13 +36,8 @@ from engine.shards.deployments.local_store import controllers_folder, group_fold
 from engine.storage.member_dir import create_member_dir
 from engine.testing.chaos.power_loss.controller import PowerLoss
 
+__all__ = ["three"]
 pytestmark = pytest.mark.processes
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("k"), *FIXED_TIMING) as made:
-        yield made
 
 
 class MetricsServer:
@@ -51,8 +45,7 @@ class MetricsServer:
 
     def __init__(self, program: Program) -> None:
         self.program = program
-        eventually(lambda: program.stdout().endswith("\n"), description="its address")
-        status = program.json()
+        status = program.announcement()
         self.address = status["address"]
         assert status["pid"] == program.pid
 
@@ -211,8 +204,7 @@ def test_replicas_on_other_hosts(tmp_path: Path, serve: Callable[..., MetricsSer
     with programs(tmp_path / "data") as start, socket.socket() as unused:
         flags += ["--admin", "tcp://127.0.0.2:*", "--keys", keys.path("host"), "--json"]
         replica = start("kv", "serve", *flags)
-        eventually(lambda: replica.stdout().endswith("\n"), description="its addresses")
-        admin = replica.json()["admin"]
+        admin = replica.announcement()["admin"]
         unused.bind(("127.0.0.3", 0))
         both = f"{admin},tcp://127.0.0.3:{unused.getsockname()[1]}"
         page = serve("page", "--cluster", both, "--keys", keys.path("operator"))
