@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from engine.replica.client_messages import Status
 
 ELECTION_SECONDS = 5.0
+SILENCE_SECONDS = 4.0
+"""Time after which a command acts without a replica that has not answered."""
 
 Answer = TypeVar("Answer")
 
@@ -64,9 +66,11 @@ class ClusterEndpoints(Record):
             return self
         return self._replace(leader_timeout=inf if timeout is None else timeout)
 
-    def statuses(self, seconds: float = 1.0) -> dict[int, Status]:
+    def statuses(self, seconds: float | None = None) -> dict[int, Status]:
         """Return the status of each replica that answers, by `id`. Raises RefusedError if an
         endpoint is not an admin endpoint, or does not accept our key."""
+        if seconds is None:
+            seconds = max(1.0, min(self.leader_timeout or inf, SILENCE_SECONDS))
         if self.folder:
             replicas = [replica for replica in self.replicas if isinstance(replica, ReplicaInfo)]
             return get_statuses(replicas, seconds)
@@ -115,15 +119,18 @@ class ClusterEndpoints(Record):
         """Return the leader and its status, and wait for it while a majority answers, or runs on
         this machine and is only slow. Raises ConnectionFailed."""
         deadline = Deadline(self.leader_timeout or seconds)
+        patience = 1.0
         while True:
-            statuses = self.statuses()
+            statuses = self.statuses(patience)
             number = current_leader(statuses)
             if number:
                 leader = next(replica for replica in self.replicas if replica.id == number)
                 return leader, statuses[number]
             running = [one for one in self.replicas if one.id in statuses or _listens_here(one)]
             may_elect = self.leader_timeout or 2 * len(running) > len(self.replicas)
-            if not may_elect or not deadline.wait():
+            if not may_elect and patience < SILENCE_SECONDS:
+                patience = SILENCE_SECONDS
+            elif not may_elect or not deadline.wait():
                 raise ConnectionFailed(
                     f"No leader, so nothing was changed: {len(statuses)} of "
                     f"{len(self.replicas)} replicas reachable."

@@ -117,7 +117,7 @@ def transfer_leadership(
     with AdminClient(leader.admin, **endpoints.connection_options) as client:
         client.transfer_leadership(target)
     while True:
-        statuses = endpoints.statuses()
+        statuses = endpoints.statuses(1.0)
         leader_id = current_leader(statuses)
         now = statuses[leader_id].member if leader_id else 0
         if now and now != before.member and target in (0, now):

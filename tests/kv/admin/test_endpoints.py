@@ -47,6 +47,10 @@ def test_leader_lookup_waits_for_election() -> None:
     assert (replica.id, status.member, status.role) == (2, 2, "leader")
 
 
+def test_leader_lookup_asks_a_silent_majority_again() -> None:
+    assert scripted("---", "flf").wait_for_leader()[0].id == 2
+
+
 def test_leader_of_latest_term_is_returned() -> None:
     assert scripted("llf").wait_for_leader()[0].id == 2
 
@@ -55,7 +59,7 @@ def test_leader_of_latest_term_is_returned() -> None:
 def test_leader_lookup_fails_without_majority(few: str) -> None:
     """A single follower of a one-member cluster can still be elected; the other cases have no
     majority."""
-    looks = scripted(few, few.replace("f", "l"))
+    looks = scripted(few, few, few.replace("f", "l"))
     if few == "f":
         assert looks.wait_for_leader(60)[0].id == 1
     else:
@@ -68,9 +72,9 @@ def test_leader_lookup_waits_for_a_slow_replica_of_this_machine(tmp_path: Path) 
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"{tmp_path}/a")
         listener.listen()
-        assert scripted("-", "l")._replace(replicas=replicas).wait_for_leader(60)[0].id == 1
+        assert scripted("-", "-", "l")._replace(replicas=replicas).wait_for_leader(60)[0].id == 1
     with pytest.raises(ConnectionFailed, match="0 of 1 replicas"):
-        scripted("-", "l")._replace(replicas=replicas).wait_for_leader(60)
+        scripted("-", "-", "l")._replace(replicas=replicas).wait_for_leader(60)
 
 
 def test_leader_lookup_times_out() -> None:
