@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: wordcount test test-setup test-all wheel docs lint newest lowest compat bench figures soak soak-status fuzz lab kernels clean help
 
 help:  ## list the targets
-	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 18
+	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 24
 
 # What an installation is made of. When only kernels changed, only they are built again.
 $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/typed/modules.txt)

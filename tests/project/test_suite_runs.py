@@ -65,7 +65,7 @@ def test_bug_in_each_package_runs_the_suites_that_import_it():
 @pytest.mark.parametrize(
     ("path", "running", "skipped"),
     [
-        ("engine/redis/gateway.py", "redis releases simulations", "spark extras jobs shards"),
+        ("engine/redis/gateway.py", "redis releases store-labs", "spark extras jobs labs"),
         ("engine/mapreduce/spark/cluster_job.py", "spark packaging", "jobs extras redis store"),
         (
             "engine/mapreduce/inputs/splits.py",
@@ -73,7 +73,7 @@ def test_bug_in_each_package_runs_the_suites_that_import_it():
             "store shards redis simulations",
         ),
         ("docs/jobs/csv.md", "extras packaging", "spark store redis simulations"),
-        ("tests/kv/client_suite/test_keys.py", "clients", "store shards"),
+        ("tests/kv/client_suite/test_locks.py", "clients", "store shards"),
         *((path, " ".join(SUITES), "") for path in ("engine/raft/node.py", "ext/io/accept.pyx")),
         *((path, " ".join(SUITES), "") for path in ("constraints.txt", "engine/new/thing.py")),
     ],

@@ -1,7 +1,7 @@
 """Released packages that use Redis, for the programs in tests/redis/programs.
 
-They are installed at first use into `support.CACHE`, in the versions that are pinned there, and stay until
-these change. The project's own environment is neither used nor changed.
+They are installed at first use into `support.CACHE`, in the versions that are pinned there, and
+stay until these change. The project's own environment is neither used nor changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tests with real processes of earlier releases, which `make test-releases` runs."""
+"""Tests with real processes of earlier releases."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 SUBJECTS = {
     "jobs": """
-        engine/mapreduce/ engine/corpora/ cmd/mr/ cmd/data.py datasets/ tests/mapreduce/
+        engine/mapreduce/ engine/corpora/ cmd/mr/ datasets/ tests/mapreduce/
         tests/corpora/ tests/mapreduce/spark/spark_cluster.py
     """,
     "spark": "engine/mapreduce/spark/ tests/mapreduce/spark/ docs/jobs/spark.md",
@@ -33,6 +33,7 @@ no subject has: the store, the lower layers, the kernels, the build and the pinn
 ALL = " ".join(SUBJECTS)
 SHARED = (
     *(f"engine/mapreduce/{name}.py" for name in ("__init__", "job", "messages")),
+    *(f"benchmarks/store/{name}.py" for name in ("__init__", "replicated_counter")),
     "tests/fuzz/test_decoders.py",
     "tests/kv/client_suite/test_forks.py",
     "tests/kv/processes/test_cluster_file_replicas.py",
@@ -72,48 +73,56 @@ SUITES = {
         soak_slices=3,
     ),
     # The longest come first, so that no core waits for the end of one.
+    "spark": Suite("jobs on a Spark cluster; needs Java", "mapreduce/spark/", "jobs spark", 2),
+    "redis": Suite(
+        "Redis clients and libraries, beside a real Redis; needs Node.js",
+        "redis/processes/ kv/processes/test_readers",
+        "redis",
+        soak_slices=3,
+    ),
     "store": Suite(
         "replicas and stores on real processes, under faults",
         """
         kv/locks/test_locked_command kv/processes/ replica/processes/ replicated/test_chaos
-        runtime/test_shared_clients test_kv_stored_formats
+        replicated/test_service runtime/test_shared_clients test_kv_stored_formats
+        cli/test_kv_reads project/test_process_leaks
         """,
         "labs store-pages",
         soak_slices=2,
     ),
-    "redis": Suite(
-        "Redis clients and libraries, beside a real Redis; needs Node.js",
-        """
-        redis/processes/ kv/processes/test_readers shards/deployments/test_hosts
-        shards/deployments/test_wrong_parts shards/group/test_target_down
-        """,
-        "redis",
-        soak_slices=3,
-    ),
-    "commands": Suite(
-        "the commands of the store, and stores together with jobs or a Redis port",
-        """
-        cli/test_kv cli/test_raft cli/test_keys_user kv/processes/test_cluster_file_replicas
-        kv/processes/test_encrypted_hosts kv/processes/test_memory kv/processes/test_quarantine
-        kv/processes/test_store_checks kv/processes/test_upgrade redis/processes/test_export
-        replicated/test_service web/processes/ mapreduce/outputs/test_store_sink
-        """,
-        "bench jobs labs redis store-pages",
-        soak_slices=2,
-    ),
-    "wheel": Suite("the manylinux wheel", "project/test_manylinux", "jobs", has_processes=False),
-    "spark": Suite(
-        "jobs on a Spark cluster; needs Java", "mapreduce/spark/", "jobs spark", soak_slices=2
-    ),
     "packaging": Suite(
-        "the sdist and its wheel, and the commands of the README and of the manual",
+        "the sdist and its wheel, the public API, and the commands of the README and the manual",
         """
         project/test_documentation project/test_manual project/test_optional_library
-        project/test_packaging project/test_readme project/test_suite_runs
+        project/test_packaging project/test_readme project/test_suite_runs test_public_api
         kv/processes/test_deployment_examples cli/test_installation
         """,
         ALL,
+        soak_slices=0,
     ),
+    "operations": Suite(
+        "hosts, upgrades, dashboards and temporary stores, whose replicas load the Redis gateway",
+        """
+        shards/deployments/test_hosts shards/deployments/test_wrong_parts web/processes/
+        shards/group/test_target_down kv/processes/test_cluster_file_replicas
+        kv/processes/test_memory kv/processes/test_upgrade kv/client_suite/test_keys
+        testing/test_pytest_plugin testing/test_temporary_store
+        """,
+        "redis store-pages tool-pages",
+    ),
+    "commands": Suite(
+        "commands and benchmarks that use the store, jobs and the Redis gateway together",
+        """
+        cli/test_kv_cli cli/test_kv_containers cli/test_keys_user cli/test_chaos_command
+        cli/test_input_limits cli/test_standard_streams kv/processes/test_store_checks
+        kv/client_suite/test_forks redis/processes/test_export mapreduce/outputs/test_store_sink
+        bench/test_store benchmarks/test_store project/test_compiled_modules
+        project/test_minimal_python releases/test_format_level
+        """,
+        "bench jobs labs redis simulations store-pages tool-pages",
+        soak_slices=2,
+    ),
+    "wheel": Suite("the manylinux wheel", "project/test_manylinux", "jobs", 0, has_processes=False),
     "shards": Suite(
         "sharded stores on real processes",
         """
@@ -121,7 +130,6 @@ SUITES = {
         shards/test_maintenance_of_clients shards/test_store_in_use
         """,
         "store-pages",
-        soak_slices=2,
     ),
     "extras": Suite(
         "Parquet, URLs, S3, spreadsheets, other processors",
@@ -140,37 +148,47 @@ SUITES = {
         "jobs job-pages",
         soak_slices=2,
     ),
-    "simulations": Suite(
-        "the simulations of Raft and the store, and the model checker",
+    "store-labs": Suite(
+        "the labs of the store and of the shards",
+        "labs/kv/ labs/shards/",
+        "labs redis simulations",
+        soak_slices=2,
+        timed_slices=3,
+    ),
+    "store-simulations": Suite(
+        "the simulations of the plain and the sharded store",
         """
-        testing/simulations/ testing/test_model_checker shards/group/test_lease_time
-        shards/group/test_old_locks shards/test_quota
+        testing/simulations/test_checks testing/simulations/test_kv
+        testing/simulations/test_redis testing/simulations/test_shards
         """,
         "simulations redis labs",
-        soak_slices=6,
+        soak_slices=3,
+        has_processes=False,
+    ),
+    "simulations": Suite(
+        "the simulations of Raft and the teaching services, and the model checker",
+        """
+        testing/simulations/ testing/test_model_checker shards/group/test_lease_time
+        shards/group/test_old_locks shards/test_quota replica/test_deferrable_acks
+        replica/test_event_trace
+        """,
+        "bench simulations labs",
+        soak_slices=2,
         has_processes=False,
     ),
     "faults": Suite(
-        "power loss, failpoints, and the kill test of the store",
-        "testing/",
-        "labs",
-        soak_slices=4,
+        "power loss, failpoints, and the kill test of the store", "testing/", "labs", soak_slices=3
     ),
     "labs": Suite(
-        "the teaching services, and the labs' tests in the simulator",
+        "the other labs, and the teaching services",
         "labs/",
-        "labs redis simulations",
-        soak_slices=8,
+        "bench labs simulations",
+        timed_slices=2,
     ),
     "instruments": Suite(
-        "benchmarks, kill tests of users' programs, pages in a browser, the command line",
-        """
-        bench/ benchmarks/ cli/ project/test_compiled_modules project/test_minimal_python
-        project/test_process_leaks testing/test_pytest_plugin testing/test_temporary_store
-        testing/chaos/test_proxy testing/simulations/test_services labs/test_services_cli
-        web/browser/
-        """,
-        "bench jobs redis labs simulations tool-pages",
+        "benchmarks of jobs, pages in a browser, the command line",
+        "bench/ benchmarks/ cli/ kv/processes/test_encrypted_hosts web/browser/",
+        "bench jobs labs store-pages tool-pages",
         soak_slices=2,
     ),
     "jobs": Suite(
@@ -186,24 +204,17 @@ SUITES = {
         "jobs job-pages labs simulations",
         soak_slices=2,
     ),
-    "releases": Suite(
-        "the API of the earlier releases, and upgrades from them; needs the history",
-        "releases/ test_public_api",
-        ALL,
-    ),
+    "releases": Suite("upgrades from earlier releases; needs the history", "releases/", "redis"),
     "exhaustive": Suite(
         "kernels, parsers and logs with every code point, cut or flipped bit",
         """
         fuzz/test_hostile kernels/shuffle/test_count_merge kernels/store/test_key_table
-        kernels/words/test_words kv/server/test_quiet_watches replica/test_deferrable_acks
-        replica/test_event_trace storage/test_log_corruption
+        kernels/words/test_words kv/server/test_quiet_watches storage/test_log_corruption
         """,
         "jobs labs simulations",
         has_processes=False,
     ),
-    "clients": Suite(
-        "the clients of the store, on plain and sharded stores", "kv/client_suite/", "jobs redis"
-    ),
+    "clients": Suite("the clients of the store, plain and sharded", "kv/client_suite/", ""),
 }
 
 PREFIXES = {prefix: name for name, suite in SUITES.items() for prefix in suite.tests.split()}

@@ -170,7 +170,7 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
 
 
 class TestClassic:
-    @pytest.fixture(scope="class", params=["3.5", "4"])
+    @pytest.fixture(scope="class", params=ci_or_full(["3.5"], ["3.5", "4"]))
     @classmethod
     def cluster(cls, request, s3, tmp_path_factory):
         with started(tmp_path_factory, is_old=request.param == "3.5") as running:
