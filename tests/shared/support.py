@@ -150,5 +150,9 @@ def engine_command(*arguments: object, code: str | None = None) -> list[str]:
 
 
 def engine(*arguments: Any, code: str | None = None, **options: Any) -> CommandResult:
-    """Run `engine …` as a user would, or Python code with these arguments, in a new process."""
-    return run(engine_command(*arguments, code=code), **options)
+    """Run `engine …` as a user would, or Python code with these arguments, in a new process. A
+    fatal signal in any of its processes fails the test, even if the command has recovered."""
+    options["env"] = {**options.get("env", os.environ), "PYTHONFAULTHANDLER": "1"}
+    ran = run(engine_command(*arguments, code=code), **options)
+    assert "Fatal Python error" not in ran.err, f"a process has crashed:\n{ran.err}"
+    return ran

@@ -199,7 +199,7 @@ SLOW_MUTANTS = [
 
 
 def run_case(case: LabCase, seed: int, factory: Callable[..., Any], **more: Any) -> list[str]:
-    """Run a case, and the final checks of its lab whatever it raises. Returns figures to report."""
+    """Run a case, and the final checks of its lab even if it fails. Returns figures to report."""
     labs: list[Any] = []
     with ExitStack() as stack:
 

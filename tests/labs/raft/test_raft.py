@@ -39,7 +39,7 @@ class LabCase(Record):
     """Entries per message."""
 
     def run(self, number: int, **checks: bool) -> None:
-        """Run the seed with this number and, whatever it raises, the final checks."""
+        """Run the seed with this number and, even if it fails, the final checks."""
         seed = zlib.crc32(f"test_{self.run_case.func.__name__} {number}".encode())
         with ExitStack() as stack:
 

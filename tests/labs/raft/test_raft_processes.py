@@ -168,7 +168,7 @@ CHECKED_MUTANTS = MUTANTS[: ci_or_full(3, None)]
 def run_case(
     case: LabCase, seed: int, factory: Callable[..., Any], folder: Path, **more: Any
 ) -> float:
-    """Run a case and, whatever it raises, the final checks. Returns its duration."""
+    """Run a case and, even if it fails, the final checks. Returns its duration."""
     began = monotonic()
     with ExitStack() as stack:
 

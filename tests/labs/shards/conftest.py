@@ -22,7 +22,7 @@ PROCESSES = pytest.param(
 
 @pytest.fixture
 def checked() -> Iterator[Callable[[Any], Any]]:
-    """Return a function that starts a lab. Its final checks follow the test, whatever it raised."""
+    """Return a function that starts a lab. Its final checks follow the test, even if it fails."""
 
     def start(lab: Any) -> Any:
         stack.callback(stack.enter_context(lab).finish)

@@ -44,7 +44,7 @@ LEADER_SECONDS = 5.0
 
 @contextmanager
 def controller(make: Make, shards: int = SHARDS) -> Iterator[ShardLab]:
-    """Run a controller without groups, and check its changes, whatever the block raised."""
+    """Run a controller without groups, and check its changes even if the block fails."""
     lab = make(0, shards, controllers=3)
     try:
         yield lab

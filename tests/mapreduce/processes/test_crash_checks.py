@@ -7,6 +7,7 @@ import signal
 import pytest
 from harness import checked_workers
 from mapreduce.processes.fault_bench import fault_bench
+from support import engine
 
 from engine.mapreduce import Job, run
 
@@ -58,6 +59,11 @@ def test_crash_in_a_program_fails_the_block(tmp_path, monkeypatch, scenario, has
         scenario(bench)
     own_failure = ZeroDivisionError if scenario is crash_worker_and_fail else type(None)
     assert type(caught.value.__context__) is own_failure
+
+
+def test_crash_in_a_child_of_a_command_fails_the_test(tmp_path):
+    with pytest.raises(AssertionError, match="has crashed"):
+        engine(code="import os; os.wait() if os.fork() else os.abort()", cwd=tmp_path)
 
 
 def test_crash_in_a_worker_of_this_process_fails_the_block(tmp_path):
