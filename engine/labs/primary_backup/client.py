@@ -25,6 +25,7 @@ class ClientState:
     def __init__(self, client: int, views: str) -> None:
         self.request_ids, self.views = RequestIds(client), views
         self.primary = NO_SERVER
+        self.view_asked_at: Nanos = 0
         self.connected: set[str] = set()
 
     def call(self, verb: str, key: str, value: str = "", timeout: Nanos | None = None) -> StoreCall:
@@ -53,8 +54,9 @@ class StoreCall(RetryingCall[str | None]):
         self._is_retry = True
 
     def on_message(self, now: Nanos, link: Link, message: object) -> None:
-        if isinstance(message, View):
-            self._view_received = True
+        # A late view may name a deposed primary, which would take this client for a forgotten one.
+        if isinstance(message, View) and message.request_id >= self.client_state.view_asked_at:
+            self._view_received, self.client_state.view_asked_at = True, message.request_id
             if message.primary not in (NO_SERVER, self.client_state.primary):
                 self.client_state.primary = message.primary
                 self.send(self.client_state.primary, self.operation)

@@ -106,6 +106,12 @@ def test_client_follows_new_primary() -> None:
     assert CallDriver(clerk.call(GET, "a")).run_step() == [("s2", Operation(7, 2, GET, "a", ""))]
 
 
+def test_late_view_does_not_lead_back_to_a_deposed_primary() -> None:
+    talk = start_call()
+    assert talk.receive("views", S2._replace(request_id=2)) == [("s2", FIRST)]
+    assert talk.receive("views", S1._replace(request_id=1)) == []
+
+
 def test_view_without_primary_keeps_known_primary() -> None:
     clerk = client_state()
     talk = start_call(clerk)
