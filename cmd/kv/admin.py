@@ -169,6 +169,8 @@ def status(argv: list[str]) -> int:
 def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
     """Return the status of the replicas of one group."""
     members, statuses = endpoints.replicas, endpoints.statuses(seconds)
+    if len({status.term for status in statuses.values()}) > 1:  # some answered before an election
+        statuses = endpoints.statuses(seconds)
     leaders = [
         (status.term, replica.id)
         for replica in members

@@ -10,6 +10,7 @@ import pytest
 from engine.errors import ConnectionFailed
 from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints
 from engine.replica.client_messages import Status
+from engine_cmd.kv.admin import _group_status
 
 STATUS = Status(
     number=1, member=1, pid=1, clients="", group=1, role="follower", term=3, leader=0, commit=9,
@@ -49,6 +50,10 @@ def test_leader_lookup_waits_for_election() -> None:
 
 def test_leader_lookup_asks_a_silent_majority_again() -> None:
     assert scripted("---", "flf").wait_for_leader()[0].id == 2
+
+
+def test_status_asks_again_after_an_election() -> None:
+    assert _group_status(scripted("fcf", "flf"), 1).error is None
 
 
 def test_leader_of_latest_term_is_returned() -> None:
