@@ -11,19 +11,18 @@ import os
 import signal
 import stat
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 from harness import Program, programs
+from in_process import InProcess
 from lab_runner import PATIENT_SERVER
-from support import WATCHDOG, CommandResult, engine, eventually
+from support import WATCHDOG, CommandResult, engine, engine_command, eventually
 
 from engine.rpc import RetryingCall
 from engine.testing.chaos.proxy.client import Proxy
-from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
 
@@ -65,11 +64,7 @@ def serve(tmp_path: Path, folder: Path) -> Iterator[Serve]:
             code = Path(PATIENT_SERVER).read_text() if patient else None
             server = start(family, "serve", *flags, "--json", code=code)
             servers.append(server)
-            eventually(
-                lambda: server.stdout().endswith("\n") or not server.running, description="a server"
-            )
-            assert server.running, server.stdout() + server.stderr()
-            line = server.json()
+            line = server.announcement()
             assert line == {"address": line["address"], "pid": server.pid}
             return Served(server, line["address"])
 
@@ -94,7 +89,7 @@ def client(*arguments: str) -> CommandResult:
 def run_with_stdin(text: str, *arguments: str) -> CommandResult:
     """Run `engine …` with this text on stdin."""
     ended = subprocess.run(
-        [sys.executable, "-m", "engine_cmd.main", *arguments, *PATIENTLY],
+        engine_command(*arguments, *PATIENTLY),
         input=text,
         capture_output=True,
         text=True,
@@ -103,32 +98,9 @@ def run_with_stdin(text: str, *arguments: str) -> CommandResult:
     return CommandResult(ended.returncode, ended.stdout, ended.stderr)
 
 
-def run_in_process(capsys: pytest.CaptureFixture[str], *arguments: str) -> CommandResult:
-    """Run `engine …` in this process, with an empty stdin."""
-    capsys.readouterr()
-    code = program.main(list(arguments))
-    return CommandResult(code, *capsys.readouterr())
-
-
-def check_failure(capsys: pytest.CaptureFixture[str], code: int, word: str, *line: str) -> None:
-    """Check for one sentence on stderr, or with `--json` one object on stdout, and nothing else."""
-    ran = run_in_process(capsys, *line)
-    assert (ran.code, ran.out) == (code, ""), ran
-    assert ran.err.startswith("engine: ")
-    assert ran.err.count("\n") == 1, ran.err
-    assert word in ran.err
-    check_json_failure(capsys, code, word, *line)
-
-
-def check_json_failure(
-    capsys: pytest.CaptureFixture[str], code: int, word: str, *line: str
-) -> None:
-    """Check only the JSON output, for errors that take long."""
-    ran = run_in_process(capsys, *line, "--json")
-    assert (ran.code, ran.err) == (code, ""), ran
-    output = json.loads(ran.out)
-    assert output == {"error": output["error"], "exit_code": code, "detail": ""}
-    assert word in output["error"]
+@pytest.fixture
+def cli(capsys: pytest.CaptureFixture[str]) -> InProcess:
+    return InProcess(capsys)
 
 
 # --- whole sequences -----------------------------------------------------------------------------
@@ -257,29 +229,24 @@ def test_ended_server_leaves_no_socket(serve: Serve, folder: Path) -> None:
     assert os.listdir(folder) == []
 
 
-def test_address_in_use_is_reported(
-    serve: Serve, folder: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_address_in_use_is_reported(serve: Serve, folder: Path, cli: InProcess) -> None:
     """A second server is refused, and the first continues; a socket of a killed server is
     replaced."""
     address = f"ipc://{folder}/s"
     first = serve("lock", "--primary", "--listen", address)
-    for name in SERVERS:
-        family, *flags = SERVERS[name]
-        check_failure(capsys, 6, "listens at", family, "serve", *flags, "--listen", address)
+    for family, *flags in SERVERS.values():
+        cli.fails(6, "listens at", family, "serve", *flags, "--listen", address)
     acquire = ("lock", "acquire", "a", "--cluster", address, *PATIENTLY)
-    assert run_in_process(capsys, *acquire).code == 0
+    assert cli(*acquire).code == 0
     first.program.kill()
     serve("lock", "--primary", "--listen", address)
-    assert run_in_process(capsys, *acquire).code == 0
+    assert cli(*acquire).code == 0
 
 
 # --- tokens --------------------------------------------------------------------------------------
 
 
-def test_token_is_created_and_required(
-    serve: Serve, folder: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_token_is_created_and_required(serve: Serve, folder: Path, cli: InProcess) -> None:
     """On loopback TCP the first server creates the token, and all others read it."""
     token = folder / "token"
     views = serve("view", "--listen", TCP, "--token", str(token), patient=True)
@@ -292,19 +259,17 @@ def test_token_is_created_and_required(
         serve("pb", *address, "--listen", TCP)
     address += PATIENTLY
     assert token.read_text() == written
-    eventually(
-        lambda: json.loads(run_in_process(capsys, "view", "get", *address, "--json").out)["backup"]
-    )
-    assert run_in_process(capsys, "pb", "put", "k", "v", *address) == (0, "", "")
-    assert run_in_process(capsys, "pb", "get", "k", *address) == (0, "v\n", "")
-    check_failure(capsys, 6, "token", "pb", "get", "k", *there)
-    check_failure(capsys, 3, "no token file", "pb", "get", "k", *there, "--token", f"{token}-none")
+    eventually(lambda: json.loads(cli("view", "get", *address, "--json").out)["backup"])
+    assert cli("pb", "put", "k", "v", *address) == (0, "", "")
+    assert cli("pb", "get", "k", *address) == (0, "v\n", "")
+    cli.fails(6, "token", "pb", "get", "k", *there)
+    cli.fails(3, "no token file", "pb", "get", "k", *there, "--token", f"{token}-none")
     token.chmod(0o644)
-    check_failure(capsys, 6, "chmod 600", "pb", "get", "k", *address)
-    check_failure(capsys, 6, "chmod 600", "view", "serve", "--listen", TCP, "--token", str(token))
+    cli.fails(6, "chmod 600", "pb", "get", "k", *address)
+    cli.fails(6, "chmod 600", "view", "serve", "--listen", TCP, "--token", str(token))
 
 
-def test_locks_over_tcp(serve: Serve, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_locks_over_tcp(serve: Serve, folder: Path, cli: InProcess) -> None:
     """Primary, backup and client use one token."""
     token = ("--token", str(folder / "token"))
     backup = serve("lock", "--backup", "--listen", TCP, *token)
@@ -312,11 +277,11 @@ def test_locks_over_tcp(serve: Serve, folder: Path, capsys: pytest.CaptureFixtur
         "lock", "--primary", "--peer", backup.address, "--listen", TCP, *token, patient=True
     )
     there = ("--cluster", f"{primary.address},{backup.address}", *token, *PATIENTLY)
-    assert run_in_process(capsys, "lock", "acquire", "a", *there).code == 0
-    assert run_in_process(capsys, "lock", "acquire", "a", *there).code == 3
+    assert cli("lock", "acquire", "a", *there).code == 0
+    assert cli("lock", "acquire", "a", *there).code == 3
 
 
-def test_wrong_token(serve: Serve, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wrong_token(serve: Serve, folder: Path, cli: InProcess) -> None:
     """The error is reported at once, and not after the timeout.
 
     The client cannot know which side has the wrong token, so both exit codes 4 and 6 are correct.
@@ -324,13 +289,11 @@ def test_wrong_token(serve: Serve, folder: Path, capsys: pytest.CaptureFixture[s
     address = serve("lock", "--primary", "--listen", TCP, "--token", str(folder / "ours")).address
     serve("view", "--listen", TCP, "--token", str(folder / "theirs"))
     wrong_token = ("--cluster", address, "--token", str(folder / "theirs"), "--timeout", "never")
-    ran = run_in_process(capsys, "lock", "acquire", "a", *wrong_token)
+    ran = cli("lock", "acquire", "a", *wrong_token)
     assert ran.code in (4, 6), ran
     assert "token" in ran.err, ran.err
     right = ("--cluster", address, "--token", str(folder / "ours"), *PATIENTLY)
-    assert run_in_process(capsys, "lock", "acquire", "a", *right).code == 0, (
-        "it was taken without a token"
-    )
+    assert cli("lock", "acquire", "a", *right).code == 0, "it was taken without a token"
 
 
 # --- errors --------------------------------------------------------------------------------------
@@ -363,43 +326,39 @@ def test_wrong_token(serve: Serve, folder: Path, capsys: pytest.CaptureFixture[s
     ],
     ids=lambda text: text[:40],
 )
-def test_usage_errors_have_exit_code_2(
-    capsys: pytest.CaptureFixture[str], line: str, word: str
-) -> None:
+def test_usage_errors_have_exit_code_2(cli: InProcess, line: str, word: str) -> None:
     """They are reported before any request is sent."""
-    check_failure(capsys, 2, word, *line.split())
+    cli.fails(2, word, *line.split())
 
 
-def test_empty_name(capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_name(cli: InProcess) -> None:
     """A lock needs a name."""
-    check_failure(capsys, 2, "name", "lock", "acquire", "", "--cluster", "ipc:///x")
+    cli.fails(2, "name", "lock", "acquire", "", "--cluster", "ipc:///x")
 
 
 @pytest.mark.parametrize("family", ["lock", "view", "pb"])
-def test_verbs_are_listed(capsys: pytest.CaptureFixture[str], family: str) -> None:
+def test_verbs_are_listed(cli: InProcess, family: str) -> None:
     """A command group without a verb is a usage error that lists the verbs."""
-    alone, sent = run_in_process(capsys, family), run_in_process(capsys, family, "--help")
+    alone, sent = cli(family), cli(family, "--help")
     assert (alone.code, sent.code) == (2, 0)
     assert alone.out == sent.out != ""
     assert "examples:" in sent.out
 
 
 @pytest.mark.parametrize("line", ["lock acquire a", "lock release a", "view get", "pb put k v"])
-def test_missing_server_is_reported(
-    capsys: pytest.CaptureFixture[str], folder: Path, line: str
-) -> None:
+def test_missing_server_is_reported(cli: InProcess, folder: Path, line: str) -> None:
     """Exit code 4 means that nothing was executed."""
     there = ("--cluster", f"ipc://{folder}/s", "--timeout", "0.2")
-    check_failure(capsys, 4, f"{folder}/s", *line.split(), *there)
+    cli.fails(4, f"{folder}/s", *line.split(), *there)
 
 
-def test_missing_primary_is_reported(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_primary_is_reported(serve: Serve, cli: InProcess) -> None:
     """The view service runs, but no store server: exit code 4 as well."""
     there = ("--cluster", serve("view").address, "--timeout", "0.2")
-    check_failure(capsys, 4, "nothing was done", "pb", "put", "k", "v", *there)
+    cli.fails(4, "nothing was done", "pb", "put", "k", "v", *there)
 
 
-def check_lost_answer(capsys: pytest.CaptureFixture[str], server: str, *line: str) -> None:
+def check_lost_answer(cli: InProcess, server: str, *line: str) -> None:
     """Check a request whose answer is lost, and whose timeout expires right then: exit code 5."""
     step = RetryingCall.step
 
@@ -412,23 +371,27 @@ def check_lost_answer(capsys: pytest.CaptureFixture[str], server: str, *line: st
         patch.setattr(RetryingCall, "step", step_and_expire)
         via = ("--via", f"{server}={proxy.link('client', 'server', server)}")
         proxy.drop_reply("client", "server", hide_exit_seconds=600)
-        check_json_failure(capsys, 5, "may have been done", *line, *via)
+        ran = cli(*line, *via, "--json")
+    assert (ran.code, ran.err) == (5, ""), ran
+    output = json.loads(ran.out)
+    assert output == {"error": output["error"], "exit_code": 5, "detail": ""}
+    assert "may have been done" in output["error"]
 
 
-def test_unknown_outcome_of_a_lock(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_outcome_of_a_lock(serve: Serve, cli: InProcess) -> None:
     address = serve("lock", "--primary").address
     line = ("lock", "acquire", "a", "--cluster", address, *PATIENTLY)
-    check_lost_answer(capsys, address, *line)
-    assert run_in_process(capsys, *line).code == 3
+    check_lost_answer(cli, address, *line)
+    assert cli(*line).code == 3
 
 
-def test_unknown_outcome_of_a_put(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_outcome_of_a_put(serve: Serve, cli: InProcess) -> None:
     there = ("--cluster", serve("view").address)
     address = serve("pb", *there).address
     there += PATIENTLY
-    assert run_in_process(capsys, "pb", "put", "k", "old", *there).code == 0
-    check_lost_answer(capsys, address, "pb", "put", "k", "new", *there)
-    assert run_in_process(capsys, "pb", "get", "k", *there) == (0, "new\n", "")
+    assert cli("pb", "put", "k", "old", *there).code == 0
+    check_lost_answer(cli, address, "pb", "put", "k", "new", *there)
+    assert cli("pb", "get", "k", *there) == (0, "new\n", "")
 
 
 @pytest.mark.parametrize(
@@ -444,19 +407,18 @@ def test_unknown_outcome_of_a_put(serve: Serve, capsys: pytest.CaptureFixture[st
     ],
 )
 def test_refused_addresses(
-    capsys: pytest.CaptureFixture[str], monkeypatch: Any, tmp_path: Path, line: str, word: str
+    cli: InProcess, monkeypatch: Any, tmp_path: Path, line: str, word: str
 ) -> None:
     """Data never leaves this machine, and no port opens without a token: exit code 6."""
     monkeypatch.chdir(tmp_path)
-    check_failure(capsys, 6, word, *line.split())
+    cli.fails(6, word, *line.split())
 
 
 def test_world_accessible_socket_folder_is_refused(
-    capsys: pytest.CaptureFixture[str], folder: Path, tmp_path: Path
+    cli: InProcess, folder: Path, tmp_path: Path
 ) -> None:
     """Other users could send commands there: exit code 6."""
     folder.chmod(0o755)
-    for name in SERVERS:
-        family, *flags = SERVERS[name]
+    for family, *flags in SERVERS.values():
         line = (family, "serve", *flags, "--listen", f"ipc://{folder}/s")
-        check_failure(capsys, 6, "open to other users", *line)
+        cli.fails(6, "open to other users", *line)
