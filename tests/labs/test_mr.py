@@ -14,39 +14,52 @@ from harness import APPS, merged, programs, until, write_books
 pytestmark = [pytest.mark.mr, pytest.mark.processes]
 
 
+class Lab:
+    """The books and the output folder of a job, and the commands that start its processes."""
+
+    def __init__(self, start, folder):
+        self.start, self.folder = start, folder
+        self.books = write_books(folder)
+        self.out = folder / "out"
+        self.address = f"ipc://{folder}/join"
+
+    def coordinator(self, app, *flags):
+        return self.start(
+            "mr", "coordinator", app, *self.books, "--out", self.out,
+            "--listen", self.address, "--workers", 0, *flags,
+        )  # fmt: skip
+
+    def worker(self):
+        return self.start("mr", "worker", "--join", self.address)
+
+    def sequential(self, app, *flags):
+        out = self.folder / "sequential"
+        self.start("mr", "sequential", app, *self.books, "--out", out, *flags).succeed()
+        return merged(out)
+
+    def distributed(self, app, *flags, workers):
+        coordinator = self.coordinator(app, *flags)
+        finish(coordinator, [self.worker() for _ in range(workers)])
+        return merged(self.out)
+
+
 @pytest.fixture
 def lab(tmp_path):
-    class Lab:
-        books = write_books(tmp_path)
-        out = tmp_path / "out"
-        address = f"ipc://{tmp_path}/join"
-
     with programs(tmp_path) as start:
-        Lab.start = staticmethod(start)
-
-        def coordinator(app, *flags):
-            return start(
-                "mr", "coordinator", app, *Lab.books, "--out", Lab.out,
-                "--listen", Lab.address, "--workers", 0, *flags,
-            )  # fmt: skip
-
-        def worker():
-            return start("mr", "worker", "--join", Lab.address)
-
-        def sequential(app, *flags):
-            out = tmp_path / "sequential"
-            start("mr", "sequential", app, *Lab.books, "--out", out, *flags).succeed()
-            return merged(out)
-
-        Lab.coordinator = staticmethod(coordinator)
-        Lab.worker = staticmethod(worker)
-        Lab.sequential = staticmethod(sequential)
-        yield Lab
+        yield Lab(start, tmp_path)
 
 
-def leave(workers):
-    """Wait for the workers to end. One that starts after the end of the job finds no coordinator
-    (exit code 4)."""
+@pytest.fixture
+def marks(tmp_path):
+    """Return a folder in which the tasks of an app record their runs."""
+    (tmp_path / "marks").mkdir()
+    return tmp_path / "marks"
+
+
+def finish(coordinator, workers):
+    """Wait for the job to succeed and its workers to end. One that starts after the end of the job
+    finds no coordinator (exit code 4)."""
+    coordinator.succeed()
     for worker in workers:
         assert worker.wait() in (0, 4), worker.stderr()
 
@@ -54,64 +67,42 @@ def leave(workers):
 def test_wc(lab):
     """Three workers; the sorted union of the outputs equals that of the sequential program."""
     expected = lab.sequential("wordcount")
-    coordinator = lab.coordinator("wordcount")
-    workers = [lab.worker() for _ in range(3)]
-    coordinator.succeed()
-    leave(workers)
-    assert merged(lab.out) == expected
+    assert lab.distributed("wordcount", workers=3) == expected
     assert len(expected) > 1000
 
 
 def test_indexer(lab):
     """Two workers; the same comparison for the inverted index."""
     expected = lab.sequential("index")
-    coordinator = lab.coordinator("index")
-    workers = [lab.worker() for _ in range(2)]
-    coordinator.succeed()
-    leave(workers)
-    assert merged(lab.out) == expected
+    assert lab.distributed("index", workers=2) == expected
     assert any(b"pg-grimm.txt,pg-huckleberry_finn.txt" in line for line in expected)
 
 
 @pytest.mark.real_timeouts
-def test_map_parallelism(lab, tmp_path):
+def test_map_parallelism(lab, marks):
     """Two workers take part, and at some time both execute map tasks."""
-    folder = tmp_path / "marks"
-    folder.mkdir()
-    coordinator = lab.coordinator(f"{APPS}/timing.py:MapTiming", "--set", f"folder={folder}")
-    workers = [lab.worker() for _ in range(2)]
-    coordinator.succeed()
-    leave(workers)
-    lines = merged(lab.out)
+    lines = lab.distributed(f"{APPS}/timing.py:MapTiming", "--set", f"folder={marks}", workers=2)
     assert sum(line.startswith(b"times-") for line in lines) == 2, lines
     assert any(line.startswith(b"parallel-") and b"2" in line.split()[1:] for line in lines), lines
 
 
 @pytest.mark.real_timeouts
-def test_reduce_parallelism(lab, tmp_path):
+def test_reduce_parallelism(lab, marks):
     """At least two of the ten reduce tasks overlap with another one."""
-    folder = tmp_path / "marks"
-    folder.mkdir()
-    coordinator = lab.coordinator(f"{APPS}/timing.py:ReduceTiming", "--set", f"folder={folder}")
-    workers = [lab.worker() for _ in range(2)]
-    coordinator.succeed()
-    leave(workers)
-    values = [line.split()[1] for line in merged(lab.out)]
+    lines = lab.distributed(f"{APPS}/timing.py:ReduceTiming", "--set", f"folder={marks}", workers=2)
+    values = [line.split()[1] for line in lines]
     assert len(values) == 10
     assert values.count(b"2") >= 2, values
 
 
 @pytest.mark.real_timeouts
-def test_job_count(lab, tmp_path):
+def test_job_count(lab, marks):
     """Four workers, two of them late; every map task runs exactly once."""
-    folder = tmp_path / "marks"
-    folder.mkdir()
-    coordinator = lab.coordinator(f"{APPS}/jobcount.py", "--set", f"folder={folder}")
+    coordinator = lab.coordinator(f"{APPS}/jobcount.py", "--set", f"folder={marks}")
     workers = [lab.worker() for _ in range(2)]
-    until(lambda: any(folder.iterdir()), description="the first map")
+    until(lambda: any(marks.iterdir()), description="the first map")
     workers += [lab.worker() for _ in range(2)]
-    coordinator.succeed()
-    leave(workers)
+    finish(coordinator, workers)
     assert merged(lab.out) == [b"a 8"]
 
 
@@ -124,8 +115,7 @@ def test_early_exit(lab):
         description="the exit of a process",
     )
     first = merged(lab.out)
-    coordinator.succeed()
-    leave(processes[1:])
+    finish(coordinator, processes[1:])
     assert first == merged(lab.out)
     assert len(first) == 8
 

@@ -36,7 +36,6 @@ FIRST = Operation(7, 1, ACQUIRE, "a")
 DOWN_FOR_GOOD = RECONNECT_TIMEOUT / SECOND
 NOT_THERE = CONNECT_TIMEOUT / SECOND
 SILENT_FOR_GOOD = RESPONSE_TIMEOUT / SECOND
-NEVER_THERE = CONNECT_TIMEOUT / SECOND
 JUST_BEFORE = 0.999
 
 
@@ -48,6 +47,13 @@ def make_answer(
     status: str, *, changed: bool = False, sequence: int = 1, client: int = 7
 ) -> Answer:
     return Answer(client, sequence, status, changed)
+
+
+def start_call(it: ClientState | None = None, timeout: int | None = None) -> CallDriver:
+    """Start the first request, and let it be sent once."""
+    talk = CallDriver((it or client_state()).acquire("a", timeout=timeout))
+    talk.run_step()
+    return talk
 
 
 def addresses_of(sent: list[tuple[str, Any]]) -> list[str]:
@@ -88,8 +94,7 @@ def test_request_is_repeated_until_answered() -> None:
     ],
 )
 def test_unrelated_answer_is_ignored(address: str, answer: Any) -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.receive(address, answer)
     assert talk.call.outcome is None
 
@@ -99,8 +104,7 @@ def test_unrelated_answer_is_ignored(address: str, answer: Any) -> None:
 
 def test_client_fails_over_after_disconnect() -> None:
     it = client_state()
-    talk = CallDriver(it.acquire("a"))
-    talk.run_step()
+    talk = start_call(it)
     talk.set_link("primary", up=True)
     assert talk.set_link("primary", up=False) == []
     assert talk.pass_time(JUST_BEFORE * DOWN_FOR_GOOD) == []
@@ -114,8 +118,7 @@ def test_client_fails_over_after_disconnect() -> None:
 
 
 def test_reconnected_primary_gets_request_at_once() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.set_link("primary", up=True)
     talk.set_link("primary", up=False)
     talk.pass_time(JUST_BEFORE * DOWN_FOR_GOOD)
@@ -124,8 +127,7 @@ def test_reconnected_primary_gets_request_at_once() -> None:
 
 
 def test_client_fails_over_from_silent_primary() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.set_link("primary", up=True)
     assert addresses_of(talk.pass_time(JUST_BEFORE * SILENT_FOR_GOOD)) == ["primary"]
     sent = talk.pass_time(0.2)
@@ -133,16 +135,10 @@ def test_client_fails_over_from_silent_primary() -> None:
     assert sent[0] == ("backup", FIRST)
 
 
-def test_client_fails_over_from_unreachable_primary() -> None:
+@pytest.mark.parametrize("connected", [(), ("backup",)], ids=["new", "disconnected before"])
+def test_client_fails_over_from_unreachable_primary(connected: tuple[str, ...]) -> None:
     it = client_state()
-    talk = CallDriver(it.acquire("a"))
-    assert addresses_of(talk.pass_time(JUST_BEFORE * NOT_THERE)) == ["primary"]
-    assert talk.pass_time(0.2)[-1] == ("backup", FIRST)
-
-
-def test_client_fails_over_if_primary_was_disconnected_before() -> None:
-    it = client_state()
-    it.connected.add("backup")
+    it.connected.update(connected)
     talk = CallDriver(it.acquire("a"))
     assert addresses_of(talk.pass_time(JUST_BEFORE * NOT_THERE)) == ["primary"]
     assert talk.pass_time(0.2)[-1] == ("backup", FIRST)
@@ -189,8 +185,7 @@ def test_single_server_gets_all_retries() -> None:
 
 def test_retired_primary_redirects_to_backup() -> None:
     it = client_state()
-    talk = CallDriver(it.acquire("a"))
-    talk.run_step()
+    talk = start_call(it)
     assert talk.receive("primary", make_answer(RETIRED)) == [("backup", FIRST)]
     # A duplicate answer changes nothing.
     assert talk.receive("primary", make_answer(RETIRED)) == []
@@ -201,16 +196,14 @@ def test_retired_primary_redirects_to_backup() -> None:
 
 
 def test_retired_backup_redirects_to_primary() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
-    assert talk.pass_time(NEVER_THERE + 0.05)[-1] == ("backup", FIRST)
+    talk = start_call()
+    assert talk.pass_time(NOT_THERE + 0.05)[-1] == ("backup", FIRST)
     assert talk.receive("backup", make_answer(RETIRED)) == [("primary", FIRST)]
     assert addresses_of(talk.pass_time(3 * SILENT_FOR_GOOD)) == ["primary"]
 
 
 def test_two_retired_servers_fail_the_call() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.receive("primary", make_answer(RETIRED))
     assert talk.receive("backup", make_answer(RETIRED)) == []
     assert isinstance(talk.error, OutcomeUnknown)
@@ -218,8 +211,7 @@ def test_two_retired_servers_fail_the_call() -> None:
 
 
 def test_retired_single_server_fails_the_call() -> None:
-    talk = CallDriver(client_state("only").acquire("a"))
-    talk.run_step()
+    talk = start_call(client_state("only"))
     talk.receive("only", make_answer(RETIRED))
     assert isinstance(talk.error, OutcomeUnknown)
 
@@ -228,16 +220,14 @@ def test_retired_single_server_fails_the_call() -> None:
 
 
 def test_forgotten_client_has_unknown_outcome() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.receive("primary", make_answer(FORGOTTEN))
     assert isinstance(talk.error, OutcomeUnknown)
     assert "primary has forgotten this client" in str(talk.error)
 
 
 def test_name_rejected_by_server_is_usage_error() -> None:
-    talk = CallDriver(client_state().acquire("a"))
-    talk.run_step()
+    talk = start_call()
     talk.receive("primary", make_answer(INVALID))
     assert isinstance(talk.error, UsageError)
 
@@ -251,8 +241,7 @@ def test_timeout_without_connection_means_not_done() -> None:
 
 
 def test_timeout_after_sending_means_outcome_unknown() -> None:
-    talk = CallDriver(client_state().acquire("a", timeout=SECOND))
-    talk.run_step()
+    talk = start_call(timeout=SECOND)
     talk.set_link("primary", up=True)
     talk.pass_time(1)
     assert isinstance(talk.error, OutcomeUnknown)
@@ -299,8 +288,7 @@ def test_unknown_outcome_changes_client_id() -> None:
     A late answer to the old request is ignored.
     """
     it = client_state("only")
-    lost = CallDriver(it.acquire("a", timeout=SECOND))
-    lost.run_step()
+    lost = start_call(it, timeout=SECOND)
     lost.set_link("only", up=True)
     lost.pass_time(1)
     assert isinstance(lost.error, OutcomeUnknown)

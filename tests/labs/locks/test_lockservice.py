@@ -192,8 +192,7 @@ def test_many(lab: LockServers) -> None:
     checked too.
     """
     workers = [Worker(lab.clerk(), number, private=10) for number in range(2)]
-    with working(workers):
-        during_load(workers, lab.kill_primary)
+    during_load(workers, lab.kill_primary)
     agree(workers)
 
 
@@ -201,8 +200,7 @@ def test_concurrent_counts(lab: LockServers) -> None:
     """Two clients use one lock, and the primary dies: the numbers of successful locks and unlocks
     are equal, or differ by one."""
     workers = [Worker(lab.clerk(), number, shared=True) for number in range(2)]
-    with working(workers):
-        during_load(workers, lab.kill_primary)
+    during_load(workers, lab.kill_primary)
     balance(workers)
 
 
@@ -334,10 +332,11 @@ def more_work(workers: Sequence[Worker], operations: int) -> None:
 
 
 def during_load(workers: Sequence[Worker], fault: Callable[[], None]) -> None:
-    """Cause a fault while all workers are active, and check that they continue."""
-    more_work(workers, BEFORE)
-    fault()
-    more_work(workers, AFTER)
+    """Run the workers, cause a fault while all are active, and check that they continue."""
+    with working(workers):
+        more_work(workers, BEFORE)
+        fault()
+        more_work(workers, AFTER)
 
 
 def agree(workers: Sequence[Worker]) -> None:
@@ -414,8 +413,7 @@ def test_backup_fails_under_load(lab: LockServers) -> None:
     """The primary continues alone, with the operations that it forwarded without an
     acknowledgement."""
     workers = [Worker(lab.clerk(), number, private=10, shared=True) for number in range(2)]
-    with working(workers):
-        during_load(workers, lab.kill_backup)
+    during_load(workers, lab.kill_backup)
     agree(workers)
     balance(workers)
 
