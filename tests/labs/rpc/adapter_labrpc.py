@@ -323,9 +323,8 @@ class Network:
 @contextmanager
 def make(folder: Path, seed: int) -> Iterator[Network]:
     """Factory: see `conftest.lab`."""
-    with Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster:
-        network = Network(cluster, seed)
-        try:
-            yield network
-        finally:
-            network.close()
+    with (
+        Cluster(folder, seed=seed, keeper=shared_keeper()) as cluster,
+        closing(Network(cluster, seed)) as network,
+    ):
+        yield network

@@ -74,10 +74,9 @@ class Wrong(Record):
 
 @register_message(238)
 class Log(Record):
-    """Handled requests: the numbers and texts that were arguments, and the total count."""
+    """Handled requests: the numbers that were arguments, and the total count."""
 
     numbers: tuple[int, ...] = ()
-    texts: tuple[str, ...] = ()
     handled: int = 0
 
 
@@ -112,7 +111,6 @@ class Handlers:
 
     def __init__(self) -> None:
         self._numbers: list[int] = []
-        self._texts: list[str] = []
         self._handled = 0
         self._working: list[tuple[Nanos, Send]] = []
         self._sends: list[Send] = []
@@ -122,7 +120,7 @@ class Handlers:
             if isinstance(event, Received) and isinstance(event.message, Request):
                 self._handle(now, event.link, event.message)
             elif isinstance(event, Received) and isinstance(event.message, Log):
-                log = Log(tuple(self._numbers), tuple(self._texts), self._handled)
+                log = Log(tuple(self._numbers), self._handled)
                 self._sends.append(Send(event.link, log))
         self._sends += [send for due, send in self._working if due <= now]
         self._working = [(due, send) for due, send in self._working if due > now]
@@ -143,8 +141,6 @@ class Handlers:
         self._handled += 1
         if isinstance(argument, Number):
             self._numbers.append(argument.value)
-        elif isinstance(argument, Text):
-            self._texts.append(argument.value)
         answer = Answer(request.number, handler.work(argument))
         self._working.append((now + handler.takes_time, Send(link, answer)))
 
