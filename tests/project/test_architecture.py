@@ -68,6 +68,7 @@ CORES = (
     "engine.labs.views.view_service",
 )
 """Protocol logic without I/O."""
+Edges = dict[str, set[str]]
 
 
 def placed(module: str) -> str:
@@ -89,9 +90,9 @@ def product() -> dict[str, Source]:
     return {one.module: one for one in files if python_files("engine", "cmd")(one.path)}
 
 
-def graph(files: dict[str, Source], typing_too: bool = False) -> dict[str, set[str]]:
+def graph(files: dict[str, Source], typing_too: bool = False) -> Edges:
     """The project's modules that each module imports, inside functions too."""
-    found: dict[str, set[str]] = {}
+    found: Edges = {}
     for module, source in files.items():
         found[module] = set()
         for _, target, names in imports(source, typing_too):
@@ -99,6 +100,17 @@ def graph(files: dict[str, Source], typing_too: bool = False) -> dict[str, set[s
             rest = {target} & files.keys() if len(submodules) < max(len(names), 1) else set()
             found[module] |= (submodules | rest) - {module}
     return found
+
+
+def reachable(start: str, edges: Edges, left_out: tuple[str, ...] = ()) -> set[str]:
+    """Return `start` and all names to which edges lead from it, avoiding the given prefixes."""
+    seen, waiting = set[str](), [start]
+    while waiting:
+        name = waiting.pop()
+        if name not in seen and not name.startswith(left_out):
+            seen.add(name)
+            waiting += edges[name]
+    return seen
 
 
 # --- layers --------------------------------------------------------------------------------------
@@ -207,32 +219,11 @@ def test_import_of_testing_is_found() -> None:
 # --- cycles --------------------------------------------------------------------------------------
 
 
-def cycles(edges: dict[str, set[str]]) -> list[list[str]]:
-    """Groups of modules that import each other at run time (Tarjan's algorithm)."""
-    order: dict[str, int] = {}
-    lowest: dict[str, int] = {}
-    stack: list[str] = []
-    found: list[list[str]] = []
-
-    def visit(module: str) -> None:
-        order[module] = lowest[module] = len(order)
-        stack.append(module)
-        for target in sorted(edges[module]):
-            if target not in order:
-                visit(target)
-                lowest[module] = min(lowest[module], lowest[target])
-            elif target in stack:
-                lowest[module] = min(lowest[module], order[target])
-        if lowest[module] == order[module]:
-            begin = stack.index(module)
-            if len(stack) - begin > 1:
-                found.append(sorted(stack[begin:]))
-            del stack[begin:]
-
-    for module in sorted(edges):
-        if module not in order:
-            visit(module)
-    return found
+def cycles(edges: Edges) -> list[list[str]]:
+    """Groups of modules that import each other."""
+    reached = {module: reachable(module, edges) for module in edges}
+    groups = {frozenset(one for one in reached[name] if name in reached[one]) for name in edges}
+    return sorted(sorted(group) for group in groups if len(group) > 1)
 
 
 def test_no_import_cycle() -> None:
@@ -276,21 +267,11 @@ def impurities(source: Source) -> Found:
             yield node.lineno, f"calls {name}(): pass time, randomness and data as arguments"
 
 
-def reachable(start: str, edges: dict[str, set[str]]) -> list[str]:
-    """The modules that `start` imports, directly or not. Kernels are compiled and left out, as is
-    `deprecation`, which uses `sys` only to find modules."""
-    seen, waiting = set[str](), [start]
-    while waiting:
-        name = waiting.pop()
-        if name not in seen and not name.startswith(("engine.kernels", "engine.deprecation")):
-            seen.add(name)
-            waiting += edges[name]
-    return sorted(seen)
-
-
 def impure_cores(files: dict[str, Source], cores: Iterable[str]) -> list[str]:
-    edges = graph(files)
-    found = {core: reachable(core, edges) for core in cores}
+    """Check the cores and all that they import. Kernels are compiled and left out, as is
+    `deprecation`, which uses `sys` only to find modules."""
+    edges, left_out = graph(files), ("engine.kernels", "engine.deprecation")
+    found = {core: sorted(reachable(core, edges, left_out)) for core in cores}
     impure = {name: [*impurities(files[name])] for name in set().union(*found.values())}
     return [
         f"{core}: {files[name].path}:{line} {what}"
@@ -335,20 +316,12 @@ def redeclared_attributes(files: dict[str, Source]) -> list[str]:
                     for part in ast.walk(node)
                     if isinstance(part, ast.AnnAssign) and isinstance(part.target, ast.Attribute)
                 }
-    found = []
-    for name in [*bases]:
-        above, waiting = set[str](), [*bases[name]]
-        while waiting:
-            base = waiting.pop()
-            if base not in above | {name}:
-                above.add(base)
-                waiting += bases.get(base, ())
-        found += [
-            f"{name}.{attribute} is also declared in {base}"
-            for base in sorted(above)
-            for attribute in sorted(declared.get(name, set()) & declared.get(base, set()))
-        ]
-    return found
+    return [
+        f"{name}.{attribute} is also declared in {base}"
+        for name in [*bases]
+        for base in sorted(reachable(name, bases) - {name})
+        for attribute in sorted(declared[name] & declared[base])
+    ]
 
 
 def test_attributes_are_declared_once() -> None:

@@ -27,8 +27,6 @@ from code_rules import (
 )
 
 FUNCTION_LINES_MAX = 100
-TOO_LONG: dict[str, int] = {}
-"""Functions as `path:name` that are longer, with their length. They may only shrink."""
 
 # --- imports -------------------------------------------------------------------------------------
 
@@ -215,71 +213,67 @@ def is_production(path: str) -> bool:
     return python_files("engine")(path) and not path.startswith(NOT_PRODUCTION)
 
 
-def sample(path: str, text: str) -> Source:
-    return Source(path, text)
-
-
 RULES = [
     Rule(
         "no pickle, no asyncio",
         python_files("engine"),
         unwanted_modules,
-        sample("engine/wire/codec.py", "def f():\n    import pickle\n"),
+        Source("engine/wire/codec.py", "def f():\n    import pickle\n"),
     ),
     Rule(
         "slow modules are imported late",
         is_production,
         slow_imports,
-        sample("engine/mapreduce/client.py", "from pathlib import Path\n"),
+        Source("engine/mapreduce/client.py", "from pathlib import Path\n"),
     ),
     Rule(
         "no exception is swallowed",
         python_files(*FOLDERS),
         swallowed_exceptions,
-        sample("engine/x.py", "try:\n    f()\nexcept Exception:\n    pass\n"),
+        Source("engine/x.py", "try:\n    f()\nexcept Exception:\n    pass\n"),
     ),
-    Rule("no shell", python_files(*FOLDERS), shells, sample("cmd/x.py", "run('ls', shell=True)\n")),
+    Rule("no shell", python_files(*FOLDERS), shells, Source("cmd/x.py", "run('ls', shell=True)\n")),
     Rule(
         "only storage syncs",
         not_storage,
         syncs,
-        sample("engine/mapreduce/x.py", "import os\nos.fdatasync(3)\n"),
+        Source("engine/mapreduce/x.py", "import os\nos.fdatasync(3)\n"),
     ),
     Rule(
         "optional system calls are checked",
         python_files("engine", "cmd"),
         optional_names,
-        sample("engine/x.py", "import os\nos.memfd_create('x')\n"),
+        Source("engine/x.py", "import os\nos.memfd_create('x')\n"),
     ),
     Rule(
         "no sleep",
         lambda path: python_files("engine", "cmd")(path) and path != "engine/waiting.py",
         sleeps,
-        sample("engine/x.py", "import time\ntime.sleep(1)\n"),
+        Source("engine/x.py", "import time\ntime.sleep(1)\n"),
     ),
     Rule(
         "no disguised sleep",
         python_files(*FOLDERS),
         disguised_sleeps,
-        sample("engine/x.py", "select.poll().poll(50)\n"),
+        Source("engine/x.py", "select.poll().poll(50)\n"),
     ),
     Rule(
         "production does not pause",
         lambda path: is_production(path) and not path.startswith(BACKOFF),
         pauses,
-        sample("engine/x.py", "from engine.waiting import pause\n"),
+        Source("engine/x.py", "from engine.waiting import pause\n"),
     ),
     Rule(
         "kernels have no mutable globals",
         lambda path: path.endswith((".pyx", ".pxd", ".pxi")),
         kernel_globals,
-        sample("ext/x.pyx", "cdef uint8_t _answers[SIZE]\n"),
+        Source("ext/x.pyx", "cdef uint8_t _answers[SIZE]\n"),
     ),
     Rule(
         "modules say what they are",
         python_files(*FOLDERS),
         missing_docstring,
-        sample("cmd/x.py", "a = 1"),
+        Source("cmd/x.py", "a = 1"),
     ),
     Rule(
         "nothing is left over",
@@ -289,7 +283,7 @@ RULES = [
             "FIXME TODO XXX xfail",
             "do it, or say in the docs that it is not there",
         ),
-        sample("docs/x.md", "It works (TODO: test).\n"),
+        Source("docs/x.md", "It works (TODO: test).\n"),
     ),
     Rule(
         "no path of one machine",
@@ -299,7 +293,7 @@ RULES = [
             "/work/ /root/ /home/",
             "this path exists on one machine only",
         ),
-        sample("Makefile", "PY = /root/venv/bin/python\n"),
+        Source("Makefile", "PY = /root/venv/bin/python\n"),
     ),
     Rule(
         "no fixed port",
@@ -309,7 +303,7 @@ RULES = [
             "localhost: 127.0.0.1: ]:",
             "another process may use this port: use 0 or *",
         ),
-        sample("tests/x.py", 'ADDRESS = "tcp://127.0.0.1:5555"\n'),
+        Source("tests/x.py", 'ADDRESS = "tcp://127.0.0.1:5555"\n'),
     ),
     Rule(
         "Hypothesis measures no time",
@@ -319,7 +313,7 @@ RULES = [
             "deadline= suppress_health_check=",
             "tests/conftest.py sets this for all tests",
         ),
-        sample("tests/x.py", "@settings(max_examples=5, deadline=200)\n"),
+        Source("tests/x.py", "@settings(max_examples=5, deadline=200)\n"),
     ),
 ]
 
@@ -360,7 +354,7 @@ def test_rule_detects_its_sample(rule: Rule) -> None:
     ],
 )
 def test_disguised_sleep_is_told_from_a_wait(line: str, is_sleep: bool) -> None:
-    assert bool([*disguised_sleeps(sample("engine/x.py", line))]) == is_sleep
+    assert bool([*disguised_sleeps(Source("engine/x.py", line))]) == is_sleep
 
 
 # --- package registries --------------------------------------------------------------------------
@@ -419,15 +413,13 @@ def test_registry_rule_detects_its_samples(path: str, text: str, tmp_path: Path)
 # --- size ----------------------------------------------------------------------------------------
 
 
-def sizes(source: Source) -> Iterator[tuple[str, int, int]]:
-    """Yield (name, lines, limit) of each function."""
+def function_lengths(source: Source) -> Iterator[tuple[str, int]]:
+    """Yield (name, lines) of each function."""
     if source.path.endswith(".py"):
         for node in source.nodes(ast.FunctionDef, ast.AsyncFunctionDef):
-            lines = node.end_lineno - node.lineno + 1
-            yield f"{source.path}:{node.name}", lines, FUNCTION_LINES_MAX
+            yield node.name, node.end_lineno - node.lineno + 1
     elif source.path.endswith(".pyx"):
-        for name, lines in kernel_functions(source.text.splitlines()):
-            yield f"{source.path}:{name}", lines, FUNCTION_LINES_MAX
+        yield from kernel_functions(source.text.splitlines())
 
 
 def kernel_functions(lines: list[str]) -> Iterator[tuple[str, int]]:
@@ -446,35 +438,26 @@ def kernel_functions(lines: list[str]) -> Iterator[tuple[str, int]]:
         yield found[2], last - begin + 1
 
 
-CODE = (".py", ".pyx", ".pxd", ".h")
-
-
-def too_long(files: Iterable[Source], known: dict[str, int]) -> list[str]:
-    """Return functions over the limit that are not listed or have grown, and stale entries."""
-    measured = [size for source in files if source.path.endswith(CODE) for size in sizes(source)]
-    over = {what: lines for what, lines, limit in measured if lines > limit}
-    grown = [
-        f"{what} has {lines} lines" for what, lines in over.items() if lines > known.get(what, 0)
+def too_long(files: Iterable[Source]) -> list[str]:
+    return [
+        f"{source.path}:{name} has {lines} lines"
+        for source in files
+        for name, lines in function_lengths(source)
+        if lines > FUNCTION_LINES_MAX
     ]
-    stale = [
-        f"{what} is short enough: remove it from TOO_LONG" for what in known.keys() - over.keys()
-    ]
-    return grown + stale
 
 
 def test_functions_stay_short() -> None:
-    found = too_long(parsed_sources(*FOLDERS), TOO_LONG)
+    found = too_long(parsed_sources(*FOLDERS))
     assert not found, "\n".join(found)
 
 
-def test_size_limit_detects_growth() -> None:
+def test_long_function_is_found() -> None:
     limit = FUNCTION_LINES_MAX
     long = Source("engine/x.py", "def f():\n" + "    a()\n" * limit)
-    assert too_long([long], {}) == [f"engine/x.py:f has {limit + 1} lines"]
-    assert too_long([long], {"engine/x.py:f": limit}) == [f"engine/x.py:f has {limit + 1} lines"]
-    assert not too_long([long], {"engine/x.py:f": limit + 1})
+    assert too_long([long]) == [f"engine/x.py:f has {limit + 1} lines"]
     short = Source("engine/x.py", "def f():\n" + "    a()\n" * (limit - 1))
-    assert too_long([short], {"engine/x.py:f": limit + 1})
+    assert not too_long([short])
     text = "cdef int f(\n    int a,\n) noexcept:\n" + "    a()\n\n" * limit
     kernel = Source("ext/x.pyx", text)
-    assert too_long([kernel], {}) == [f"ext/x.pyx:f has {2 * limit + 2} lines"]
+    assert too_long([kernel]) == [f"ext/x.pyx:f has {2 * limit + 2} lines"]

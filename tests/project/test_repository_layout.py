@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT, kernel_sources
+from support import run
 
 
 def unpaired_kernels(root: Path) -> list[str]:
@@ -37,10 +37,7 @@ def shadowing_commands(root: Path) -> list[str]:
     ]
 
 
-TREE_RULES = {
-    unpaired_kernels: ("ext/io/planted.pyx", ""),
-    shadowing_commands: ("cmd/queue.py", ""),
-}
+TREE_RULES = {unpaired_kernels: "ext/io/planted.pyx", shadowing_commands: "cmd/queue.py"}
 
 
 @pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
@@ -55,9 +52,7 @@ def test_tree_rule_detects_a_violation(rule: Callable[[Path], list[str]], tmp_pa
             ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("*.so", "__pycache__")
         )
     before = rule(tmp_path)
-    path, text = TREE_RULES[rule]
-    (tmp_path / path).parent.mkdir(exist_ok=True)
-    (tmp_path / path).write_text(text)
+    (tmp_path / TREE_RULES[rule]).touch()
     assert len(rule(tmp_path)) > len(before)
 
 
@@ -73,5 +68,5 @@ def test_the_root_does_not_shadow_the_stdlib(shadowed: bool, tmp_path: Path) -> 
     (tmp_path / "test_one.py").write_text("def test_one(): assert True\n")
     collect = ["-m", "pytest", "-q", "-p", "no:cacheprovider", str(tmp_path / "test_one.py")]
     for command in (["-c", "import cmd, doctest, pdb; cmd.Cmd"], collect):
-        ran = subprocess.run([sys.executable, *command], cwd=folder, capture_output=True, text=True)
-        assert (ran.returncode != 0) == shadowed, ran.stdout + ran.stderr
+        ran = run([sys.executable, *command], cwd=folder)
+        assert (ran.code != 0) == shadowed, ran.out + ran.err
