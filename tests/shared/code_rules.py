@@ -93,7 +93,7 @@ def sources(root: Path = ROOT) -> list[Source]:
         for path in sorted(paths)
         if path.suffix in TEXTS
         and not path.name.startswith(".")
-        and not {"__pycache__", "out"} & set(path.parts)
+        and not {"__pycache__", ".hypothesis", "out"} & set(path.parts)
     ]
 
 
