@@ -109,6 +109,7 @@ SUITES = {
         testing/test_pytest_plugin testing/test_temporary_store
         """,
         "redis store-pages tool-pages",
+        soak_slices=2,
     ),
     "commands": Suite(
         "commands and benchmarks that use the store, jobs and the Redis gateway together",
@@ -173,7 +174,7 @@ SUITES = {
         replica/test_event_trace
         """,
         "bench simulations labs",
-        soak_slices=2,
+        soak_slices=3,
         has_processes=False,
     ),
     "faults": Suite(
@@ -183,7 +184,7 @@ SUITES = {
         "the other labs, and the teaching services",
         "labs/",
         "bench labs simulations",
-        timed_slices=2,
+        timed_slices=1,
     ),
     "instruments": Suite(
         "benchmarks of jobs, pages in a browser, the command line",
@@ -202,7 +203,7 @@ SUITES = {
         testing/simulations/test_cluster testing/simulations/test_runner
         """,
         "jobs job-pages labs simulations",
-        soak_slices=2,
+        soak_slices=3,
     ),
     "releases": Suite("upgrades from earlier releases; needs the history", "releases/", "redis"),
     "exhaustive": Suite(
