@@ -176,7 +176,7 @@ def test_operator_waits_for_hosts_that_are_silent_at_first(
 ) -> None:
     leader = SimpleNamespace(role="leader", term=1)
     rounds = iter([{}, {}, {}, {2: leader}])
-    monkeypatch.setattr(ClusterEndpoints, "statuses", lambda self: next(rounds))
+    monkeypatch.setattr(ClusterEndpoints, "statuses", lambda *_: next(rounds))
     endpoints = resolve_cluster(cluster.folder)
     with pytest.raises(ConnectionFailed, match="0 of 3 replicas"):
         endpoints.with_timeout(1e-9).wait_for_leader()

@@ -439,8 +439,9 @@ if __name__ == "__main__":
 # --- records that crash the process --------------------------------------------------------------
 
 POISON = """
-import ctypes, os, time
+import ctypes, faulthandler, os, time
 from engine.mapreduce import Job
+faulthandler.disable()
 class Poison(Job):
     options = {"how": ""}
     def map(self, document, line):

@@ -1,5 +1,6 @@
 """Jobs of the tests on Spark, which copy this file beside the modules and files that it uses."""
 
+import faulthandler
 import os
 import signal
 import sys
@@ -112,6 +113,7 @@ class Bad(Job):
             with open(self.settings["log"], "a") as log:
                 log.write("called\n")
             if self.settings["how"] == "crash":
+                faulthandler.disable()
                 os.kill(os.getpid(), signal.SIGSEGV)
             while self.settings["how"] == "hang":
                 signal.pause()
