@@ -10,12 +10,13 @@ from pathlib import Path
 
 import pytest
 from code_rules import ROOT, kernel_sources
-from support import run
+from support import in_soak, run
 
 BUILD_FILES = "setup.py pyproject.toml MANIFEST.in Makefile constraints.txt LICENSE"
 CLEAN = {name: os.environ[name] for name in os.environ if not name.startswith("PYTHON")}
 
 
+@in_soak
 @pytest.mark.skipif(sys.platform != "linux", reason="manylinux wheels are built on Linux")
 def test_manylinux_wheel_needs_no_later_glibc_than_2_28(tmp_path: Path) -> None:
     """The command of users, but without optimization. It fails if auditwheel refuses the tag."""

@@ -118,12 +118,12 @@ SUITES = {
         cli/test_input_limits cli/test_standard_streams kv/processes/test_store_checks
         kv/client_suite/test_forks redis/processes/test_export mapreduce/outputs/test_store_sink
         bench/test_store benchmarks/test_store project/test_compiled_modules
-        project/test_minimal_python releases/test_format_level
+        project/test_minimal_python releases/test_format_level cli/test_kv_transfer
+        kv/processes/test_quarantine
         """,
         "bench jobs labs redis simulations store-pages tool-pages",
         soak_slices=2,
     ),
-    "wheel": Suite("the manylinux wheel", "project/test_manylinux", "jobs", 0, has_processes=False),
     "shards": Suite(
         "sharded stores on real processes",
         """
@@ -144,7 +144,7 @@ SUITES = {
         mapreduce/outputs/test_output_formats mapreduce/outputs/test_output_readers
         mapreduce/outputs/test_outputs_page mapreduce/outputs/test_parquet
         mapreduce/outputs/test_remote_sink mapreduce/outputs/test_spreadsheet mapreduce/test_join
-        mapreduce/test_batches
+        mapreduce/test_batches project/test_manylinux
         """,
         "jobs job-pages",
         soak_slices=2,
@@ -160,7 +160,8 @@ SUITES = {
         "the simulations of the plain and the sharded store",
         """
         testing/simulations/test_checks testing/simulations/test_kv
-        testing/simulations/test_redis testing/simulations/test_shards
+        testing/simulations/test_redis testing/simulations/test_shards shards/test_quota
+        shards/group/test_lease_time shards/group/test_old_locks
         """,
         "simulations redis labs",
         soak_slices=3,
@@ -169,8 +170,7 @@ SUITES = {
     "simulations": Suite(
         "the simulations of Raft and the teaching services, and the model checker",
         """
-        testing/simulations/ testing/test_model_checker shards/group/test_lease_time
-        shards/group/test_old_locks shards/test_quota replica/test_deferrable_acks
+        testing/simulations/ testing/test_model_checker replica/test_deferrable_acks
         replica/test_event_trace
         """,
         "bench simulations labs",

@@ -31,7 +31,7 @@ from labs.kv import kv_memory_cases as memory_cases
 from labs.kv.kv_mutants import CLERK_BUGS, SERVER_BUGS
 from labs.kv.kv_process_lab import KvLab
 from labs.kv.kv_simulated_lab import SimulatedKvLab
-from support import REPORT_LINES, ci_or_full, first_seed
+from support import REPORT_LINES, ci_or_full, first_seed, in_soak
 
 from engine.errors import EngineError
 from engine.record import Record
@@ -227,6 +227,7 @@ def test_simulated(case: LabCase, seed: int, request: pytest.FixtureRequest) -> 
 
 
 @pytest.mark.parametrize("mutant", MUTANTS + SLOW_MUTANTS, ids=str)
+@in_soak
 def test_simulated_case_catches_planted_bug(mutant: Mutant, tmp_path: Path) -> None:
     case = BY_NAME[mutant.lab_case]
     with apply_patches((SERVER_BUGS | CLERK_BUGS)[mutant.bug]):

@@ -22,7 +22,7 @@ from labs.raft import raft_cases
 from labs.raft.raft_lab import RaftLab
 from labs.raft.raft_mutants import CORE_BUGS, PROCESS_BUGS
 from labs.raft.rsm_lab import RsmLab
-from support import ci_or_full
+from support import ci_or_full, in_soak
 
 from engine.record import Record
 from engine.testing.simulator.mutation import apply_patches
@@ -199,6 +199,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
+@in_soak
 def test_planted_bug_is_caught(mutant: Mutant) -> None:
     """The named case must detect the bug, without the members' own invariants, and by the labs' own
     checks unless stated otherwise. The same seed must pass without the bug."""

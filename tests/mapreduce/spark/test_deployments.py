@@ -259,7 +259,8 @@ class TestConnect:
     def test_from_s3_to_s3_with_a_killed_executor(self, cluster, s3, bucket):
         run_with_a_killed_executor(cluster, s3, bucket, [sys.executable], "--on", cluster.connect)
 
-    @pytest.mark.parametrize("form", ci_or_full(["parquet"], ["parquet", "csv"]))
+    @in_soak
+    @pytest.mark.parametrize("form", ["parquet", "csv"])
     def test_traffic_of_the_driver_does_not_grow_with_the_data(self, cluster, s3, bucket, form):
         """The files of this job get different columns, so some are written a second time."""
         totals = []
