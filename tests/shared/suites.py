@@ -168,12 +168,12 @@ SUITES = {
         has_processes=False,
     ),
     "simulations": Suite(
-        "the simulations of Raft and the teaching services, and the model checker",
+        "the simulations of Raft and of the disk, and the model checker",
         """
         testing/simulations/ testing/test_model_checker replica/test_deferrable_acks
         replica/test_event_trace
         """,
-        "bench simulations labs",
+        "simulations labs",
         soak_slices=3,
         has_processes=False,
     ),
@@ -183,13 +183,16 @@ SUITES = {
     "labs": Suite(
         "the other labs, and the teaching services",
         "labs/",
-        "bench labs simulations",
+        "labs simulations",
         timed_slices=1,
     ),
     "instruments": Suite(
         "benchmarks of jobs, pages in a browser, the command line",
-        "bench/ benchmarks/ cli/ kv/processes/test_encrypted_hosts web/browser/",
-        "bench jobs labs store-pages tool-pages",
+        """
+        bench/ benchmarks/ cli/ kv/processes/test_encrypted_hosts web/browser/
+        labs/test_services_cli testing/simulations/test_services
+        """,
+        "bench jobs labs simulations store-pages tool-pages",
         soak_slices=2,
     ),
     "jobs": Suite(

@@ -171,7 +171,7 @@ MUTANTS = [
     Mutant("matching_tail_truncated", "unreliable_agree"),
     Mutant("matching_tail_truncated", "figure8_unreliable"),
     Mutant("rejections_ignored", "reliable_churn"),
-    *ci_or_full((), (Mutant("applied_before_commit", "reliable_churn"),)),
+    Mutant("applied_before_commit", "reliable_churn"),
     Mutant("applied_before_commit", "unreliable_churn", known=4),
     Mutant("matching_tail_truncated", "unreliable_churn_single"),
     Mutant("log_never_compacted", "snapshot_basic"),
