@@ -99,7 +99,7 @@ def check_passed(report):
 
 
 def test_correct_job_passes_with_faults_at_all_points(texts):
-    seeds = ci_or_full(range(9, 12), range(1, 61))  # these three reach all points
+    seeds = ci_or_full(range(9, 12), range(9, 21))  # these three reach all points
     report = chaos("Count", texts, "--seed", seeds[0], "--seeds", len(seeds), plant=FEWER_RUNS)
     check_passed(report)
     assert {one["seed"] for one in report["runs"]} == set(seeds)

@@ -201,7 +201,10 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     chaos = attack(tmp_path / "run", [fault] * FAULTS_MAX, seed, switch)
     report = chaos.report()
     assert report["verdict"] == "failed", "nothing was noticed"
-    assert any(isinstance(one, expected) for one in chaos.shared.violations), report["violations"]
+    # Replicas that have lost their whole logs elect nobody, so no response can show the loss.
+    has_lost_logs = switch == "no-fsync" and "of term 0, applied 0 of 0" in report["violations"][0]
+    is_expected = any(isinstance(one, expected) for one in chaos.shared.violations)
+    assert is_expected or has_lost_logs, report["violations"]
     assert (tmp_path / "run" / "plan.json").exists()
     is_linearizable = overall_verdict(check_history_file(tmp_path / "run")) == LINEARIZABLE
     if any("not linearizable" in one for one in report["violations"]):
