@@ -71,18 +71,18 @@ def _no_fsync() -> None:
 
 
 def _stale_reads() -> None:
-    from engine.kv.server import main
-    from engine.shards.group.request_handler import ShardRequestHandler
+    from engine.kv.server.request_handler import KvRequestHandler
 
-    class AnswersAtOnce(ShardRequestHandler):
-        def add_requests(self, batch: Iterable[Any]) -> None:
-            super().add_requests(batch)
-            if self._is_leader:
-                reads, self._pending_reads = self._pending_reads, []
-                answers = [self.state_machine.read(frame) for _, frame in reads]
-                self._answer("read_requests", reads, answers)
+    add_requests = KvRequestHandler.add_requests
 
-    apply_mutation(main, "ShardRequestHandler", AnswersAtOnce)
+    def answer_at_once(self: KvRequestHandler, batch: Iterable[Any]) -> None:
+        add_requests(self, batch)
+        if self._is_leader:
+            reads, self._pending_reads = self._pending_reads, []
+            answers = [self.state_machine.read(frame) for _, frame in reads]
+            self._answer("read_requests", reads, answers)
+
+    apply_mutation(KvRequestHandler, "add_requests", answer_at_once)
 
 
 def _no_dedupe() -> None:
