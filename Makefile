@@ -145,7 +145,7 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
 
-soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, ten minutes a slice
+soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, one slice at a time
 	@MAKEFLAGS= $(PY) .ci/suite_runs.py soak $(SLICE)
 
 soak-status: $(TOOLS)  ## when each slice of the soak was last green on this machine

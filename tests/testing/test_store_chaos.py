@@ -201,7 +201,7 @@ def test_mutant_store_fails(switch: str, seed: int, tmp_path: Path) -> None:
     chaos = attack(tmp_path / "run", [fault] * FAULTS_MAX, seed, switch)
     report = chaos.report()
     assert report["verdict"] == "failed", "nothing was noticed"
-    # Replicas that have lost their whole logs elect nobody, so no response can show the loss.
+    # A power loss may erase whole logs. The run then fails for lack of a leader, not a wrong value.
     has_lost_logs = switch == "no-fsync" and "of term 0, applied 0 of 0" in report["violations"][0]
     is_expected = any(isinstance(one, expected) for one in chaos.shared.violations)
     assert is_expected or has_lost_logs, report["violations"]
