@@ -210,11 +210,16 @@ def test_clock_halts_the_group_until_a_corrected_class_takes_over(tmp_path):
             except RefusedError as error:
                 return str(error)
 
+    def halted():
+        return [dict(status.figures)["halted"] for status in statuses_of(tmp_path).values()]
+
     with Replicas(examples.WithClock, tmp_path):
         with connect(examples.WithClock, str(tmp_path), timeout=WATCHDOG) as client:
             client.add()
             client.touch()
         assert "halted: touch (command 3) left different objects" in eventually(refusal)
+        # A replica that has not seen the halt still checks its replay, and would refuse to start.
+        eventually(lambda: halted() == [1, 1, 1], "the halt of all replicas")
     with Replicas(examples.WithClock, tmp_path):
         assert "touch (command 3)" in refusal()
         backup.save(resolve_cluster(str(tmp_path)), str(tmp_path / "backup"), timeout=WATCHDOG)
