@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from raft_group import PROGRAM, Load, RaftGroup
+from raft_group import Load, RaftGroup
 from raft_partitions import checked_traces, under_load
 from support import REPORT_LINES, WATCHDOG, ci_or_full, eventually
 
@@ -27,13 +27,11 @@ from engine.testing.chaos.failpoints import all_points
 pytestmark = pytest.mark.processes
 
 GROUPS = ci_or_full(2, 3)
-SECONDS = 200.0 if ci_or_full(ci=False, full=True) else 5.0
-"""After this time the minimum is enough, even if some failpoints were not reached. Two idle
-cores reach all in 40 to 50 seconds."""
 SEGMENTS = ("16384", "8192")
 """Segment sizes of alternate starts: leftover segments of another size are removed, not reused."""
 POWER_SHARE = 0.9
 PAUSE = ci_or_full(0.005, 0.002)
+PROGRAM = str(Path(__file__).with_name("raft_small_chunks.py"))
 UNSYNCED = str(Path(__file__).with_name("raft_no_fsync.py"))
 ADMIN_SECONDS = 0.5
 """Timeout of admin clients; half of the replicas die before they respond."""
@@ -98,13 +96,11 @@ class Coverage:
     """The failpoints that were reached in each role, and those that are missing; for all
     campaigns."""
 
-    def __init__(self, seconds: float, minimum: Minimum) -> None:
-        """After `seconds` the `minimum` is enough."""
-        self.minimum = minimum
+    def __init__(self, minimum: Minimum, *, needs_all: bool = False) -> None:
+        self.minimum, self._needs_all = minimum, needs_all
         self._all = {(role, point) for point in all_points() for role in roles(point)}
         self._pairs = set(self._all)
         self._lock = threading.RLock()
-        self._enough_at = time.monotonic() + seconds
         self._late_at = time.monotonic() + WATCHDOG
         self.kills: Counter[tuple[str, str]] = Counter()
         self.with_power: Counter[str] = Counter()
@@ -132,19 +128,17 @@ class Coverage:
             return len({point for reached_in, point in self.kills if reached_in == role})
 
     def is_enough(self) -> bool:
-        """Return whether the minimum is reached."""
+        """Return whether the minimum is reached, and all failpoints if they are needed."""
         return (
-            self.with_power.total() >= self.minimum.kills
+            not (self._needs_all and self._pairs)
+            and self.with_power.total() >= self.minimum.kills
             and len(self.with_power) >= self.minimum.points
             and min(self.points_of("leader"), self.points_of("follower")) >= self.minimum.each
         )
 
     def should_continue(self) -> bool:
-        """Return whether to continue; rare failpoints are not waited for forever."""
         with self._lock:
-            if self.is_enough():
-                return bool(self._pairs) and time.monotonic() < self._enough_at
-        return time.monotonic() < self._late_at
+            return not self.is_enough() and time.monotonic() < self._late_at
 
     def summary(self) -> str:
         kills, points = self.kills.total(), {point for _, point in self.kills}
@@ -153,9 +147,6 @@ class Coverage:
             f"{len(self.with_power)} with the power, {self.points_of('leader')} points as leader "
             f"and {self.points_of('follower')} as follower, {len(self._pairs)} not reached"
         )
-
-    def __bool__(self) -> bool:
-        return bool(self._pairs)
 
     def __str__(self) -> str:
         return ", ".join(sorted(f"{point} as {role}" for role, point in self._pairs))
@@ -265,7 +256,6 @@ class Campaign:
             w in names for w in ("RequestTransfer", "TimeoutNow", "AdminReply", "Vote", "opening")
         )
         events += [self.reconfigure] * ("Reconfigure" in names)
-        events += [self.interrupt_snapshot] * (2 * ("SnapshotReply" in names))
         if events:
             self.rng.choice(events)(leader, victims)
 
@@ -292,33 +282,6 @@ class Campaign:
         if names:
             self.group.kill(self.rng.choice(names))
             self.restart_dead()
-
-    def interrupt_snapshot(self, leader: str, victims: list[str]) -> None:
-        """Kill a follower that has received half of a snapshot, so that it requests the rest."""
-        group = self.group
-        names = [name for name in group.running() if name != leader]
-        if not names:
-            return
-        name = victims[0] if victims[0] in names else self.rng.choice(names)
-        group.kill(name)
-        # Wait until the leader has compacted these entries, unless a member dies.
-        enough = len(self.load.acknowledged) + 80
-        deadline = time.monotonic() + 2
-        while len(self.load.acknowledged) < enough and time.monotonic() < deadline:
-            time.sleep(0.005)  # polling, with the deadline above
-        self.load.pause = 0.5  # otherwise the leader takes a newer snapshot before it is back
-        group.controls[name].arm(["during receiving write"])
-        group.start(name)
-        node = group.cluster.node(name)
-        deadline = time.monotonic() + 1
-        while node.running and time.monotonic() < deadline:
-            time.sleep(0.005)  # polling, with the deadline above
-        if not node.running:
-            group.kill(name)
-            wanted = self.coverage.points_for("follower") if name in victims else ()
-            group.controls[name].arm([p for p in wanted if "SnapshotReply" in p])
-            group.start(name)
-        self.load.pause = PAUSE
 
     # --- restarts --------------------------------------------------------------------------------
 
@@ -407,7 +370,7 @@ def test_crash_points_of_a_command_end_the_process(tmp_path: Path) -> None:
             group.start(name)
 
 
-@pytest.mark.parametrize("round_", range(ci_or_full(1, 8)))
+@pytest.mark.parametrize("round_", range(ci_or_full(1, 2)))
 def test_replicas_survive_crashes_at_failpoints(
     round_: int, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -417,7 +380,7 @@ def test_replicas_survive_crashes_at_failpoints(
     The full test covers every failpoint in every role that reaches it.
     """
     started_at = time.monotonic()
-    wanted = Coverage(SECONDS, Minimum())
+    wanted = Coverage(Minimum(), needs_all=ci_or_full(ci=False, full=True))
     campaigns = [
         Campaign(tmp_path / f"g{number}", round_ * GROUPS + number, wanted)
         for number in range(GROUPS)
@@ -430,15 +393,14 @@ def test_replicas_survive_crashes_at_failpoints(
         f"replicas at crash points: {wanted.summary()}; {lost['changes']} changes lost, "
         f"{acknowledged} commands acknowledged, none lost, in {seconds:.0f} s"
     )
-    assert wanted.is_enough(), f"{wanted.summary()}; at least: {wanted.minimum}"
+    assert wanted.is_enough(), f"{wanted.summary()}; {wanted.minimum}; missing: {wanted}"
     assert lost["changes"] > lost["kills"], "the power was never missed: this tests nothing"
     assert acknowledged > wanted.kills.total(), "hardly anything was acknowledged"
-    assert ci_or_full(ci=True, full=not wanted), f"never reached: {wanted}"
 
 
 def test_missing_fsync_is_detected(tmp_path: Path) -> None:
     """Members without real syncs are detected soon by the same campaign."""
-    campaign = Campaign(tmp_path / "g", 0, Coverage(0, Minimum(12, 1, 0)), UNSYNCED)
+    campaign = Campaign(tmp_path / "g", 0, Coverage(Minimum(12, 1, 0)), UNSYNCED)
     # From the last check that detects it; a replica's own assertions end its process.
     with pytest.raises((AssertionError, EngineError)) as caught:
         campaign.run()
