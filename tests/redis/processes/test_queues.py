@@ -44,6 +44,8 @@ BACKLOG = 30
 """Jobs that the producer is ahead of the workers."""
 WORKERS = {"queue_celery.py": 3, "queue_rq.py": 12, "queue_bullmq.js": 3}
 """A worker of RQ waits for about 18 replies for each job; many workers share log entries."""
+rounds = pytest.mark.parametrize("tag", range(ci_or_full(1, 5)), indirect=True)
+"""A program's rounds follow each other, so that the slices of the soak share the slowest one."""
 
 
 @pytest.fixture(scope="module")
@@ -206,7 +208,7 @@ def finish(traffic: Traffic, program: str, *, was_disconnected: bool) -> None:
     traffic.wait_until(is_finished, "the acknowledged jobs")
 
 
-@pytest.fixture(params=range(ci_or_full(1, 5)))
+@pytest.fixture
 def tag(store: TemporaryStore, request: pytest.FixtureRequest) -> str:
     """Return a hash tag that no other test uses, whose shard is in group 1."""
     made = "{" + re.sub(r"\W", "-", request.node.name) + "}"
@@ -214,6 +216,7 @@ def tag(store: TemporaryStore, request: pytest.FixtureRequest) -> str:
     return made
 
 
+@rounds
 @pytest.mark.parametrize("program", WORKERS)
 def test_each_job_is_done_once_if_the_replica_of_the_clients_survives(
     store: TemporaryStore, program: str, tag: str, tmp_path: Path
@@ -227,6 +230,7 @@ def test_each_job_is_done_once_if_the_replica_of_the_clients_survives(
         assert traffic.done == Counter(traffic.acknowledged)
 
 
+@rounds
 @pytest.mark.parametrize("program", WORKERS)
 def test_acknowledged_jobs_are_done_if_the_replica_of_the_clients_is_killed(
     store: TemporaryStore, program: str, tag: str, tmp_path: Path
