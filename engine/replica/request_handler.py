@@ -121,7 +121,7 @@ class RequestHandler:
         self._queued_requests: list[tuple[Link, bytes]] = []
         self._pending_proposals: deque[PendingProposal] = deque()
         self._pending_changes: set[Origin] = set()
-        """Unanswered membership changes."""
+        """Unanswered membership changes and leadership transfers."""
         self._pending_transfers: list[int] = []
         """Contexts of leadership transfers; one that is not refused in the same iteration was
         accepted."""
@@ -260,15 +260,14 @@ class RequestHandler:
             if type(request) is GetStatus:
                 self.send(link, self.status(request.number))
                 return []
-            if type(request) is Reconfigure:
+            if isinstance(request, Reconfigure | RequestTransfer):
                 origin = link, request.number
                 if origin in self._pending_changes:
                     return []  # a retry of a pending request
                 self._pending_changes.add(origin)
                 context = self.add_callback(self._on_admin_result, origin)
-                return [ChangeMembers(context, request.members)]
-            if type(request) is RequestTransfer:
-                context = self.add_callback(self._on_admin_result, (link, request.number))
+                if isinstance(request, Reconfigure):
+                    return [ChangeMembers(context, request.members)]
                 self._pending_transfers.append(context)
                 return [TransferLeadership(context, request.target)]
         return self.handle_request(link, request)

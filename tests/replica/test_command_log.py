@@ -7,7 +7,10 @@ import random
 import pytest
 
 from engine.kernels.checksum import crc32c
+from engine.replica import command_log
+from engine.replica.client_messages import Reconfigure, RequestTransfer
 from engine.replica.command_log import CommandLog, command_count, decode_commands, encode_commands
+from engine.sansio import Link, Received
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 
@@ -78,3 +81,10 @@ def test_snapshot_restores_state() -> None:
     assert other.commands == 1
     other.apply(entry(encode_commands([b"b"])))
     assert (other.commands, other.digest) == (log.commands, log.digest)
+
+
+@pytest.mark.parametrize("message", [RequestTransfer(1, 2), Reconfigure(1, ())])
+def test_retry_of_pending_admin_request_is_dropped(message: object) -> None:
+    """Raft would refuse the copy, and a slow leader would answer with that refusal first."""
+    events = [Received(Link("admin", node), message) for node in (1, 1, 2)]
+    assert len(command_log.CommandLogHandler().translate_events(events, 0)) == 2

@@ -93,7 +93,7 @@ class StoreGroup(RaftCluster):
         leader = self.leader()
         if leader is not None:
             target = self.queue.rng.choice([0, *leader.raft.membership.peers])
-            leader.deliver(Received(Link("admin"), RequestTransfer(1, target)))
+            leader.deliver(Received(Link("admin"), RequestTransfer(2, target)))
 
     def request_members(self, leader: SimulatedNode, members: MemberList) -> None:
         leader.deliver(Received(Link("admin"), Reconfigure(1, members)))
