@@ -117,7 +117,8 @@ def test_page_is_readable_and_needs_its_token(page: Page) -> None:
     page.wait_for_checked_writes()
     page.wait_for_text("#sentences", "Nothing is lost.")
     page.check_layouts("good")
-    assert {("button", "Kill the leader"), ("button", "Pause worker 3")} <= set(page.tab.tree())
+    buttons = {("button", "Kill the leader"), ("button", "Pause worker 3")}
+    eventually(lambda: buttons <= set(page.tab.tree()), "the buttons of running processes")
     assert [one for one in page.tab.errors if "409" not in one] == []  # 409: a refused click
     requests = [one for one in page.tab.requests if not one.startswith("data:")]
     assert all(one.startswith(page.playground.origin + "/") for one in requests)
