@@ -53,7 +53,9 @@ def random_stalls() -> Iterator[list[int]]:
 def _stop(process: psutil.Process) -> bool:
     """Stop a process, unless a test has done so, or a shell would take it for a suspended job."""
     with suppress(psutil.Error, OSError):
-        in_own_terminal = process.terminal() and os.getsid(process.pid) != os.getsid(0)
+        # `process.terminal()` knows only the terminals that existed at its first call.
+        fields = Path(f"/proc/{process.pid}/stat").read_bytes().rpartition(b")")[2].split()
+        in_own_terminal = int(fields[4]) and os.getsid(process.pid) != os.getsid(0)
         if process.status() != psutil.STATUS_STOPPED and not in_own_terminal:
             process.suspend()
             return True
