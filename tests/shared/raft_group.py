@@ -35,10 +35,9 @@ from engine.replica import command_log
 from engine.replica.client import AdminClient, CommandClient
 from engine.replica.client_messages import Status
 from engine.storage.entries import COMMAND
-from engine.testing.chaos.replica_group import PROGRAM, RESPONSE_SECONDS, ReplicaGroup
+from engine.testing.chaos.replica_group import RESPONSE_SECONDS, ReplicaGroup
 from engine.testing.simulator.message_faults import NO_FAULTS
 
-__all__ = ["PROGRAM", "Load", "Observer", "RaftGroup", "Reader"]
 BUSY_SECONDS = 0.3
 RETRY_SECONDS = 2.0
 """Time after which a client gives up a request, and tries again with the next one."""
