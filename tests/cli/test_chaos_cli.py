@@ -209,7 +209,13 @@ def test_signal_ends_run_without_running_replicas(tmp_path: Path) -> None:
     path.write_text(plan_to_json(1, 3, [PLAN[1], Fault("kill:majority", 600, 3)]))
     with _running(tmp_path, "--plan", str(path)) as process:
         eventually(lambda: _replicas(process.pid) <= 1, description="the death of a majority")
-        process.send_signal(signal.SIGTERM)
+        # A process that was stopped gives a signal to any thread that does not block it.
+        target = process.pid
+        for thread in psutil.Process(process.pid).threads():
+            with suppress(OSError):  # it has ended
+                if "SigBlk:\t" + "0" * 16 in Path(f"/proc/{thread.id}/status").read_text():
+                    target = thread.id
+        os.kill(target, signal.SIGTERM)
         out, err = process.communicate()
         assert process.returncode == 128 + signal.SIGTERM, (out, err)
     assert (tmp_path / "run" / "history.jsonl").stat().st_size

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from engine.errors import EngineError, NotFoundError, OutcomeUnknown
 from engine.kv.client.store import Compacted, CompareFailed, Store, VersionUnknown, WatchStream
 from engine.kv.sharding import ShardedEndpoints, shard_of
+from engine.runtime.health import start_thread
 from engine.testing.chaos.generator import (
     PREFIX,
     READS,
@@ -229,8 +230,7 @@ class StoreThread:
         self.shared = shared
         self._servers = ShardedEndpoints(servers) if shared.shard_count > 1 else list(servers)
         self._via, self._timeout = via, timeout
-        self._thread = threading.Thread(target=shared.guard, args=(self._open_store,), daemon=True)
-        self._thread.start()
+        self._thread = start_thread("client", lambda: shared.guard(self._open_store))
 
     def _open_store(self) -> None:
         with Store(self._servers, timeout=self._timeout, via=self._via) as store:

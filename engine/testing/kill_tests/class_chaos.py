@@ -25,6 +25,7 @@ from engine.replicated.client import prepare_call, prepare_commands
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.model import ClassModel, history_row
 from engine.replicated.request_handler import HALT_ADVICE
+from engine.runtime.health import start_thread
 from engine.testing.chaos.invariants import Undecided, Violation, WrongData
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.runner import POLL_SECONDS, STOP_SECONDS, ChaosRun, OnProgress, RunConfig
@@ -98,9 +99,7 @@ class ClassChaosRun(ChaosRun):
                     addresses = [*map(group.client_address, members)]
                     store = Store(addresses, timeout=timeout, via=group.via(name))
                     work = partial(self._run_client, name, store, file, only_queries=is_pinned)
-                    thread = Thread(target=shared.guard, args=(work,), daemon=True)
-                    thread.start()
-                    clients[thread] = store
+                    clients[start_thread(name, partial(shared.guard, work))] = store
                 shared.guard(self._warm_up)
                 shared.guard(self._inject_faults)
             finally:

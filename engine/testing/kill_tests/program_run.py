@@ -14,12 +14,13 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from random import Random
-from threading import Event, Thread
+from threading import Event
 from time import monotonic
 
 from engine.errors import UsageError
 from engine.kv.store_parts import CONTROLLER
 from engine.record import Record
+from engine.runtime.health import start_thread
 from engine.testing.chaos.fault_plan import NO_FAULT, Fault, check_kind, schedule
 from engine.testing.chaos.keeper import KeptProcess
 from engine.testing.chaos.nemesis import Nemesis
@@ -105,8 +106,7 @@ class ProgramRun:
         seconds after the first. Raises EngineError if the store does not recover."""
         self._started_at = monotonic()
         self._program = self._store.keeper.run_program(command, self._store.environment(), streams)
-        waiter = Thread(target=self._await_exit, daemon=True)
-        waiter.start()
+        waiter = start_thread("waiter", self._await_exit)
         try:
             while not any(self.requests.values()):
                 has_ended = self._stop_event.wait(POLL_SECONDS)
