@@ -158,7 +158,7 @@ def status(argv: list[str]) -> int:
     parser = kv_parser("status", "Print the status of each replica of a cluster.")
     group_flag(parser)
     flags = parse_flags(parser, argv)
-    ask = partial(_group_status, seconds=min(flags.timeout or 2.0, 2.0))
+    ask = partial(_group_status, timeout=flags.timeout)
     if (store := whole_sharded_store(flags)) is None:
         report = ask(resolve_endpoints(flags))
     else:
@@ -166,22 +166,25 @@ def status(argv: list[str]) -> int:
     return print_report(flags, report, ConnectionFailed)
 
 
-def _group_status(endpoints: ClusterEndpoints, seconds: float) -> Report:
-    """Return the status of the replicas of one group."""
-    members, statuses = endpoints.replicas, endpoints.statuses(seconds)
-    if len({status.term for status in statuses.values()}) > 1:  # some answered before an election
-        statuses = endpoints.statuses(seconds)
-    leaders = [
-        (status.term, replica.id)
-        for replica in members
-        if (status := statuses.get(replica.id)) and status.role == "leader"
-    ]
-    leader = max(leaders)[1] if leaders else None
+def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
+    """Return the status of the replicas of one group, after an election that is under way."""
+    from engine.kv.admin.cluster_control import current_leader
+    from engine.kv.admin.endpoints import ELECTION_SECONDS
+    from engine.waiting import Deadline
+
+    seconds = min(timeout or ELECTION_SECONDS, ELECTION_SECONDS)
+    members, deadline = endpoints.replicas, Deadline(seconds)
+    while True:
+        statuses = endpoints.statuses(min(seconds, 2.0))
+        leader = current_leader(statuses) or None
+        term = max((status.term for status in statuses.values()), default=None)
+        is_elected = leader and statuses[leader].term == term
+        if is_elected or 2 * len(statuses) <= len(members) or not deadline.wait():
+            break
     replicas = [_status_json(replica, statuses.get(replica.id)) for replica in members]
-    term = max((status.term for status in statuses.values()), default=None)
     versions = _differing_versions(statuses)
     lines = [_status_line(one, statuses.get(one.id)) + versions.get(one.id, "") for one in members]
-    error = None if leaders else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
+    error = None if leader else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
     return Report({"leader": leader, "term": term, "replicas": replicas}, lines, error)
 
 

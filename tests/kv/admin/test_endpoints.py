@@ -52,8 +52,10 @@ def test_leader_lookup_asks_a_silent_majority_again() -> None:
     assert scripted("---", "flf").wait_for_leader()[0].id == 2
 
 
-def test_status_asks_again_after_an_election() -> None:
-    assert _group_status(scripted("fcf", "flf"), 1).error is None
+def test_status_waits_for_an_election_while_a_majority_answers() -> None:
+    assert _group_status(scripted("ff-", "lc-", "fl-"), None).json["leader"] == 2
+    for looks in (("f--", "ffl"), ("fc-",)):
+        assert _group_status(scripted(*looks), 0.1).json["leader"] is None
 
 
 def test_leader_of_latest_term_is_returned() -> None:
