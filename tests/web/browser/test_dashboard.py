@@ -76,6 +76,15 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
             yield Stage(store, page, tab, address)
 
 
+@pytest.fixture
+def frozen(stage: Stage) -> Iterator[None]:
+    """Keep the page as it is with slow requests, which vanish while their replica is silent."""
+    freeze = "!byId('slow-there').hidden && Boolean(([window.live, update] = [update, () => {}]))"
+    eventually(lambda: stage.tab.run(freeze), description="the slow requests")
+    yield
+    stage.tab.run("void (update = window.live)")
+
+
 def test_dashboard_shows_replicas_and_leader(stage: Stage) -> None:
     def agreed() -> dict[str, str]:
         leader = stage.store.leader()
@@ -157,7 +166,7 @@ def test_slow_request_keys_are_shown_as_text(stage: Stage) -> None:
     assert re.fullmatch("session [0-9a-f]{8}", session)
     assert stage.tab.run("document.querySelectorAll('main img').length") == 0
     assert stage.tab.run("window.planted === undefined")
-    assert stage.tab.run("document.getElementById('slow-none').hidden")
+    eventually(lambda: stage.tab.run("document.getElementById('slow-none').hidden"))
     time_script = "document.getElementById('time').textContent"
     before = stage.tab.run(time_script)
     eventually(lambda: stage.tab.run(time_script) != before, description="another look")
@@ -189,7 +198,7 @@ def test_page_fits_and_has_enough_contrast(stage: Stage, width: int, dark: bool)
 
 
 @pytest.mark.parametrize("width", [320, 1280])
-def test_accessibility_tree_is_complete(stage: Stage, width: int) -> None:
+def test_accessibility_tree_is_complete(stage: Stage, frozen: None, width: int) -> None:
     stage.tab.size(width, 900)
     try:
         tree = stage.tab.tree()
@@ -214,7 +223,7 @@ def test_accessibility_tree_is_complete(stage: Stage, width: int) -> None:
                         "Slow requests", "Writes", "Reads", "Fsync"]  # fmt: skip
 
 
-def test_page_is_usable_by_keyboard(stage: Stage) -> None:
+def test_page_is_usable_by_keyboard(stage: Stage, frozen: None) -> None:
     """The Tab key reaches all interactive elements, and the focus is visible."""
     focused = []
     stage.tab.run("document.activeElement.blur()")
