@@ -13,5 +13,7 @@ HOUR = 3600 * SECOND
 
 if __name__ == "__main__":
     locks.Config = partial(locks.Config, failover_timeout=HOUR)
+    # After a stall it would wait that long again, also for a backup whose connection has broken.
+    locks.LockServer._on_loop_stalled = lambda self, now: None
     views.Config = partial(views.Config, dead_after=HOUR)
     sys.exit(main())
