@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 from public_api.generate import Release
 from raft_group import RaftGroup
-from support import CommandResult, engine, run
+from support import CommandResult, engine, eventually, run
 
 from engine.corpora import npm
 from engine_cmd.flags import DESCRIBE, Described
@@ -242,8 +242,7 @@ def outputs(folder: Path) -> Iterator[tuple[str, str]]:
             ran = engine(*line.split(), "--json", cwd=folder, env={**os.environ, **environment})
             yield line, ran.out
             if line == "kv status":
-                metrics = engine("kv", "metrics", cwd=folder, env={**os.environ, **environment})
-                yield "kv metrics", metrics.out
+                yield "kv metrics", eventually(lambda: _metrics_if_up(folder / "store"))
         with RaftGroup(folder / "raft", 1) as group:
             address = group.cluster.address(group.await_leader())
             status = ("raft", "status", "--cluster", f"{address}.a", "--json")
@@ -251,6 +250,11 @@ def outputs(folder: Path) -> Iterator[tuple[str, str]]:
     finally:
         engine("kv", "down", "--dir", "store", cwd=folder)
         engine("shards", "down", "--dir", "sharded", cwd=folder)
+
+
+def _metrics_if_up(store: Path) -> str:
+    out = engine("kv", "metrics", "--cluster", str(store)).out
+    return "" if re.search(r"^engine_kv_up\{.*\} 0$", out, re.MULTILINE) else out
 
 
 def recorded(folder: Path) -> Words:

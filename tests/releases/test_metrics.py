@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from kv.running_cluster import cluster
 from releases.installation import CURRENT
+from support import eventually
 
 
 def test_both_releases_read_the_status_of_both(installation, tmp_path):
+    def metrics(version):
+        ran = installation.run(version, "kv", "metrics", "--cluster", group.dir)
+        assert (ran.code, ran.err) == (0, "")
+        return 'engine_kv_up{replica="1"} 1' in ran.out and ran.out
+
     def has_histograms(version):
         assert installation.run(version, "kv", "put", "k", "v", "--cluster", group.dir).code == 0
         assert installation.run(version, "kv", "status", "--cluster", group.dir).code == 0
-        ran = installation.run(version, "kv", "metrics", "--cluster", group.dir)
-        assert (ran.code, ran.err) == (0, "")
-        assert 'engine_kv_up{replica="1"} 1' in ran.out
-        return "duration" in ran.out
+        return "duration" in eventually(lambda: metrics(version), "an answer to the scrape")
 
     with cluster(tmp_path, "--replicas", "1") as group:
         assert not has_histograms(CURRENT)

@@ -121,9 +121,9 @@ def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
     assert hosts.json("kv", "status", "--group", "2")["leader"] == 6
     listed = hosts.run("kv", "member", "list", "--group", "controller").out.splitlines()
     assert [line.split("\t")[::2] for line in listed] == [[n, "controller"] for n in "789"]
-    metrics = hosts.run("kv", "metrics").out
-    for group, replica in (("1", 1), ("2", 5), ("controller", 9)):
-        assert f'engine_kv_up{{group="{group}",replica="{replica}"}} 1' in metrics
+    replicas = ("1", 1), ("2", 5), ("controller", 9)
+    up = {f'engine_kv_up{{group="{group}",replica="{one}"}} 1' for group, one in replicas}
+    eventually(lambda: up <= set(hosts.run("kv", "metrics").out.splitlines()))
     for words, code, text in (
         (("member", "add", "db4"), 2, "--group N"),
         (("member", "remove", "4", "--group", "1"), 2, "Group 1 does not have replica 4 of"),
