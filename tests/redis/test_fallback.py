@@ -11,7 +11,7 @@ from redis_scripts import INCREMENT
 from simulated_store import TICK, Request, SimulatedClient, SimulatedStore
 from support import ci_or_full, import_or_skip
 
-from engine.kv.commands import TXN_OPS_MAX, put
+from engine.kv.commands import TXN_OPS_MAX, lease_grant, put
 from engine.kv.format_level import FIRST_LEVEL
 from engine.redis.replies import CLUSTER_DOWN, NEEDS_UPGRADE, PARTLY_WRITTEN, encode_error
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
@@ -172,3 +172,13 @@ def test_newer_command_is_refused_until_the_level_has_risen(
     assert store.run("dbsize") == b":1\r\n"
     store.replica.raise_level()
     assert store.run(words)[:1] in b":*"
+
+
+def test_leases_of_keys_differ_from_those_that_the_store_chooses(store: SimulatedStore) -> None:
+    """The store chooses the ID after the greatest one so far, which may be a gateway's."""
+    (machine,) = store.machines
+    assert store.run("set a 1 ex 100") == OK
+    lease = apply(machine, lease_grant(5000))[0][2]
+    apply(machine, put(b"locked", b"1", lease))
+    assert store.run("set locked 2", "set b 1 ex 100", "ttl b") == OK + OK + b":100\r\n"
+    assert machine.info().leases == 3

@@ -41,9 +41,10 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 SHARED_TIME: Nanos = SECOND // 4
 """Time of conflicts after which the first task goes on alone."""
-_LEASE_RANGE = 1 << 24
-_LEASE_BASE = (1 + int.from_bytes(os.urandom(8)) % (ALL_SHARDS_LEASE // _LEASE_RANGE - 1)) << 24
-"""First ID of this process's leases, by which it recognizes them."""
+_FIRST_LEASE = (2 + int.from_bytes(os.urandom(8)) % ((ALL_SHARDS_LEASE >> 30) - 2)) << 30
+_LEASE_IDS = range(_FIRST_LEASE, _FIRST_LEASE - (1 << 30), -64)
+"""IDs of this process's leases. The store chooses the ID after the greatest that it has seen, so
+these descend, with gaps in case the first frames overtake each other."""
 
 _Call = tuple[int, Sequence[commands.Command]] | None
 """Requests to the store with their mode, or None to wait for the Lua process."""
@@ -166,10 +167,10 @@ class Fallback:
         for key, kind, value, ttl, *_ in space.writes():
             old, lease = table.head(key).lease, ttl
             if ttl > 0:
-                Fallback._granted = (Fallback._granted + 1) % _LEASE_RANGE
-                lease = _LEASE_BASE + Fallback._granted
+                lease = _LEASE_IDS[Fallback._granted % len(_LEASE_IDS)]
+                Fallback._granted += 1
                 grants.append(commands.lease_grant(ttl, lease))
-            if ttl >= 0 and 0 <= old - _LEASE_BASE < _LEASE_RANGE:
+            if ttl >= 0 and old in _LEASE_IDS:
                 unused.append(commands.lease_revoke(old))
             stored = table.value(key) if kind == KEEP_VALUE else value
             writes.append(
