@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from functools import partial
 from pathlib import Path
 from runpy import run_path
 
@@ -223,7 +224,9 @@ def test_program_of_release_0_2_connects_groups_on_several_hosts(tmp_path: Path)
         assert (answer.group, len(answer.shards)) == (1, 16)
         controllers = clients.replace(f"{tmp_path}/a", f"{tmp_path}/c")
         for number, part in enumerate((clients, controllers)):
-            ran = engine("shards", "status", "--cluster", part)
+            status = partial(engine, "shards", "status", "--cluster", part)
+            # The code is 4 while a part elects its leader.
+            ran = eventually(lambda status=status: (one := status()).code != 4 and one)
             assert (ran.code, "group 1: owns 16 shards, serves 16, 1 key" in ran.out) == (0, True)
             ran = engine("shards", "backup", f"{tmp_path}/backup{number}", "--cluster", part)
             assert ran.out.startswith("16 shards"), ran
