@@ -81,7 +81,9 @@ def test_seeds_violate_no_invariant() -> None:
 @pytest.fixture
 def deferred_replication(monkeypatch: pytest.MonkeyPatch) -> None:
     """Defer entries and rounds of reads for followers that are not needed for a quorum, as real
-    clusters do."""
+    clusters do. Each message of a small backlog is deferred, and here it may hold just one entry,
+    so the limit of "small" shrinks too."""
+    monkeypatch.setattr("engine.raft.deferred_replication.LARGE_BYTES", 4096)
     monkeypatch.setattr(
         simulated_node, "RaftConfig", partial(RaftConfig, replication_delay=REPLICATION_DELAY)
     )
@@ -90,7 +92,8 @@ def deferred_replication(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("deferred_replication")
 def test_seeds_with_deferred_replication_violate_no_invariant() -> None:
     first = first_seed() + SEEDS
-    check_seeds(SIMULATION, (*SHORT_SEEDS, *range(first, first + SEEDS // 2)))
+    long_backlog = 604_328_311
+    check_seeds(SIMULATION, (*SHORT_SEEDS, long_backlog, *range(first, first + SEEDS // 2)))
 
 
 @pytest.mark.parametrize("kind", ["plain", "deferred"])
