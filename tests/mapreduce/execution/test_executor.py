@@ -626,6 +626,12 @@ class NoJournal:
     def sync(self) -> None: ...
 
 
+@pytest.fixture
+def no_commit_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker commits by itself after a slow split, and a busy computer makes any split slow."""
+    monkeypatch.setattr(Executor, "should_commit", lambda self: False)
+
+
 def make_environment(*orders: Any) -> inline_environment.InlineEnvironment:
     plan = SimpleNamespace(job=None)  # it is loaded by its name in `JobConfig`
     world = inline_environment.InlineEnvironment(plan, NoJournal(), None)
@@ -633,6 +639,7 @@ def make_environment(*orders: Any) -> inline_environment.InlineEnvironment:
     return world
 
 
+@pytest.mark.usefixtures("no_commit_by_time")
 def test_inline_report_is_preceded_by_progress(tmp_path: Path) -> None:
     """Otherwise the scheduler would assume that its only worker hangs."""
     path = tmp_path / "in"
@@ -652,6 +659,7 @@ def test_inline_report_is_preceded_by_progress(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("end", ["Configure", "Stop"])
+@pytest.mark.usefixtures("no_commit_by_time")
 def test_replaced_inline_worker_deletes_its_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
