@@ -272,6 +272,19 @@ def test_idle_process_that_was_killed_is_replaced(client: RawRedisClient) -> Non
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
 
+@pytest.mark.parametrize("text", ["return 1", COUNT], ids=["idle", "in a command"])
+def test_process_ends_quietly_when_its_pipes_close(text, capfd):
+    """Those of a killed replica can close before the parent-death signal arrives."""
+    import_or_skip("lupa", "test")
+    child = lua_process._Child()
+    call = lua_process.LuaCall("eval", b"digest", text.encode(), False, [b"1", b"k"])
+    with child.process, child._descriptors:
+        child.send(lua_process.LuaProcess()._start_message(child, call, False))
+        kind = msgpack.unpackb(child.pipe.wait())[1][0]
+        assert kind == (lua_process.CALL if text == COUNT else lua_process.DONE)
+    assert (child.process.returncode, capfd.readouterr().err) == (0, "")
+
+
 @pytest.mark.parametrize("program", ["/bin/false", "/no/such/program"])
 def test_process_that_cannot_start_fails_the_script(
     program: str, monkeypatch: pytest.MonkeyPatch
