@@ -35,6 +35,15 @@ writes.WRITE_HANDLERS[row.code] = writes.put
 writes.TXN_WRITE_HANDLERS[row.code] = writes.apply_put
 """
 """Gives the current release a put under an op code that no earlier one knows."""
+WITH_QUIET_LUA_EXIT = """
+import sys
+
+if "engine.redis.lua_worker" in sys.orig_argv:
+    sys.excepthook = lambda *info: issubclass(info[0], ConnectionError) or sys.__excepthook__(*info)
+"""
+"""A killed replica's socket can close before its Lua process gets the parent-death signal. That of
+0.2 then logs a traceback, or its beginning, which `check_logs` cannot tell from that of a crash."""
+SITECUSTOMIZE = {CURRENT: WITH_NEW_OPERATION, "0.2": WITH_QUIET_LUA_EXIT}
 
 
 def built_release(version: str) -> Path:
@@ -92,6 +101,5 @@ class Installation:
             packages.mkdir()
             (packages / "engine").symlink_to(source / "engine")
             (packages / "engine_cmd").symlink_to(source / "cmd")
-            if version == CURRENT:
-                (packages / "sitecustomize.py").write_text(WITH_NEW_OPERATION)
+            (packages / "sitecustomize.py").write_text(SITECUSTOMIZE.get(version, ""))
         return packages
