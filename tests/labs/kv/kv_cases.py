@@ -19,8 +19,6 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from support import ci_or_full
-
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine.kv.client.core import RETRY_AFTER
 from engine.kv.locks.fenced import FencedLock
@@ -203,7 +201,7 @@ def isolate_leader(lab: Any) -> tuple[Any, list[Any]]:
 def heal_partition(lab: Any, threads: Any) -> None:
     """Connect all replicas, and check that the pending put and get of the minority end soon."""
     assert not threads.results, f"a minority has answered: {threads.results}"
-    if ci_or_full(ci=False, full=True):  # with lost messages, one seed of a hundred takes longer
+    if lab.may_be_unlucky():
         lab.set_unreliable(False)
     lab.connect_all()
     healed = lab.now()

@@ -12,6 +12,7 @@ visible.
 
 from __future__ import annotations
 
+import os
 import random
 import threading
 from collections.abc import Callable, Sequence
@@ -355,6 +356,12 @@ class Lab:
         """Use labrpc's unreliable network: a tenth of requests and responses is lost, and requests
         are delayed."""
         self.proxy.set_message_faults("*", "*", LABRPC_UNRELIABLE if unreliable else NO_FAULTS)
+        self._unreliable = unreliable
+
+    def may_be_unlucky(self) -> bool:
+        """Return whether a fresh seed decides which messages are lost. A client doubles its timeout
+        after losses, so one seed in a hundred then misses a limit of a few seconds."""
+        return self._unreliable and "ENGINE_FIRST_SEED" in os.environ
 
     # --- clients ---------------------------------------------------------------------------------
 

@@ -12,6 +12,8 @@ from labs.shards.shardkv_lab import ShardLab
 VALUE_BYTES = 20
 READ_SECONDS = 2.0
 """Time in which the labs expect a read to end, unless its group is down."""
+UNRELIABLE_SECONDS = 15.0
+"""Time for a few requests while messages are lost. The lab only requires that they end."""
 
 
 def check_value(clerk: Clerk, key: str, value: str) -> None:
@@ -68,11 +70,11 @@ class Records:
 
     def check_readers(self, threads: ClientThreads, missing: Collection[int]) -> None:
         """Check that all shards are read in time, but those of the missing groups. These must stay
-        unread for as long, and while another client reads all others again."""
+        unread for `READ_SECONDS`, and while another client reads all others again."""
         lab, began, owners = self.lab, self.lab.now(), self.lab.operator.query().owners
         served = {shard for shard, owner in enumerate(owners) if owner not in missing}
         assert 0 < len(served) < len(owners)
-        with lab.within(READ_SECONDS, "reading"):
+        with lab.within(UNRELIABLE_SECONDS if lab.may_be_unlucky() else READ_SECONDS, "reading"):
             lab.until(lambda: threads.failed or served <= threads.results.keys(), "readers")
         self.check(self.in_shards(served))
         lab.run_for(max(0.0, began + READ_SECONDS - lab.now()))

@@ -23,7 +23,7 @@ import pytest
 from labs.kv.kv_cases import Make, check_order, check_sizes, disable_history, unique_text
 from labs.kv.kv_lab import Clerk
 from labs.shards.shard_simulated_lab import check_bug_is_caught
-from labs.shards.shardkv_clients import Appenders, Records
+from labs.shards.shardkv_clients import UNRELIABLE_SECONDS, Appenders, Records
 from labs.shards.shardkv_lab import CONTROLLER, SEGMENT_BYTES, ShardLab
 from support import ci_or_full, in_soak
 
@@ -44,8 +44,6 @@ LIMIT = 1000
 SHORT_LIMIT = 100
 MOVE_SECONDS = 1.0
 """Time that the lab allows for shards to move."""
-UNRELIABLE_SECONDS = 15.0
-"""Time for two requests while messages are lost. The lab only requires that they end."""
 PAUSE = ci_or_full(0.1, 0.02)
 """Pause of clients after each request, in seconds."""
 SLOW_REPLIES = MessageFaults(reply_delay=(SECOND // 10, SECOND // 10))
