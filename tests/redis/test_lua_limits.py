@@ -274,7 +274,7 @@ def test_idle_process_that_was_killed_is_replaced(client: RawRedisClient) -> Non
 
 @pytest.mark.parametrize("text", ["return 1", COUNT], ids=["idle", "in a command"])
 def test_process_ends_quietly_when_its_pipes_close(text, capfd):
-    """Those of a killed replica can close before the parent-death signal arrives."""
+    """The pipes of a killed replica can close before the parent-death signal arrives."""
     import_or_skip("lupa", "test")
     child = lua_process._Child()
     call = lua_process.LuaCall("eval", b"digest", text.encode(), False, [b"1", b"k"])
