@@ -7,6 +7,7 @@ as it knows no address of a group, it serves the slots of that group itself, by 
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from engine.kv.commands import SLOTS
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from engine.shards.group.request_handler import ShardRequestHandler
 
 REFRESH_INTERVAL: Nanos = SECOND
+SILENT_INTERVALS_MAX = 15
+"""Refresh intervals without an answer after which a connected replica counts as unreachable."""
 
 
 class ClusterNode(Record):
@@ -66,10 +69,13 @@ class ClusterNodes:
         """Endpoints of the replicas that said that they lead their group."""
         self._asked: set[str] = set()
         """Endpoints that were connected at the last refresh."""
+        self._silent_intervals: Counter[str] = Counter()
         self.refresh_at: Nanos = 0
 
     def refresh(self, now: Nanos) -> None:
         """Ask the other replicas for their addresses if it is time to, or others are connected."""
+        if now >= self.refresh_at:
+            self._silent_intervals.update(self._asked - {self._own_endpoint})
         if now >= self.refresh_at or self._asked != self._connections.connected:
             self.refresh_at = now + REFRESH_INTERVAL
             self._asked = set(self._connections.connected)
@@ -78,6 +84,7 @@ class ClusterNodes:
 
     def on_address(self, server: str, message: RedisAddress) -> None:
         """Store the answer of the replica with the client endpoint `server`."""
+        del self._silent_intervals[server]
         if message.address:
             self._nodes[server] = parse_node(message.member, message.address)
         else:
@@ -88,9 +95,8 @@ class ClusterNodes:
         """Return the nodes of a group that can be reached, its leader first."""
         cache = self._connections.groups.get(group)
         servers = () if cache is None else cache.servers
-        known = [
-            one for one in servers if one in self._nodes and one in self._connections.connected
-        ]
+        alive = [one for one in servers if self._silent_intervals[one] <= SILENT_INTERVALS_MAX]
+        known = [one for one in alive if one in self._nodes and one in self._connections.connected]
         return tuple([self._nodes[server] for server in sorted(known, key=self._is_follower)])
 
     def _is_follower(self, server: str) -> bool:

@@ -15,9 +15,11 @@ from engine.wire import envelope
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
-HEARTBEAT_MS = 2_000
-HEARTBEAT_TIMEOUT_MS = 15_000
-"""Long enough that a process in a debugger or a suspended terminal job does not count as dead."""
+KEEPALIVE_SECONDS, HOST_TIMEOUT_MS = 2, 15_000
+"""Interval of TCP's probes, and the silence of a host after which its connections are closed.
+
+ZeroMQ's own heartbeats must stay off: libzmq 4.3.5 aborts the process if it sends or answers one on
+a connection that was closed while its receive queue was full."""
 
 MONITOR_EVENTS_MAX = 1 << 16
 STATUS_FULL = 500
@@ -72,9 +74,10 @@ class MonitoredSocket:
             (zmq.SNDHWM, QUEUE_MESSAGES),
             (zmq.RCVHWM, QUEUE_MESSAGES),
             (zmq.MAXMSGSIZE, envelope.FRAME_MAX),
-            (zmq.HEARTBEAT_IVL, HEARTBEAT_MS),
-            (zmq.HEARTBEAT_TIMEOUT, HEARTBEAT_TIMEOUT_MS),
-            (zmq.HEARTBEAT_TTL, HEARTBEAT_TIMEOUT_MS),
+            (zmq.TCP_KEEPALIVE, 1),
+            (zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_SECONDS),
+            (zmq.TCP_KEEPALIVE_INTVL, KEEPALIVE_SECONDS),
+            (zmq.TCP_MAXRT, HOST_TIMEOUT_MS),
         )
         for option, value in (*common, *options):
             self.socket.setsockopt(option, value)

@@ -138,10 +138,26 @@ def test_operator_monitors_and_upgrades_all_hosts(started: tuple[Site, CommandRe
     assert sorted(replica["id"] for replica in json.loads(ran.out)["replicas"]) == [1, 2, 3]
 
 
+def test_both_ends_close_the_connections_of_a_lost_host(started):
+    """The leader's have data to send; those between the followers are idle."""
+    site, hosts = started[0], started[0].hosts
+
+    def connections():
+        return [hosts.run(n, "ss", "-Htn", "state", "established").out for n in (1, 2, 3)]
+
+    eventually(lambda: all(connections()))
+    for host in (1, 2):
+        hosts.connect_cable(host, connected=False)
+    eventually(lambda: not any(connections()))
+    for host in (1, 2):
+        hosts.connect_cable(host, connected=True)
+    eventually(site.all_have_applied_a_write)
+
+
 def test_host_is_found_at_its_new_ip_address(started: tuple[Site, CommandResult]) -> None:
     site, _ = started
     site.stop("db2")
-    # A connection whose end is not noticed would delay the test by its heartbeat timeout.
+    # A connection whose end is not noticed would delay the test by its timeout.
     open_connections = ("ss", "-Htn", "state", "established", "state", "fin-wait-1")
     eventually(lambda: not site.hosts.run(2, *open_connections).out)
     namespace = site.hosts.namespace(2)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 from pathlib import Path
 
 import pytest
@@ -41,7 +43,7 @@ def test_announced_host_keeps_the_served_port(tmp_path: Path) -> None:
             assert announced_ports(client) == [[address[1]]] * 3
 
 
-def test_nodes_of_a_sharded_store_name_each_other_by_announced_addresses(tmp_path: Path) -> None:
+def test_nodes_name_those_that_answer_by_their_announced_addresses(tmp_path: Path) -> None:
     flags = "--groups", "2", "--replicas", "2", "--shards", "2", "--redis", "0", "--redis-cluster"
     with sharded_store(tmp_path / "s", *flags, "--redis-announce", f"{HOST}:7000") as folder:
         replicas = load_cluster(group_folder(folder, 1))
@@ -50,3 +52,11 @@ def test_nodes_of_a_sharded_store_name_each_other_by_announced_addresses(tmp_pat
             eventually(lambda: announced_ports(client) == [[7000, 7001, 7100, 7101]] * 3)
             moved = re.compile(rf"-MOVED \d+ {HOST}:710[01]\r\n".encode())
             eventually(lambda: any(moved.fullmatch(client.call("get", key)) for key in "ab"))
+
+            stopped = eventually(lambda: get_statuses(replicas).get(2)).pid
+            os.kill(stopped, signal.SIGSTOP)
+            try:
+                eventually(lambda: announced_ports(client) == [[7000, 7100, 7101]] * 3)
+            finally:
+                os.kill(stopped, signal.SIGCONT)
+            eventually(lambda: announced_ports(client) == [[7000, 7001, 7100, 7101]] * 3)
