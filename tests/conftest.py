@@ -30,6 +30,8 @@ from stalls import random_stalls
 from suites import SUITES, suite_of
 from support import REPORT_LINES, WATCHDOG, ci_or_full, power_or_skip
 
+from engine.wire.token_auth import make_token
+
 __all__ = ["forked_processes"]
 RUN_VARIABLE = "ENGINE_TEST_RUN"
 ALLOWED_PROCESSES = ("multiprocessing.resource_tracker",)
@@ -150,6 +152,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if stale := stale_sources():
         raise pytest.UsageError(f"{stale[0]} is newer than its compiled form: run `make kernels`.")
     os.environ.setdefault("PYTEST_TIMEOUT", str(3 * WATCHDOG))
+    os.environ.pop("ENGINE_CLUSTER", None)  # no test may reach the developer's own store
     os.environ[RUN_VARIABLE] = uuid.uuid4().hex
     # `nohup`, or a shell that starts the tests in the background, makes them ignore these signals,
     # and their children would inherit that.
@@ -177,6 +180,12 @@ def stop_environment_updates(config: pytest.Config) -> None:
     patch = pytest.MonkeyPatch()
     patch.setattr(_pytest.runner, "_update_current_test_var", lambda item, when: None)
     config.add_cleanup(patch.undo)
+
+
+@pytest.fixture
+def token(tmp_path: Path) -> str:
+    make_token(path := str(tmp_path / "token"))
+    return path
 
 
 @pytest.fixture(scope="session", autouse=True)

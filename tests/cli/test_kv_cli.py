@@ -57,12 +57,6 @@ SHORT_TIMEOUT = ("--timeout", "0.4")
 ALL_BYTES = bytes(range(256)) * 2
 
 
-@pytest.fixture(autouse=True)
-def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the setting of the user's own shell."""
-    monkeypatch.delenv("ENGINE_CLUSTER", raising=False)
-
-
 @pytest.fixture
 def cli(capsys: pytest.CaptureFixture[str]) -> InProcess:
     return InProcess(capsys, "kv")

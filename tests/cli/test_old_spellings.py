@@ -34,7 +34,6 @@ def cli(capsys):
 @pytest.fixture(autouse=True)
 def _no_store(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("ENGINE_CLUSTER", raising=False)
 
 
 @pytest.mark.parametrize(("old", "new"), SPELLINGS.items())

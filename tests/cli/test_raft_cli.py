@@ -30,12 +30,6 @@ SHORTLY = ("--timeout", "0.3")
 VERBS = ("init", "serve", "submit", "look", "status", "metrics", "member")
 
 
-@pytest.fixture(autouse=True)
-def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the variable that the developer's shell may have set."""
-    monkeypatch.delenv("ENGINE_CLUSTER", raising=False)
-
-
 class ThreeMembers:
     """Group of three members that run from the folders a, b and c."""
 

@@ -18,6 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.checksum import crc32c
 from engine.kv import commands
+from engine.kv.commands import pack_frame
 from engine.kv.messages import READ, WRITE, GetTime, Watch
 from engine.kv.state.state_machine import KvStateMachine
 from engine.mapreduce.messages import Join, Scanned, Stop
@@ -76,11 +77,6 @@ def messages() -> tuple[Any, ...]:
     )  # fmt: skip
 
 
-def write_frame(number: int, *requests: Any) -> bytes:
-    packed: bytes = msgpack.packb((number, *requests))
-    return packed
-
-
 def frames() -> Samples:
     for value in messages():
         yield type(value).__name__, encode_frame(value, 0x0102, 0x0304)
@@ -91,10 +87,10 @@ def frames() -> Samples:
 def requests() -> Samples:
     session = commands.new_session(1, b"12345678")
     request = commands.request
-    yield "put", write_frame(1, request(session, 1, commands.put(b"k", b"v", 0)))
+    yield "put", pack_frame(1, request(session, 1, commands.put(b"k", b"v", 0)))
     yield (
         "several",
-        write_frame(
+        pack_frame(
             2,
             request(session, 2, commands.append(b"k", b"v")),
             request(b"", 0, commands.delete(b"k")),
@@ -103,11 +99,11 @@ def requests() -> Samples:
     txn = commands.txn(
         (), [commands.put(b"a", b"b", 0), commands.get(b"a")], [commands.delete(b"a")]
     )
-    yield "txn", write_frame(3, request(session, 3, txn))
-    yield "cas", write_frame(4, request(session, 4, commands.cas_value(b"k", None, b"x", 0)))
-    yield "lease", write_frame(5, request(session, 5, commands.lease_grant(1000, 0)))
-    yield "range", write_frame(6, commands.key_range(b"", b"", 3, 0))
-    yield "get", write_frame(7, commands.get(b"k"))
+    yield "txn", pack_frame(3, request(session, 3, txn))
+    yield "cas", pack_frame(4, request(session, 4, commands.cas_value(b"k", None, b"x", 0)))
+    yield "lease", pack_frame(5, request(session, 5, commands.lease_grant(1000, 0)))
+    yield "range", pack_frame(6, commands.key_range(b"", b"", 3, 0))
+    yield "get", pack_frame(7, commands.get(b"k"))
 
 
 def bulk() -> Samples:

@@ -42,12 +42,6 @@ class Served(NamedTuple):
 Serve = Callable[..., Served]
 
 
-@pytest.fixture(autouse=True)
-def no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the settings of the user's own shell."""
-    monkeypatch.delenv("ENGINE_CLUSTER", raising=False)
-
-
 @pytest.fixture
 def serve(tmp_path: Path, folder: Path) -> Iterator[Serve]:
     """Return a function: `serve("lock", …)` runs `engine lock serve … --json` during the test.

@@ -20,7 +20,6 @@ from engine.rpc import RetryingCall
 from engine.runtime import environment
 from engine.runtime.blocking_client import CallRunner, Client
 from engine.sansio import SECOND, Link, LinkChanged, Nanos
-from engine.wire import token_auth
 
 UNANSWERED = -5
 
@@ -140,9 +139,7 @@ def test_first_of_several_answers_is_returned(serve: Serve) -> None:
         assert client.request(3) == (service.address, Stop("3"))
 
 
-def test_via_and_token_are_passed_to_connections(serve: Serve, tmp_path: Path) -> None:
-    token = str(tmp_path / "token")
-    token_auth.make_token(token)
+def test_via_and_token_are_passed_to_connections(serve: Serve, token: str) -> None:
     service = serve("tcp://127.0.0.1:*", token=token)
     with EchoClient(
         "ipc:///its/name", token=token, via={"ipc:///its/name": service.address}

@@ -17,7 +17,6 @@ from engine.mapreduce.messages import Scanned, Stop
 from engine.runtime import environment as module
 from engine.runtime.environment import SocketEnvironment
 from engine.sansio import SECOND, Event, Job, Link, LinkChanged, Received, Send, Write, peer
-from engine.wire import token_auth
 from engine.wire.endpoint import Listener
 
 LIMITS = (100, 1 << 20)
@@ -85,13 +84,6 @@ def scene() -> Iterator[Endpoints]:
     yield made
     for environment in list(made.environments):
         made.close(environment)
-
-
-@pytest.fixture
-def token(tmp_path: Any) -> str:
-    path = str(tmp_path / "token")
-    token_auth.make_token(path)
-    return path
 
 
 # --- peers and clients ---------------------------------------------------------------------------

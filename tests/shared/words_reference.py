@@ -138,6 +138,15 @@ def reference_partition(key: bytes, partitions: int) -> int:
     return (value & 0x7FFFFFFF) % partitions
 
 
+def payload_of(records) -> bytes:
+    """Encode pairs of a key and a count as the payload of a block."""
+
+    def encode(value: int) -> bytes:
+        return bytes([value & 127 | 128]) + encode(value >> 7) if value > 127 else bytes([value])
+
+    return b"".join(encode(len(key)) + key + encode(count) for key, count in records)
+
+
 def uvarint(data: bytes, at: int) -> tuple[int, int]:
     value = shift = 0
     while True:

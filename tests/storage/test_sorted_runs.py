@@ -12,6 +12,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from words_reference import payload_of
 
 from engine.errors import DamagedData
 from engine.kernels import count_merge
@@ -27,12 +28,8 @@ Table = dict[bytes, int]
 # --- a slow writer --------------------------------------------------------------------------------
 
 
-def uvarint(value: int) -> bytes:
-    return bytes([value & 127 | 128]) + uvarint(value >> 7) if value > 127 else bytes([value])
-
-
 def block(table: Table, task: int, partition: int) -> bytes:
-    payload = b"".join(uvarint(len(k)) + k + uvarint(v) for k, v in sorted(table.items()))
+    payload = payload_of(sorted(table.items()))
     header = struct.pack(
         "<4sHHQIIIIII", b"ENBL", 1, 1, JOB, task, 0, partition, len(table), 0, len(payload)
     )

@@ -26,6 +26,11 @@ def opened(folder: MemoryDirectory, settings: WalConfig = TINY, seed: int = 1) -
     return WriteAheadLog.open(folder, settings, salts(seed))
 
 
+def finish_maintenance(log: WriteAheadLog) -> None:
+    while log.maintain():
+        pass
+
+
 def test_empty_log_has_no_groups() -> None:
     folder = MemoryDirectory()
     log = opened(folder)
@@ -235,8 +240,7 @@ def test_small_emergency_segment_does_not_count_as_spare() -> None:
     while log.free_bytes() <= first:  # until it creates a small segment, since no spare is ready
         log.append((Append(1, last + 1, (entry(1, body),) * 8),))
         last += 8
-    while log.maintain():
-        pass
+    finish_maintenance(log)
     assert log.free_bytes() > whole
 
 
@@ -258,8 +262,7 @@ def test_unneeded_segments_are_recycled() -> None:
         writer.append_and_sync(Append(1, index, (entry(1, b"." * 60),)))
         if index % 10 == 0:
             writer.append_and_sync(SnapshotMarker(1, index - 5, 1, b""))
-        while writer.log.maintain():
-            pass
+        finish_maintenance(writer.log)
         most = max(most, len(folder.names()))
     assert most < 7
     operations = [operation for operation, _ in folder.operations]
@@ -311,13 +314,11 @@ def test_oldest_segment_stays_while_a_group_needs_it() -> None:
         writer.log.maintain()
     assert first in folder.names()
     writer.append(SnapshotMarker(5, 1, 1, b""))
-    while writer.log.maintain():
-        pass
+    finish_maintenance(writer.log)
     assert first in folder.names(), "the base is not durable yet"
     writer.sync()
     for term in range(2, 200):
-        while writer.log.maintain():
-            pass
+        finish_maintenance(writer.log)
         writer.append_and_sync(HardState(6, term, 1))
     assert first not in folder.names()
     assert log_contents(opened(folder)) == writer.reference.snapshot()
@@ -360,8 +361,7 @@ def test_equal_histories_give_equal_bytes(seed: int) -> None:
 def test_full_disk_rejects_appends_until_space_is_freed() -> None:
     folder = MemoryDirectory()
     writer = LogWriter(opened(folder, WalConfig(8192, 1, 1000, 2048)))
-    while writer.log.maintain():
-        pass
+    finish_maintenance(writer.log)
     folder.capacity = folder.used_bytes()
     assert writer.log.free_bytes() > 10_000
     index = 0
@@ -405,8 +405,7 @@ def contents_of(writer: LogWriter) -> tuple[object, ...]:
 def test_compaction_frees_space_on_full_disk() -> None:
     folder = MemoryDirectory()
     writer = LogWriter(opened(folder, WalConfig(4096, 1, 1000, 4096)))
-    while writer.log.maintain():
-        pass
+    finish_maintenance(writer.log)
     folder.capacity = folder.used_bytes() + 4096
     index = 0
     times = 0
@@ -419,8 +418,7 @@ def test_compaction_frees_space_on_full_disk() -> None:
             writer.reference.apply(write)
             index += 1
         writer.sync()
-        while writer.log.maintain():
-            pass
+        finish_maintenance(writer.log)
     assert times > 3
     assert index > 200
     assert log_contents(opened(folder)) == writer.reference.snapshot()
@@ -436,8 +434,7 @@ def test_maintenance_does_nothing_without_space() -> None:
     folder.capacity += 100_000
     assert not log.maintain(), "a snapshot may need the space"
     log.preallocate = True
-    while log.maintain():
-        pass
+    finish_maintenance(log)
     assert log.free_bytes() > 16_000
 
 
@@ -447,8 +444,7 @@ def test_released_spares_free_space_but_keep_reserve_for_votes() -> None:
     for many, given_back in ((1, 8192), (21, 0)):
         folder = MemoryDirectory()
         writer = LogWriter(opened(folder, WalConfig(8192, 2, 1000, 2048)))
-        while writer.log.maintain():
-            pass
+        finish_maintenance(writer.log)
         for index in range(1, many + 1):
             writer.append_and_sync(Append(1, index, (entry(1, b"." * 300),)))
         used = folder.used_bytes()
@@ -466,8 +462,7 @@ def test_reserved_space_is_kept_for_next_append() -> None:
     for count in range(1, 60):
         folder = MemoryDirectory()
         writer = LogWriter(opened(folder, WalConfig(8192, 2, 1000, 2048)))
-        while writer.log.maintain():
-            pass
+        finish_maintenance(writer.log)
         for index in range(1, count):
             writer.append_and_sync(Append(1, index, (entry(1, body),)))
         write = Append(1, count, (entry(2, body),))
@@ -495,8 +490,7 @@ def test_log_on_full_disk_opens_with_spare_segment() -> None:
     folder = MemoryDirectory()
     writer = LogWriter(opened(folder))
     writer.append_and_sync(Append(1, 1, (entry(1, b"."),)))
-    while writer.log.maintain():
-        pass
+    finish_maintenance(writer.log)
     folder.capacity = folder.used_bytes()
     assert log_contents(opened(folder)) == writer.reference.snapshot()
     names = folder.names()
@@ -536,8 +530,7 @@ def test_log_survives_full_real_disk(tmp_path: Path) -> None:
         log.append([SnapshotMarker(1, index, 1, b"")])
         log.mark_synced(log.sync())
         for _ in range(40):
-            while log.maintain():
-                pass
+            finish_maintenance(log)
             log.append([HardState(1, 30, 1)])
             log.mark_synced(log.sync())
         log.append([Append(1, index + 1, some)])
@@ -614,8 +607,7 @@ def test_log_without_spare_segments_removes_unused_ones() -> None:
         assert log.reserve(size)
     log.mark_synced(log.append([HardState(1, 1, 1)]))
     assert sum(name.startswith("spare-") for name in folder.names()) == 3
-    while log.maintain():
-        pass
+    finish_maintenance(log)
     assert sum(name.startswith("spare-") for name in folder.names()) == 1
 
 
@@ -624,8 +616,7 @@ def test_segments_start_small_and_grow_to_their_limit():
     log = opened(folder, WalConfig(segment_bytes=16 << 20, step_bytes=1 << 20))
 
     def megabytes():
-        while log.maintain():
-            pass
+        finish_maintenance(log)
         return [round(folder.open(name).size() / (1 << 20)) for name in folder.names()]
 
     assert megabytes() == [1, 4]

@@ -19,7 +19,7 @@ from support import WATCHDOG, ci_or_full, eventually
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.mapreduce.messages import Scanned, Stop
 from engine.raft.messages import TimeoutNow
-from engine.wire import codec, curve_server, envelope, handshake, keyring, token_auth
+from engine.wire import codec, curve_server, envelope, handshake, keyring
 from engine.wire.curve_server import CurveServer
 from engine.wire.endpoint import Dialer, Listener, ReconnectingDialer
 from engine.wire.frames import encode_frame
@@ -439,9 +439,7 @@ def test_impostor_server_receives_no_hello(people: KeyFolders) -> None:
         assert service.counts["received"] == 0
 
 
-def test_server_without_keys_receives_no_hello(people: KeyFolders, tmp_path: Path) -> None:
-    token = str(tmp_path / "token")
-    token_auth.make_token(token)
+def test_server_without_keys_receives_no_hello(people: KeyFolders, token: str) -> None:
     with closing(ListenerThread(token, roles=("client",))) as service:
         with (
             Dialer(service.address, role="client", token=people.path("client")) as dialer,
@@ -583,9 +581,7 @@ def test_oversized_message_closes_connection(people: KeyFolders, serve: Serve) -
     assert service.counts["malformed"] == 0
 
 
-def test_remote_address_requires_keys(people: KeyFolders, tmp_path: Path) -> None:
-    token = str(tmp_path / "token")
-    token_auth.make_token(token)
+def test_remote_address_requires_keys(people: KeyFolders, tmp_path: Path, token: str) -> None:
     for proof in (None, token, str(tmp_path / "nothing")):
         with pytest.raises(RefusedError, match="not on this machine's loopback"):
             Listener("tcp://0.0.0.0:*", token=proof)

@@ -45,13 +45,6 @@ def serve() -> Iterator[Serve]:
         yield lambda *address, **options: stack.enter_context(closing(Service(*address, **options)))
 
 
-@pytest.fixture
-def token(tmp_path: Path) -> str:
-    make = tmp_path / "token"
-    token_auth.make_token(str(make))
-    return str(make)
-
-
 def exchange(dialer: Dialer, number: int) -> Any:
     dialer.send(Scanned(number))
     return dialer.receive()

@@ -14,7 +14,7 @@ import pytest
 from curve_keys import KeyFolders, ListenerThread
 from support import WATCHDOG, eventually
 
-from engine.wire import reconnecting_dialer, token_auth
+from engine.wire import reconnecting_dialer
 from engine.wire.endpoint import Dialer, Listener, ReconnectingDialer
 
 
@@ -106,8 +106,7 @@ def test_listener_waits_for_its_name(keys: str, resolver: Resolver) -> None:
             assert listener.warning == ""
 
 
-def test_localhost_needs_only_a_token_and_no_resolver(tmp_path: Path, resolver: Resolver) -> None:
-    token_auth.make_token(token := str(tmp_path / "token"))
+def test_localhost_needs_only_a_token_and_no_resolver(token: str, resolver: Resolver) -> None:
     with closing(ListenerThread(token, "tcp://localhost:*")) as server:
         assert server.address.startswith("tcp://localhost:")
         with Dialer(server.address, role="worker", token=token) as dialer:

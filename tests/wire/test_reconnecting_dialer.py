@@ -113,13 +113,6 @@ def scene(folder: Path) -> Iterator[Endpoints]:
     made.close()
 
 
-@pytest.fixture
-def token(tmp_path: Path) -> str:
-    path = str(tmp_path / "token")
-    token_auth.make_token(path)
-    return path
-
-
 def recorded(dialer: ReconnectingDialer) -> list[Any]:
     """Record the messages that a connection sends from now on."""
     sent: list[Any] = []

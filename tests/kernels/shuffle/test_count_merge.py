@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from words_reference import block_records
+from words_reference import block_records, payload_of
 
 from engine.kernels.checksum import crc32c
 from engine.kernels.count_merge import DamagedBlock, Segment, merge_to_section, merge_to_text
@@ -33,18 +33,6 @@ merge = partial(merge_to_text, job=JOB, partition=PARTITION, memory=1 << 20)
 
 
 @cache
-def uvarint(value: int) -> bytes:
-    data = bytearray()
-    while value > 127:
-        data.append(value & 127 | 128)
-        value >>= 7
-    return bytes([*data, value])
-
-
-def payload_of(records: Records) -> bytes:
-    return b"".join(uvarint(len(key)) + key + uvarint(count) for key, count in records)
-
-
 def block(payload: bytes, records: int, **changes: int) -> bytes:
     fields = {"version": 1, "kind": 1, "job": JOB, "task": 5, "attempt": 6}
     fields |= {"partition": PARTITION, "records": records, "keys": 0, "payload": len(payload)}
