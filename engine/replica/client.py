@@ -31,7 +31,8 @@ from engine.wire.read_only import READ_ONLY_KEY
 
 LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before the next attempt if no leader is known."""
-
+SILENCE_MAX: Nanos = 2 * SECOND
+"""Time without an answer after which the next server is tried: a stopped one stays connected."""
 
 MUTATING_REQUESTS = (Start, Reconfigure, RequestTransfer, Restart)
 """Admin requests that change something; without a reply their outcome is unknown."""
@@ -51,6 +52,7 @@ class LeaderCache:
         self.connected: set[str] = set()
         self.addresses: dict[int, str] = {}
         self.number = 0
+        self.unanswered_since: dict[str, Nanos] = {}
 
     @property
     def server(self) -> str:
@@ -100,10 +102,14 @@ class LeaderCall(RetryingCall[Count | int]):
         cache = self.leader_cache
         if self.maybe_executed and not self.repeatable:
             return
+        if now - cache.unanswered_since.get(cache.server, now) >= SILENCE_MAX:
+            del cache.unanswered_since[cache.server]
+            cache.switch_to(0)
         if cache.server not in cache.connected:
             for server in cache.disconnected():
                 self.send(server, self.request)  # connects; the message is lost
         if server := cache.choose_server():
+            cache.unanswered_since.setdefault(server, now)
             self.send(server, self.request, read_only=self.repeatable)
 
     def on_message(self, now: Nanos, link: Link, message: object) -> None:
@@ -111,6 +117,7 @@ class LeaderCall(RetryingCall[Count | int]):
         if not isinstance(message, (Submitted, Count, Rejected)):
             return
         self.leader_cache.addresses[message.sender] = link.principal
+        self.leader_cache.unanswered_since.pop(link.principal, None)
         if type(message) is Count and message.number == number:
             self.finish(message)
         elif type(message) is Submitted:

@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 
 from engine.replica.client import LeaderCache, LeaderCall
-from engine.replica.client_messages import Count, GetCount, Rejected
-from engine.sansio import SECOND, Link, LinkChanged, Received, peer
+from engine.replica.client_messages import Count, GetCount, Rejected, Submit
+from engine.sansio import SECOND, LinkChanged, Received, peer
 
 SERVERS = tuple(f"ipc:///s{number}" for number in range(6))
 
 
-def linked(address: str) -> LinkChanged:
-    return LinkChanged(Link("peer", 0, 0, peer(address).principal), True)
-
-
-@pytest.mark.parametrize("dead", range(6))
-@pytest.mark.parametrize("leader", range(6))
-def test_leader_listed_after_dead_server_is_found(dead: int, leader: int) -> None:
+@pytest.mark.parametrize("is_connected", [False, True])
+@pytest.mark.parametrize(("dead", "leader"), [*permutations(range(6), 2)])
+def test_leader_listed_after_dead_server_is_found(dead, leader, is_connected):
     """Rejections name the leader by its ID, which the client can only map after contact with it."""
-    if dead == leader:
-        return
-    cache = LeaderCache(SERVERS)
-    call = LeaderCall(cache, GetCount(1), 10 * SECOND)
+    call = LeaderCall(LeaderCache(SERVERS), GetCount(1), 10 * SECOND)
     live = [address for index, address in enumerate(SERVERS) if index != dead]
     now, contacted = 0, set()
-    call.step(now, [linked(address) for address in live])
-    for _ in range(30):
+    call.step(now, [LinkChanged(peer(one), True) for one in (SERVERS if is_connected else live)])
+    for _ in range(70 if is_connected else 30):
         sends = [send for send in call.ready().sends if send.link.principal in live]
         events = []
         for send in sends:
@@ -43,3 +38,13 @@ def test_leader_listed_after_dead_server_is_found(dead: int, leader: int) -> Non
             break
     assert call.outcome is not None, f"only {sorted(contacted)} were contacted"
     assert call.outcome.answer == Count(100 + leader, 1, 7, 0)
+
+
+def test_only_the_next_command_goes_past_a_silent_server():
+    cache = LeaderCache(SERVERS)
+    cache.connected.update(SERVERS)
+    for number in range(2):
+        call = LeaderCall(cache, Submit(number, b"x"), 5 * SECOND)
+        for second in range(6):
+            call.step((6 * number + second) * SECOND, [])
+        assert [send.link.principal for send in call.ready().sends] == [SERVERS[number]]
