@@ -54,13 +54,14 @@ def test_full_disk_of_the_leader(folder: Path) -> None:
 def test_full_disks_of_all(folder: Path) -> None:
     """First a majority is full, then the leader too.
 
-    No write is acknowledged, reads are answered, and everything resumes by itself.
+    No write is acknowledged, reads are answered, and everything resumes by itself. The leader is
+    fixed: a new one could not commit the entry that it needs before it reads.
     """
     with (
-        RaftGroup(folder, 3, seed=2, flags=(*LABS_TIMING, *SNAPSHOTS), power=True) as group,
+        RaftGroup(folder, 3, seed=2, flags=(*FIXED_TIMING, *SNAPSHOTS), power=True) as group,
         under_load(group, size=300, observed=True) as load,
     ):
-        leader = group.await_leader()
+        leader = group.fix_leader()
         others = group.others(leader)
         for name in others:
             group.powers[name].fail_writes()
