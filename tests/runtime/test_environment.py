@@ -49,11 +49,7 @@ class Endpoints:
             self.events[environment] += environment.poll(*LIMITS)
 
     def poll_until(self, true: Callable[[], Any], what: str = "") -> None:
-        def turned() -> Any:
-            self.poll()
-            return true()
-
-        eventually(turned, description=what)
+        eventually(lambda: self.poll() or true(), description=what)
 
     def received(self, environment: SocketEnvironment) -> list[Any]:
         return [e.message for e in self.events[environment] if isinstance(e, Received)]

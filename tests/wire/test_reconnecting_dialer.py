@@ -62,11 +62,7 @@ class Endpoints:
             self.dialer_events += dialer.poll()
 
     def poll_until(self, true: Callable[[], Any], what: str = "") -> None:
-        def turned() -> Any:
-            self.poll()
-            return true()
-
-        eventually(turned, description=what)
+        eventually(lambda: self.poll() or true(), description=what)
 
     def wait_for_link(self, dialer: ReconnectingDialer) -> None:
         self.poll_until(lambda: dialer.link is not None, "a link")
