@@ -46,6 +46,7 @@ nav:
       - instruments/playground.md
       - instruments/measuring.md
       - instruments/kill-tests.md
+      - instruments/job-tests.md
       - instruments/chaos.md
       - instruments/verify.md
   - Internals:
