@@ -17,6 +17,7 @@ from engine_cmd.flags import (
     print_json,
     print_progress,
 )
+from engine_cmd.instruments import chaos_command
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ examples:
   engine chaos --list
   engine chaos app.py:Counter
   engine chaos -- python app.py
+  engine chaos --restart --check 'python audit.py' -- python app.py
   engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
 
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
@@ -44,10 +46,6 @@ docs/instruments/chaos.md lists the guarantees.
 
 A CLASS runs on 3 replicas for 20 seconds by default, and without DIR only a failure leaves a
 folder; see docs/store/library.md.
-
-A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
-faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
-code is 0 if the program succeeded under faults, 1 if it failed, 5 if no fault hit it.
 """
 SHOWN_MAX = 10
 """Maximum number of violations, or reasons for an undecided run, that are printed."""
@@ -72,11 +70,8 @@ def _run(argv: list[str]) -> int:
     if (flags.name and end < len(argv)) or (flags.calls and not flags.name):
         parser.error("give either CLASS, which --calls needs, or -- COMMAND")
     if end < len(argv):
-        from engine_cmd.instruments import chaos_command
-
         return chaos_command.run(flags, argv[end + 1 :])
-    if flags.fault_seconds:
-        parser.error("--fault-seconds is only valid with -- COMMAND")
+    chaos_command.refuse_flags(parser, flags)
     if flags.list:
         return _list(flags.json)
     if flags.name:
@@ -108,7 +103,7 @@ def _parser() -> Parser:
         prog="engine chaos",
         description="Run a store under faults, and check its guarantees; or, with -- COMMAND at "
         "the end,\nrun any program against such a store.",
-        epilog=EXAMPLES,
+        epilog=f"{EXAMPLES}\n{chaos_command.HELP}",
     )
     help_text = "test this replicated class instead of the store: FILE.py:Class"
     parser.add_argument("name", metavar="CLASS", nargs="?", help=help_text)
@@ -123,8 +118,7 @@ def _parser() -> Parser:
     parser.flag("--sharded", "test a sharded store, also with the faults of shards")
     help_text = "inject only these faults; those of shards imply --sharded"
     parser.option("--only", "KIND,…", help_text, default="")
-    help_text = "with a COMMAND: longest duration of a fault (default: 1)"
-    parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
+    chaos_command.add_flags(parser)
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
     parser.flag("--i-am-testing", "required with --unsafe")

@@ -13,7 +13,7 @@ from threading import Event
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
-from engine_cmd.flags import print_json, print_progress
+from engine_cmd.flags import Parser, float_between, print_json, print_progress
 from engine_cmd.instruments.verdicts import (
     EXIT_CODES,
     CheckFailed,
@@ -27,6 +27,23 @@ if TYPE_CHECKING:
 REPLICAS = (3, 5, 7)
 FAULT_SECONDS = 1.0
 LOG_FILE = "replicas.log"
+HELP = """\
+A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
+faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
+code is 0 if the program succeeded under faults, 1 if it failed, 5 if no fault hit it.
+"""
+
+
+def add_flags(parser: Parser) -> None:
+    """Add the flags that only a command takes."""
+    help_text = "with a COMMAND: longest duration of a fault (default: 1)"
+    parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
+
+
+def refuse_flags(parser: Parser, flags: Namespace) -> None:
+    """Raise UsageError if a run without a command has one of those flags."""
+    if flags.fault_seconds:
+        parser.error("--fault-seconds is only valid with -- COMMAND")
 
 
 def run(flags: Namespace, command: list[str]) -> int:
