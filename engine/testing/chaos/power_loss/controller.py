@@ -38,7 +38,8 @@ from random import Random
 from engine.closeable import Closeable
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.record import Record
-from engine.testing.chaos.power_loss.rollback import HEADER_BYTES, LOSS_MODES, Loss, Rollback
+from engine.testing.chaos.power_loss.journal import HEADER_BYTES
+from engine.testing.chaos.power_loss.rollback import LOSS_MODES, Loss, Rollback
 from engine.waiting import Deadline
 
 __all__ = ["LibraryMissing", "Loss", "PowerLoss"]

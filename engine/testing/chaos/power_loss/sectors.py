@@ -7,18 +7,18 @@ that each change saved.
 
 from __future__ import annotations
 
-import os
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from random import Random
 
-from engine.storage.files import write_at
 from engine.testing.simulator.inode import SECTOR as SECTOR_BYTES
 
 PAGE_BYTES = 4096
 ZEROS = bytes(1 << 16)
+
+WriteAt = Callable[[bytes, int], None]
 
 
 class FileChange:
@@ -60,10 +60,10 @@ class FileChange:
 
 class LossPlan:
     """The lost changes: all from `bound` of the journal on, or, with `rng`, those of single
-    sectors."""
+    sectors. With `written`, the size and these sectors are the newest, all others the oldest."""
 
-    def __init__(self, bound: int, rng: Random | None) -> None:
-        self.bound, self.rng = bound, rng
+    def __init__(self, bound: int, rng: Random | None, written: range | None = None) -> None:
+        self.bound, self.rng, self.written = bound, rng, written
 
 
 class RestoreTotals:
@@ -77,7 +77,8 @@ class _SectorVersions:
     """Chooses the version of each sector of a file."""
 
     def __init__(self, changes: Sequence[FileChange], plan: LossPlan) -> None:
-        self._changes, self._rng = changes, plan.rng
+        self._changes, self._rng, self._written = changes, plan.rng, plan.written
+        self._tears = plan.rng is not None or plan.written is not None
         count = len(changes)
         self.last_kept = max((i for i, c in enumerate(changes, 1) if c.kept), default=0)
         # A truncation changes the inode, which was written with the last sync.
@@ -90,8 +91,10 @@ class _SectorVersions:
         if plan.rng is not None:
             self.size = plan.rng.randint(self.last_kept, count)
             self._keep_probability = plan.rng.choice((0.0, 0.5, 0.5, 1.0))
+        elif plan.written is not None:
+            self.size = count
         self.sync_failed = any(c.sync_failed and not c.kept for c in changes[: self.last_kept])
-        self.uniform = plan.rng is None and not self.sync_failed
+        self.uniform = not self._tears and not self.sync_failed
         self._kept_pages: dict[int, int] = {}
         self._touched: defaultdict[int, list[int]] = defaultdict(list)
         self._chosen: dict[int, int] = {}
@@ -103,7 +106,7 @@ class _SectorVersions:
             if change.kept and self.sync_failed:
                 for page in change.sectors(PAGE_BYTES):
                     self._kept_pages[page] = number
-            elif not change.kept and self._rng is not None:
+            elif not change.kept and self._tears:
                 for sector in change.sectors():
                     self._touched[sector].append(number)
 
@@ -117,7 +120,7 @@ class _SectorVersions:
         oldest, newest = self.last_kept, len(self._changes)
         if self.sync_failed:
             oldest = self._kept_pages.get(sector * SECTOR_BYTES // PAGE_BYTES, 0)
-        if self._rng is None:
+        if not self._tears:
             return max(oldest, self._bound)
         touched = self._touched.get(sector, [])
         for number in touched:
@@ -127,23 +130,23 @@ class _SectorVersions:
                 else:
                     newest = min(newest, number - 1)
         choices = [number for number in touched if oldest < number <= newest]
-        if self._keep_probability == 1.0:
+        if self._keep_probability == 1.0 or sector in (self._written or ()):
             return choices[-1] if choices else oldest
-        if self._keep_probability == 0.0 or not choices:
+        if self._keep_probability == 0.0 or self._rng is None or not choices:
             return oldest
         return self._rng.choice([oldest, *choices])
 
 
 def restore(
-    fd: int,
+    write: WriteAt,
+    now: int,
     changes: Sequence[FileChange],
     plan: LossPlan,
     journal: memoryview,
     total: RestoreTotals,
-) -> None:
-    """Give an open file the contents and the size that it has after the loss. Raises OSError."""
+) -> int:
+    """Give a file of `now` bytes the contents that it has after the loss, and return its size."""
     versions = _SectorVersions(changes, plan)
-    now = os.fstat(fd).st_size
     size = now if versions.size == len(changes) else changes[versions.size].old_size
     for number in range(len(changes), 0, -1):
         change = changes[number - 1]
@@ -152,7 +155,7 @@ def restore(
         restored_bytes = 0
         for start, end in _lost_ranges(change, number, versions):
             restored_bytes += end - start
-            _restore_bytes(fd, change, start, min(end, size), journal)
+            _restore_bytes(write, change, start, min(end, size), journal)
         total.bytes_lost += restored_bytes
         if restored_bytes == change.length and (change.length or number > versions.size):
             total.lost += 1
@@ -160,8 +163,8 @@ def restore(
             total.torn += 1
         else:
             total.kept += 1
-    os.ftruncate(fd, size)
     total.sizes += size != now
+    return size
 
 
 def _lost_ranges(
@@ -180,15 +183,17 @@ def _lost_ranges(
             yield max(change.offset, sectors[0] * SECTOR_BYTES), min(last, end)
 
 
-def _restore_bytes(fd: int, change: FileChange, start: int, end: int, journal: memoryview) -> None:
+def _restore_bytes(
+    write: WriteAt, change: FileChange, start: int, end: int, journal: memoryview
+) -> None:
     """Write back the data that these bytes had before the change."""
     offset, length = change.old_data
     known = min(end, change.offset + length)
     if known > start:
         from_ = offset + start - change.offset
-        write_at(fd, bytes(journal[from_ : from_ + known - start]), start)
+        write(bytes(journal[from_ : from_ + known - start]), start)
     at = max(start, known)
     while at < end:
         some = min(end - at, len(ZEROS))
-        write_at(fd, ZEROS[:some], at)
+        write(ZEROS[:some], at)
         at += some

@@ -1,0 +1,158 @@
+"""The journal of changes to files, and the model that decides which of them are durable.
+
+`ext/power_loss/power_loss.h` has the format, in which every change comes with the old data.
+
+The rules are the guarantees of a journalling file system, and no more:
+
+* A successful sync of a file keeps everything written to it before, and its size; a sync of a
+  folder keeps its names. A sync that was in progress when the process died guarantees nothing.
+* After a failed sync of a file, the system considers its data written, so later syncs do not keep
+  it. But a page (4096 bytes) that is written again is written as a whole. After a failed sync of a
+  folder the journal is broken: no later sync keeps its names.
+* Of changes without a sync: names are lost from the end, because they are in one journal; a file
+  can have any of its sizes, and each sector (512 bytes) any of its versions. There is no order
+  between files. A truncation is in the same journal as the size, so both are lost or neither.
+* A rename between folders is kept if one of the two folders was synced, together with everything
+  that happened in both before; and the target folder exists. No other name is kept by the sync of
+  another folder.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections import defaultdict
+from collections.abc import Iterable
+
+from engine.record import Record
+from engine.testing.chaos.power_loss.sectors import FileChange
+
+HEADER_BYTES = 8192
+RECORD = struct.Struct("<IHHQQQQQQIIII")
+WRITE, CUT, CREATE, LINK, UNLINK, RENAME, MKDIR, RMDIR, SYNC = range(1, 10)
+BEGUN, DONE, FAILED = range(3)
+
+Inode = tuple[int, int]
+"""An inode number, and how many files had that number before."""
+
+
+class JournalEntry(Record):
+    """A record of the journal, and its offset; the fields up to `old_size` are as in the file."""
+
+    journal_offset: int
+    kind: int
+    state: int
+    node: int
+    folder: int = 0
+    other: int = 0
+    offset: int = 0
+    length: int = 0
+    old_size: int = 0
+    old_data: tuple[int, int] = (0, 0)
+    """(offset in the journal, length) of the old data; length 0: all bytes were 0."""
+    path: str = ""
+    new_path: str = ""
+    deleted_file: str = ""
+
+
+class NameChange:
+    """A change of names; a sync of one of the `folders` makes it durable."""
+
+    __slots__ = ("entry", "folders", "kept", "node")
+
+    def __init__(self, entry: JournalEntry, node: Inode, folders: list[Inode]) -> None:
+        self.entry, self.node, self.folders, self.kept = entry, node, folders, False
+
+
+def read_journal(journal: memoryview) -> Iterable[JournalEntry]:
+    """Yield the records in order, without failed operations."""
+    offset = HEADER_BYTES
+    while offset < len(journal):
+        record = RECORD.unpack_from(journal, offset)
+        size, kind, state = record[:3]
+        start = at = offset + RECORD.size
+        lengths, texts = record[9:12], ["", "", ""]
+        if kind not in (WRITE, CUT, SYNC):
+            for number, length in enumerate(lengths):
+                texts[number] = os.fsdecode(bytes(journal[at : at + length]))
+                at += length
+        if state != FAILED or kind == SYNC:
+            yield JournalEntry._make((offset, *record[1:9], (start, lengths[0]), *texts))
+        offset += size
+
+
+class Durability:
+    """The changes of a journal, of which those that syncs have made durable are `kept`."""
+
+    def __init__(self, folders: Iterable[int] = ()) -> None:
+        self._generations = defaultdict(int, dict.fromkeys(folders, 0))
+        self.changes: defaultdict[Inode, list[FileChange]] = defaultdict(list)
+        self.names: list[NameChange] = []
+        self._synced_until: dict[Inode, int] = {}
+        self._failed_syncs: set[Inode] = set()
+
+    def node(self, number: int) -> Inode:
+        """Return the file that has an inode number now."""
+        return number, self._generations[number]
+
+    def add(self, entry: JournalEntry) -> None:
+        """Take the next record; a change of names must have been made."""
+        if entry.kind in (WRITE, CUT):
+            change = FileChange(
+                entry.journal_offset, entry.offset, entry.length, entry.old_size, entry.old_data
+            )
+            change.truncates = entry.kind == CUT
+            change.sync_failed = entry.kind == WRITE and entry.other == 1
+            self.changes[self.node(entry.node)].append(change)
+        elif entry.kind == SYNC:
+            self._apply_sync(entry)
+        else:
+            self._add_name_change(entry)
+
+    def _apply_sync(self, entry: JournalEntry) -> None:
+        if entry.state == BEGUN:
+            return
+        if entry.node == 0:
+            nodes, folders = list(self.changes), [self.node(n) for n in self._generations]
+        else:
+            node = self.node(entry.node)
+            nodes, folders = ([], [node]) if entry.old_size else ([node], [])
+        succeeded = entry.state == DONE
+        for node in nodes:
+            for change in reversed(self.changes[node]):
+                if change.kept:
+                    break  # older changes are durable too, or were spoiled by a failed sync
+                if succeeded and not change.sync_failed:
+                    change.kept = True
+                elif not succeeded:
+                    change.sync_failed = True
+        for node in folders:
+            if not succeeded:
+                self._failed_syncs.add(node)
+            elif node not in self._failed_syncs:
+                self._synced_until[node] = entry.journal_offset
+
+    def _add_name_change(self, entry: JournalEntry) -> None:
+        if entry.kind in (CREATE, MKDIR):
+            self._generations[entry.node] += 1
+        numbers = [entry.folder] if entry.kind != RENAME else [entry.folder, entry.other]
+        folders = [self.node(number) for number in dict.fromkeys(numbers)]
+        self.names.append(NameChange(entry, self.node(entry.node), folders))
+
+    def find_durable_names(self) -> None:
+        """Mark the durable name changes, newest first, because each one needs earlier ones."""
+        marks = dict(self._synced_until)
+        needed: set[Inode] = set()
+        for name in reversed(self.names):
+            offset, kind = name.entry.journal_offset, name.entry.kind
+            kept = any(marks.get(folder, 0) > offset for folder in name.folders)
+            kept = kept or (kind == MKDIR and name.node in needed)
+            if not kept:
+                continue
+            name.kept = True
+            for folder in name.folders:
+                marks[folder] = max(marks.get(folder, 0), offset + 1)
+            if kind == RMDIR:
+                marks[name.node] = max(marks.get(name.node, 0), offset + 1)
+            if (kind == RENAME and len(name.folders) == 2) or name.node in needed:
+                needed.update(name.folders)
