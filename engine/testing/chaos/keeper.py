@@ -25,14 +25,13 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from threading import Lock
 from typing import IO, Any
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, UsageError
-from engine.runtime.systemd import without_systemd
 from engine.waiting import wait_until
 
 EXIT_SECONDS = 60.0
@@ -48,21 +47,31 @@ class Keeper(Closeable):
     """
 
     def __init__(self, modules: Sequence[str], parent: str = "", **variables: str) -> None:
-        self._lock, self._number, self._received = Lock(), 0, b""
-        self.folder = self.sockets = ""
-        self._channel, theirs = socket.socketpair()
+        from engine.runtime.systemd import without_systemd
+
         environment = without_systemd(os.environ | variables)
         environment.pop("ENGINE_KEYS", None)  # they belong to another store
         command = [sys.executable, "-P", "-m", "engine.testing.chaos.keeper_process"]
-        with theirs:
+
+        def launch(channel: int) -> int:
             self._process = subprocess.Popen(
                 [*command, str(os.getpid()), parent, *modules],
-                stdin=theirs.fileno(),
+                stdin=channel,
                 stdout=subprocess.DEVNULL,
                 env=environment,
                 start_new_session=True,
             )
-        self.pid = self._process.pid
+            return self._process.pid
+
+        self._connect(launch)
+
+    def _connect(self, launch: Callable[[int], int]) -> None:
+        """Start the keeper by `launch`, which takes its end of the channel and returns its ID."""
+        self._lock, self._number, self._received = Lock(), 0, b""
+        self.folder = self.sockets = ""
+        self._channel, theirs = socket.socketpair()
+        with theirs:
+            self.pid = launch(theirs.fileno())
         try:
             self.folder, self.sockets = self._receive()
         except BaseException:
@@ -147,9 +156,12 @@ class Keeper(Closeable):
     def close(self) -> None:
         """End the keeper and all its descendants, and remove the folders; a second call does
         nothing."""
-        end_by_channel(self._process, self._channel, EXIT_SECONDS)
+        self._end()
         for folder in filter(None, (self.folder, self.sockets)):
             shutil.rmtree(folder, ignore_errors=True)
+
+    def _end(self) -> None:
+        end_by_channel(self._process, self._channel, EXIT_SECONDS)
 
 
 def end_by_channel(

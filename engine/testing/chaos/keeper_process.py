@@ -10,15 +10,13 @@ from __future__ import annotations
 import gc
 import json
 import os
-import runpy
 import select
 import shutil
 import signal
 import socket
 import sys
 import tempfile
-import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from importlib import import_module
 from typing import Any, NoReturn
@@ -46,31 +44,31 @@ class Children:
 
     def run_module(self, module: str, arguments: list[str], *streams: int) -> int:
         """Fork a process that runs a module, and return its ID."""
+
+        def run() -> None:
+            import runpy
+
+            os.environ["TMPDIR"] = tempfile.tempdir = self._sockets
+            sys.argv = [module, *arguments]
+            set_title(" ".join(["engine:", *arguments]))
+            runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+        return self._run_function(run, streams)
+
+    def _run_function(self, function: Callable[[], object], streams: Sequence[int]) -> int:
         keeper = os.getpid()
         if not (pid := _fork()):
             try:
                 _become_child(keeper, streams)
-                os.environ["TMPDIR"] = tempfile.tempdir = self._sockets
-                sys.stdout = open(1, "w", buffering=1, closefd=False)
-                sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)
-                sys.argv = [module, *arguments]
-                set_title(" ".join(["engine:", *arguments]))
-                runpy.run_module(module, run_name="__main__", alter_sys=True)
-                os._exit(0)
-            except SystemExit as end:
-                os._exit(end.code if isinstance(end.code, int) else int(end.code is not None))
+                exit_after(function)
             finally:
-                traceback.print_exc()
                 os._exit(1)
         self._exit_codes[pid] = None
         return pid
 
     def run_program(self, command: list[str], environment: dict[str, str], *streams: int) -> int:
         """Start a program, and return its ID. Its orphans become children of the keeper."""
-        import ctypes
-
-        if sys.platform == "linux":
-            ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        adopt_orphans()
         keeper, (errors, report_error) = os.getpid(), os.pipe()
         if not (pid := _fork()):
             try:
@@ -112,11 +110,27 @@ class Children:
                 if ended[0] in self._exit_codes:
                     self._exit_codes[ended[0]] = os.waitstatus_to_exitcode(ended[1])
 
-    def kill_all(self) -> None:
-        """Kill and reap all descendants, except for those of another user."""
-        import psutil
+    def close(self) -> None:
+        """End all descendants, before the folders are removed."""
+        kill_descendants()
 
+
+def adopt_orphans() -> None:
+    """Become the parent of descendants whose own parent ends (Linux)."""
+    import ctypes
+
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def kill_descendants() -> None:
+    """Kill and reap all descendants, except for those of another user."""
+    with suppress(ChildProcessError):
         while True:
+            if os.waitpid(-1, os.WNOHANG)[0]:
+                continue
+            import psutil
+
             killed = []
             for child in psutil.Process().children():
                 with suppress(psutil.Error):
@@ -126,6 +140,26 @@ class Children:
                 return
             for pid in killed:  # their children become ours
                 os.waitpid(pid, 0)
+
+
+def exit_after(function: Callable[[], object]) -> NoReturn:
+    """Make a function the program of a forked child, which prints to descriptors 1 and 2."""
+    code = 1
+    try:
+        sys.stdout = open(1, "w", buffering=1, closefd=False)
+        sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+        try:
+            function()
+            code = 0
+        except SystemExit as end:
+            code = end.code if isinstance(end.code, int) else int(end.code is not None)
+            if isinstance(end.code, str):
+                print(end.code, file=sys.stderr)
+        except BaseException as error:
+            sys.__excepthook__(type(error), error, error.__traceback__)
+        sys.stdout.flush()
+    finally:
+        os._exit(code)
 
 
 def _fork() -> int:
@@ -195,33 +229,35 @@ def _serve(channel: socket.socket, owner: int, children: Children, signals: list
                 os.close(stream)
 
 
-def main() -> NoReturn:
+def keep(
+    owner: int, parent: str, modules: Sequence[str], create: Callable[[str], Children] = Children
+) -> NoReturn:
     """Serve the owner, and clean up."""
-    owner, parent, *modules = sys.argv[1:]
     signals: list[int] = []
     for stop in STOP_SIGNALS:
         signal.signal(stop, lambda number, _: signals.append(number))
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `engine kv member` sends it to a supervisor
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, exit codes are lost
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    set_title(f"engine: keeper of the temporary store of process {owner}")
     with socket.socket(fileno=0) as channel, ExitStack() as cleanup:
         try:
             folder, sockets = _create_folders(parent, cleanup)
         except UsageError as error:
             _respond(channel, 0, None, str(error))
         else:
-            children = Children(sockets)
-            cleanup.callback(children.kill_all)
+            children = create(sockets)
+            cleanup.callback(children.close)
             _respond(channel, 0, (folder, sockets))
             gc.disable()
             for module in modules:
                 import_module(module)
             gc.freeze()  # else a collection in a child would copy every shared page
             gc.enable()
-            _serve(channel, int(owner), children, signals)
+            _serve(channel, owner, children, signals)
     os._exit(0)
 
 
 if __name__ == "__main__":
-    main()
+    _owner, _parent, *_modules = sys.argv[1:]
+    set_title(f"engine: keeper of the temporary store of process {_owner}")
+    keep(int(_owner), _parent, _modules)
