@@ -39,6 +39,7 @@ GROUPS = {
     "instruments": {
         "bench": "measure a job or a store, and compare results: mr, kv, compare",
         "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
+        "crash": "crash any program after each change to its files, and check what is left",
         "verify": "check a history or traces: engine verify HISTORY --model register",
         "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
         "playground": "kill replicas and workers from a web page, and see that nothing is lost",

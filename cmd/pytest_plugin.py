@@ -1,19 +1,20 @@
-"""The pytest plugin: the fixture `engine_store`, and the seed and logs of a test that fails.
+"""The pytest plugin: the fixtures `engine_store` and `engine_crash`, and the logs of a failure.
 
 pytest loads it in every project that has engine installed. So it is outside the package `engine`,
-and imports that only when a test uses the fixture.
+and imports that only when a test uses a fixture.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from engine.testing import TemporaryStore
+    from engine.testing.crash.report import CrashReport
 
 MARKER = "engine_store(replicas=3, groups=0, redis=False, …): arguments for this fixture's store"
 
@@ -38,6 +39,24 @@ def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
     with TemporaryStore(*arguments, **options) as store:
         request.node.funcargs["engine_store"] = store  # also for a fixture that fails after it
         yield store
+
+
+@pytest.fixture
+def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., CrashReport]:
+    """`engine_crash(folder, function, check=None)` tries a crash after each change that the
+    function makes to the folder, and fails the test unless the verdict is ok."""
+    from engine.testing.crash.fixture_aio import settings_for
+    from engine.testing.crash.runner import run_crash_test
+
+    def crash(folder: Any, function: Any, check: Any = None, **options: Any) -> CrashReport:
+        __tracebackhide__ = True
+        out = str(tmp_path_factory.mktemp("crashes"))
+        report = run_crash_test(settings_for(folder, function, check, **options)._replace(out=out))
+        if report.verdict != "ok":
+            pytest.fail(report.text(), pytrace=False)
+        return report
+
+    return crash
 
 
 @pytest.hookimpl(hookwrapper=True)

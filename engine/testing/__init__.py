@@ -1,8 +1,9 @@
-"""Tools for testing. One package tests the code of users, and the others test engine itself.
+"""Tools for testing. Two packages test the code of users, and the others test engine itself.
 
 For users, who import `TemporaryStore` from here and reach the rest through commands:
 
 * `kill_tests`: a real store with faults, and kill tests of a program, a class and a job.
+* `crash`: kills and power losses after each change that any program makes to its files.
 
 For engine itself:
 

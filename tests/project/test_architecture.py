@@ -164,9 +164,10 @@ TESTING_PARTS = {
     "simulations": {"simulator"},
     "model_checker": {"simulator", "simulations"},
     "chaos": {"simulator"},
-    "kill_tests": {"chaos"},
+    "crash": {"chaos"},
+    "kill_tests": {"chaos", "crash"},
 }
-"""The parts of `engine.testing`, and the others that each may import. `kill_tests` is for users."""
+"""The parts of `engine.testing`, and the others that each may import. The last two are for users."""
 
 
 def imports_between_testing_parts(files: dict[str, Source]) -> Iterator[str]:

@@ -1,0 +1,121 @@
+"""`engine crash`: tries a kill and power losses after each change of a program to its files."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from argparse import Namespace
+
+from engine.errors import UsageError
+from engine.testing.crash.settings import KINDS, STATES_MAX, CrashSettings, shell_command
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, seconds
+from engine_cmd.instruments.arguments import require_page_path, require_program
+from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
+
+EXAMPLES = """\
+examples:
+  engine crash --dir data --check 'python load.py' -- python save.py
+  engine crash --dir data --check 'python load.py' --replay 5 -- python save.py
+  engine crash --dir out --only kill --html crash.html -- sh pipeline.sh
+
+The program and the check work on a copy at the path of the folder. The check
+reads on stdin what the program had printed before the crash. The exit code is
+0 for ok, 1 for failed, and 5 for undecided.
+"""
+
+
+def main(argv: list[str]) -> int:
+    """Run a crash test; the verdict is the exit code."""
+    return run_check(_crash, argv)
+
+
+def _parser() -> Parser:
+    parser = Parser(
+        prog="engine crash",
+        usage="%(prog)s --dir DIR [--check COMMAND] [OPTION …] -- COMMAND …",
+        description="Record what a program does to a folder, and check what a kill or a power\n"
+        "loss could leave after each operation.",
+        epilog=EXAMPLES,
+    )
+    parser.option("--dir", "DIR", "folder of the program's files; stays as it is", required=True)
+    help_text = "shell command that must succeed in each state (default: run again, and compare)"
+    parser.option("--check", "COMMAND", help_text)
+    parser.repeatable("--ignore", "PATTERN", "without --check: files not to compare; repeatable")
+    kinds = ",".join(KINDS)
+    parser.option("--only", "KINDS", f"kinds of crashes (default: {kinds})", default=kinds)
+    count, help_text = int_between(1, 10**9), f"take a sample above it (default: {STATES_MAX})"
+    parser.option("--max-states", "N", help_text, type=count, default=STATES_MAX)
+    help_text = "seed of the sample and of torn sectors (default: 0)"
+    parser.option("--seed", "N", help_text, type=non_negative_int, default=0)
+    help_text = "checks at a time (default: one for each core)"
+    parser.option("--workers", "N", help_text, type=int_between(1, 512), default=0)
+    help_text = "seconds for the program and for each check, or never (default: by its usual time)"
+    parser.option("--timeout", "S", help_text, type=seconds, default=0)
+    parser.option("--replay", "N", "leave state N in the folder crash-N", type=count, default=0)
+    parser.option("--out", "DIR", "where to leave that state, or one of each finding", default="")
+    parser.option("--html", "FILE", "write a page with the timeline", dest="page")
+    parser.flag("--json", "print one JSON object, also for errors")
+    return parser
+
+
+def _crash(argv: list[str]) -> int:
+    end = argv.index("--") if "--" in argv else len(argv)
+    parser, command = _parser(), argv[end + 1 :]
+    if end == len(argv) > 1 and (words := parser.parse_known_args(argv)[1]) and words[0][:1] != "-":
+        parser.error(f"put -- in front of the command: engine crash --dir DIR -- {words[0]} …")
+    flags = parser.parse_args(argv[:end])
+    settings = _settings(flags, command)
+    from engine.testing.crash.runner import run_crash_test
+
+    def stop() -> None:
+        raise StoppedBySignal(signals[0])
+
+    signals = stop_on_signals(stop)
+    try:
+        report = run_crash_test(settings, lambda count: _show(f"{count:,} states checked"))
+    finally:
+        _show("")
+    if flags.json:
+        print_json({"command": command, **report.to_json()})
+    else:
+        print(report.text())
+    if flags.page:
+        from engine.storage.files import write_atomically
+        from engine.testing.crash.page import render_page
+
+        write_atomically(flags.page, render_page(report, shlex.join(command)), sync=False)
+    return EXIT_CODES[report.verdict]
+
+
+def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
+    """Check the command line before anything runs. Raises EngineError."""
+    from engine.testing.crash.folders import is_within
+
+    require_program(command, "engine crash --dir data")
+    if flags.check is not None and not flags.check.strip():
+        raise UsageError("--check is empty: give a shell command, or leave the option out.")
+    out = flags.out or ("." if flags.replay else "")
+    if out and is_within(os.path.realpath(out), os.path.realpath(flags.dir)):
+        raise UsageError(f"States cannot be left in {flags.dir}: give an --out outside of it.")
+    if os.path.lexists(out) and not os.path.isdir(out):
+        raise UsageError(f"--out {out} is a file: name a folder.")
+    if flags.page is not None:
+        from engine.testing.crash.page import HEAD
+
+        require_page_path(flags.page, HEAD, "a crash test", "name another file with --html")
+    return CrashSettings(
+        flags.dir,
+        command,
+        flags.check and shell_command(flags.check),
+        flags.only.split(","),
+        *(flags.ignore, flags.max_states, flags.seed, flags.workers),
+        float("inf") if flags.timeout is None else flags.timeout,
+        flags.replay,
+        out,
+    )
+
+
+def _show(progress: str) -> None:
+    if sys.stderr.isatty():
+        print(f"\r{progress}\x1b[K", end="", file=sys.stderr, flush=True)

@@ -1,0 +1,169 @@
+"""Chooses the crashes to try after each operation, and numbers their distinct states."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from random import Random
+
+from engine.record import Record
+from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan
+from engine.testing.crash.replay import ALL_LOST, Replay
+from engine.testing.crash.settings import KILL, POWER_LOSS, TORN, CrashSettings
+from engine.testing.crash.tree import FileOperation, State, Tree, digest
+from engine.testing.simulator.inode import SECTOR
+
+NEWEST = 4
+"""Unsynced files and names that get crashes of their own at a point, besides a random older one."""
+RANDOM_TEARS = 2
+
+
+class Crash(Record):
+    """A crash after `point` operations, when the program had printed so many bytes."""
+
+    point: int
+    printed: tuple[int, int]
+    kind: str
+    effect: str = ""
+    node: int = 0
+    """The file that alone has lost data."""
+    lost_from: int = 0
+    """The first unsynced operation on that file; or, if only names are lost, the first lost one."""
+
+
+def site_of(operation: FileOperation) -> tuple[str, int]:
+    """Return what the repetitions of an operation have in common."""
+    source = operation.source
+    return source.file or f"{source.program} {pattern_of(operation.path)}", source.line
+
+
+def pattern_of(path: str) -> str:
+    return re.sub(r"\d+", "0", path)
+
+
+class CrashStates:
+    """The states of a recording. Equal recordings and settings give equal numbers."""
+
+    def __init__(
+        self,
+        tree: Tree,
+        operations: Sequence[FileOperation],
+        printed: tuple[int, int],
+        settings: CrashSettings,
+    ) -> None:
+        self._tree, self.operations, self._settings = tree, operations, settings
+        self._printed = [*(operation.printed for operation in operations), printed]
+        self.first = Crash(0, (0, 0), KILL)
+        self.last = Crash(len(operations), printed, KILL)
+        self.numbers: dict[Crash, int] = {}
+        """The number of the state of each crash so far."""
+        self.digests: dict[int, int] = {}
+        """The digest of the folder in each state so far."""
+        self.is_complete = False
+
+    def distinct(self) -> Iterator[tuple[int, Crash, State]]:
+        """Yield the states up to the limit with their numbers. Output counts only for a check."""
+        self.numbers, self.digests, self.is_complete = {}, {}, False
+        seen, limit = dict[object, int](), self._settings.max_states
+        points, visited = self._points_by_priority()[: 2 * limit], 0
+        while visited < len(points):
+            # A replay only goes forward, so each round takes the points that will probably fit.
+            count = max(1, (limit - len(seen)) // (len(seen) // visited + 1 if visited else 16))
+            replay = Replay(self._tree, self.operations)
+            for point in sorted(points[visited : visited + count]):
+                replay.advance(point)
+                for crash, state in self._crashes(replay):
+                    key = digest(state), self._settings.check is not None and crash.printed
+                    if (is_new := key not in seen) and len(seen) == limit:
+                        return
+                    number = self.numbers[crash] = seen.setdefault(key, len(seen) + 1)
+                    if is_new:
+                        self.digests[number] = key[0]
+                        yield number, crash, state
+            visited += count
+        self.is_complete = len(points) > len(self.operations)
+
+    def state_of(self, crash: Crash) -> State:
+        replay = Replay(self._tree, self.operations)
+        replay.advance(crash.point)
+        return next(state for one, state in self._crashes(replay) if one == crash)
+
+    def _points_by_priority(self) -> list[int]:
+        """Return all points, so that a sample has those of each line, however rare it is."""
+        rng, groups = Random(self._settings.seed), defaultdict[object, list[int]](list)
+        for point, operation in enumerate(self.operations, 1):
+            groups[operation.verb, site_of(operation)].append(point)
+        queues = [
+            [one[0], one[-1], *rng.sample(one, len(one))]
+            for one in rng.sample([*groups.values()], len(groups))
+        ]
+        turns = sorted((turn, i, p) for i, one in enumerate(queues) for turn, p in enumerate(one))
+        return [*dict.fromkeys([0, self.last.point, *(point for *_, point in turns)])]
+
+    def _crashes(self, replay: Replay) -> Iterator[tuple[Crash, State]]:
+        point, only = replay.point, self._settings.only
+        rng, whole = Random(f"{self._settings.seed} {point}"), replay.state()
+        for printed in dict.fromkeys(
+            (self._printed[point - 1] if point else (0, 0), self._printed[point])
+        ):
+            yield Crash(point, printed, KILL), whole
+        paths = {node: path for path, (node, *_) in whole.items() if node in replay.unsynced_data}
+        touched = self.operations[point - 1].node
+        nodes = sorted(
+            paths, key=lambda n: (n == touched, replay.unsynced_data[n][-1].journal_offset, n)
+        )
+        for node in _newest(nodes, rng):
+            first = replay.unsynced_data[node][0].journal_offset
+            for kind, effect, plan, size in _file_losses(replay.unsynced_data[node]):
+                if kind in only:
+                    data = replay.after_loss(node, plan)[:size]
+                    state = {
+                        p: (n, of, data if n == node else d) for p, (n, of, d) in whole.items()
+                    }
+                    yield Crash(point, printed, kind, f"{paths[node]} {effect}", node, first), state
+        if POWER_LOSS in only:
+            names = replay.unsynced_names
+            for index in dict.fromkeys([*_newest(range(len(names)), rng), *[0] * bool(names)]):
+                effect = f"unsynced changes of names are lost from operation {names[index]} on"
+                crash = Crash(point, printed, POWER_LOSS, effect, 0, names[index])
+                yield crash, replay.state(len(names) - index)
+            if len(nodes) > 1:
+                crash = Crash(point, printed, POWER_LOSS, "all unsynced data is lost")
+                yield crash, replay.state(0, lambda _: ALL_LOST)
+            if names and replay.unsynced_data:
+                crash = Crash(point, printed, POWER_LOSS, "all unsynced data and names are lost")
+                yield crash, replay.lost_state()
+        for draw in range(RANDOM_TEARS if TORN in only and nodes else 0):
+            effect = f"random sectors of all unsynced data are lost (draw {draw + 1})"
+            yield Crash(point, printed, TORN, effect), replay.torn_state(rng)
+
+
+def _newest(items: Sequence[int], rng: Random) -> list[int]:
+    older = items[:-NEWEST]
+    return [*reversed(items[-NEWEST:]), *([rng.choice(older)] if older else [])]
+
+
+def _file_losses(changes: Sequence[FileChange]) -> Iterator[tuple[str, str, LossPlan, int | None]]:
+    """Yield the losses of one file: kind, effect, plan, and the size at which it is cut."""
+    yield POWER_LOSS, "has lost its unsynced data", ALL_LOST, None
+    if len(changes) > 1:
+        for bound in sorted({changes[1].journal_offset, changes[-1].journal_offset}):
+            yield (
+                POWER_LOSS,
+                f"has lost its data from operation {bound} on",
+                LossPlan(bound, None),
+                None,
+            )
+    last, sectors = changes[-1], changes[-1].sectors()
+    yield TORN, "has its new size, but not its new data", LossPlan(0, None, range(0)), None
+    if len(changes) > 1:
+        yield TORN, "has its last write, but not earlier ones", LossPlan(0, None, sectors), None
+    if len(sectors) > 1 and not last.truncates:
+        middle = sectors[len(sectors) // 2]
+        plan = LossPlan(0, None, range(middle))
+        if middle * SECTOR > last.old_size:
+            yield TORN, "ends in the middle of its last write", plan, middle * SECTOR
+        yield TORN, "has only the beginning of its last write", plan, None
+        plan = LossPlan(0, None, range(sectors[1], sectors.stop))
+        yield TORN, "has only the end of its last write", plan, None

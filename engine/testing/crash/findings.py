@@ -1,0 +1,186 @@
+"""Groups failed states by their likely cause.
+
+The simplest crash that fails explains the others at its point: a kill, then the loss of one file's
+data, then that of names, then a mixture.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Mapping
+
+from engine.testing.crash.crash_states import Crash, CrashStates, pattern_of, site_of
+from engine.testing.crash.settings import KILL, TORN
+
+REPLACE = "write a temporary file, flush and fsync it, rename it, and fsync the folder"
+CAUSES = {
+    "overwritten-in-place": ("{path} was overwritten in place", REPLACE),
+    "incomplete-file": ("{path} had its name before it was complete", REPLACE),
+    "partial-update": (
+        "one update of {path} takes several writes",
+        "replace the file by a rename, or let the reader drop an incomplete update",
+    ),
+    "removed-first": (
+        "{path} was removed before its replacement was there",
+        "rename the new one over it, which is atomic; for a folder, rename a symbolic link",
+    ),
+    "left-behind": (
+        "{path} was left behind",
+        "remove or ignore it at the start; for a lock, use flock, which ends with the process",
+    ),
+    "repeated-work": (
+        "the next run repeats work on {path} that was done",
+        "skip what is done, or build the result in a temporary file and rename it",
+    ),
+    "not-atomic": (
+        "the folder is inconsistent after this change of {path}",
+        "let one last rename commit all steps, or finish or undo them at the start",
+    ),
+    "reported-early": (
+        "success was printed before {path} was written",
+        "write, flush and fsync first, and then report it",
+    ),
+    "renamed-before-sync": (
+        "{path} was renamed before its data was synced",
+        "flush and fsync the file before the rename",
+    ),
+    "linked-before-sync": (
+        "{path} was linked before its data was synced",
+        "flush and fsync the file before the link",
+    ),
+    "reported-before-sync": (
+        "success was printed before {path} was synced",
+        "flush and fsync the file, and then report it",
+    ),
+    "data-not-synced": (
+        "a later step relies on data of {path} that was not synced",
+        "flush and fsync the file before that step",
+    ),
+    "torn-write": (
+        "only a part of the unsynced writes to {path} reached the disk",
+        "fsync between writes that need an order, and detect a torn one by a checksum",
+    ),
+    "folder-not-synced": (
+        "the name {path} was changed, but its folder was not synced",
+        "open the folder and fsync it before anything relies on the change",
+    ),
+    "not-synced": (
+        "several unsynced changes were lost, up to this one of {path}",
+        "fsync each file and its folder before anything relies on them",
+    ),
+}
+"""The explanation and the cure for each cause."""
+WRITES = ("write", "store into")
+
+
+class FailureGroup:
+    """Failed states with one cause; `crash` is the simplest example."""
+
+    def __init__(self, cause: str, operation: int, path: str, crash: Crash) -> None:
+        self.cause, self.operation, self.path, self.crash = cause, operation, path, crash
+        self.states: list[int] = []
+
+
+class Diagnosis:
+    """The `groups` of a test, in which `failed` has the result of each checked state. `repeats`
+    means that even a second run without a crash changes the folder."""
+
+    def __init__(self, states: CrashStates, failed: Mapping[int, bool], repeats: bool) -> None:
+        self._states, self._repeats = states, repeats
+        self._operations = dict(enumerate(states.operations, 1))
+        self._on_node: defaultdict[int, list[int]] = defaultdict(list)
+        for number, operation in self._operations.items():
+            self._on_node[operation.node].append(number)
+        checked = {crash: failed[n] for crash, n in states.numbers.items() if n in failed}
+        self._good_kills = sorted(c for c, fails in checked.items() if c.kind == KILL and not fails)
+        self._good_folders = {states.digests[n] for n, fails in failed.items() if not fails}
+        self._by_key: dict[object, FailureGroup] = {}
+        self._by_window: dict[int, FailureGroup] = {}
+        self._by_point: dict[int, FailureGroup] = {}
+        self._by_lost_name: dict[int, FailureGroup] = {}
+        self._failed_kills: set[int] = set()
+        by_state: dict[int, FailureGroup] = {}
+        for crash in sorted(filter(checked.get, checked), key=_simplicity):
+            if (number := states.numbers[crash]) not in by_state:
+                by_state[number] = self._explain(crash)
+                by_state[number].states.append(number)
+            self._by_point.setdefault(crash.point, by_state[number])
+            if crash.kind == KILL:
+                self._failed_kills.add(crash.point)
+                self._by_window.setdefault(bisect_right(self._good_kills, crash), by_state[number])
+        self.groups = sorted(dict.fromkeys(by_state.values()), key=lambda group: group.operation)
+
+    def _explain(self, crash: Crash) -> FailureGroup:
+        if crash.kind == KILL:  # all kills between two harmless ones have one cause
+            window = bisect_right(self._good_kills, crash)
+            return self._by_window.get(window) or self._explain_kill(crash, window)
+        if crash.point in self._failed_kills or (
+            crash.point in self._by_point and not crash.lost_from
+        ):
+            return self._by_point[crash.point]
+        if crash.node:
+            return self._explain_data(crash)
+        if not crash.lost_from:
+            known = [group for group in self._by_key.values() if group.crash.kind != KILL]
+            return known[0] if known else self._group("not-synced", crash.point, crash)
+        for number, group in self._by_lost_name.items():
+            if crash.lost_from <= number <= crash.point:
+                return group
+        group = self._group("folder-not-synced", crash.lost_from, crash)
+        return self._by_lost_name.setdefault(crash.lost_from, group)
+
+    def _explain_kill(self, crash: Crash, window: int) -> FailureGroup:
+        point, operations = crash.point, self._operations
+        if not point or (window and self._good_kills[window - 1].point == point):
+            return self._group("reported-early", min(point + 1, len(operations)), crash)
+        operation = operations[point]
+        end = self._good_kills[window].point if window < len(self._good_kills) else len(operations)
+        later = [operations[n].verb for n in self._on_node[operation.node] if point < n <= end]
+        is_written = any(verb in WRITES for verb in later)
+        if operation.verb == "truncate" and is_written:
+            return self._group("overwritten-in-place", point, crash, operation.node)
+        if operation.verb in ("create", "mkdir") and {"remove", "rename"} & set(later):
+            return self._group("left-behind", point, crash)
+        if operation.verb in ("create", "rename") and is_written:
+            return self._group("incomplete-file", point, crash, operation.node)
+        if operation.verb in WRITES and (self._repeats or is_written):
+            cause = "repeated-work" if self._repeats else "partial-update"
+            return self._group(cause, point, crash, operation.node)
+        if operation.verb in ("remove", "rename"):
+            for other in map(operations.__getitem__, range(point + 1, end + 1)):
+                path = other.new_path or other.path
+                if other.verb not in ("remove", "sync") and f"{operation.path}/".startswith(
+                    f"{path}/"
+                ):
+                    return self._group("removed-first", point, crash, path=path)
+        return self._group("not-atomic", point, crash)
+
+    def _explain_data(self, crash: Crash) -> FailureGroup:
+        cause, culprit = "torn-write" if crash.kind == TORN else "data-not-synced", crash.lost_from
+        if self._states.digests[self._states.numbers[crash]] in self._good_folders:
+            cause = "reported-before-sync"
+        for number in self._on_node[crash.node]:
+            verb = self._operations[number].verb
+            if crash.lost_from <= number <= crash.point and verb in ("rename", "link"):
+                cause, culprit = f"{verb.removesuffix('e')}ed-before-sync", number
+        return self._group(cause, culprit, crash, crash.node)
+
+    def _group(
+        self, cause: str, number: int, crash: Crash, node: int = 0, path: str = ""
+    ) -> FailureGroup:
+        """Return the group of a cause at this line or in this file. All faults in the data of one
+        `node` count as one cause."""
+        operation = self._operations[number]
+        path = path or operation.new_path or operation.path or "."
+        family = "data" if node else cause
+        keys: list[object] = [(family, site_of(operation)), (family, pattern_of(path))]
+        keys += [node] if node else []
+        group = next(filter(None, map(self._by_key.get, keys)), None)
+        group = group or FailureGroup(cause, number, path, crash)
+        self._by_key |= dict.fromkeys(keys, group)
+        return group
+
+
+def _simplicity(crash: Crash) -> tuple[bool, bool, bool, int]:
+    return crash.kind != KILL, not crash.lost_from, crash.kind == TORN, crash.point

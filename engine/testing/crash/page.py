@@ -1,0 +1,80 @@
+"""A crash test as one HTML page with its timeline. It has no script and loads nothing."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from engine.static_files import read_static
+from engine.testing.crash.report import CrashFinding, CrashReport, crash_text, source_text
+from engine.testing.crash.settings import KINDS
+from engine.testing.crash.tree import counted
+from engine.web.job_page import STYLE, escape_text, page_head
+
+HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine crash">\n'
+"""Beginning of every page, by which an earlier one is recognised."""
+COLORS = {"ok": "good", "failed": "bad", "undecided": "care"}
+PRINTED_BYTES = 300
+
+
+def render_page(report: CrashReport, command: str) -> bytes:
+    title, style = escape_text(command), STYLE + read_static("testing/crash", "timeline.css")
+    notes = "".join(f'<p class="note">{escape_text(note)}</p>' for note in report.notes)
+    findings = "".join(_finding(report, finding) for finding in report.findings)
+    headings = "".join(f"<th>{name}</th>" for name in ("", "operation", *KINDS))
+    timeline = (
+        '<h2>Timeline</h2><p class="note">Each box is a state after that operation, with its '
+        "number for --replay. Filled ones failed. Point at a box to see what was lost.</p>"
+        f'<div class="card figures"><table><thead><tr>{headings}</tr></thead>'
+        f"<tbody>{''.join(_rows(report))}</tbody></table></div>"
+    )
+    return (
+        f"{page_head(HEAD, title, style, saved=True)}"
+        f"<h1>{title} <span>· engine crash</span></h1>\n<main>\n"
+        f'<div id="verdict"><p class="{COLORS[report.verdict]}">{report.verdict.title()}</p>'
+        f"<p>{escape_text(report.summary)}</p>{_output(report.output)}{notes}</div>\n"
+        f'<section id="errors">{findings}</section>\n'
+        f'<section id="timeline">{timeline if report.crashes else ""}</section>\n'
+        "</main>\n</body>\n</html>\n"
+    ).encode()
+
+
+def _output(text: str) -> str:
+    return f"<pre>{escape_text(text)}</pre>" if text else ""
+
+
+def _finding(report: CrashReport, finding: CrashFinding) -> str:
+    lines = (
+        f"<dt>{label}</dt><dd>{escape_text(text)}</dd>" for label, text in report.details(finding)
+    )
+    whole = f"<details><summary>Output</summary>{_output(finding.output)}</details>"
+    return (
+        f'<div class="card"><h2><a href="#operation-{finding.group.operation}">'
+        f"{escape_text(finding.explanation)}</a></h2><dl>{''.join(lines)}</dl>"
+        f"{whole if finding.output else ''}</div>"
+    )
+
+
+def _rows(report: CrashReport) -> Iterator[str]:
+    """Yield a row for each operation that was tried or blamed, with what was printed after it."""
+    boxes: defaultdict[int, dict[int, tuple[str, str]]] = defaultdict(dict)
+    for crash, (number, failed) in report.crashes.items():
+        result = "fails" if failed else "passes"
+        box = f'<b class="{result}" title="{result}: {escape_text(crash_text(crash))}">{number}</b>'
+        boxes[crash.point].setdefault(number, (crash.kind, box))
+    culprits, previous = {finding.group.operation for finding in report.findings}, -1
+    marks = [(0, 0), *(operation.printed for operation in report.operations), (None, None)]
+    for point in sorted(boxes.keys() | culprits):
+        if skipped := point - previous - 1:
+            yield f'<tr><td colspan="5">{counted(skipped, "operation")} not tried</td></tr>'
+        text, previous = "start", point
+        if point:
+            operation = report.operations[point - 1]
+            source = escape_text(source_text(operation.source))
+            text = f"{escape_text(str(operation))}<small>{source}</small>"
+        for data, start, end in zip(report.printed, marks[point], marks[point + 1], strict=True):
+            text += _output(data[start:end][-PRINTED_BYTES:].decode(errors="replace"))
+        cells = [" ".join(box for of, box in boxes[point].values() if of == kind) for kind in KINDS]
+        style = ' class="culprit"' * (point in culprits)
+        row = "".join(f"<td>{cell}</td>" for cell in (point, text, *cells))
+        yield f'<tr id="operation-{point}"{style}>{row}</tr>\n'

@@ -1,0 +1,383 @@
+"""Records what a traced program does to a folder.
+
+The arguments of a call only say where to look. What is recorded is the difference that the call
+made there, so failed calls, short writes and a thread that dies in a call need no special rules.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import stat
+from collections import Counter
+from contextlib import suppress
+
+from engine.storage.files import read_at
+from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
+from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
+from engine.testing.crash.folders import attributes_of, contents_of, inode_of, read_tree
+from engine.testing.crash.isolation import MountBorder, real_name
+from engine.testing.crash.sources import PrintedOutput, Stacks
+from engine.testing.crash.system_calls import CALLS
+from engine.testing.crash.tracer import EXECUTE, EXECUTE_BESIDE_OTHERS, Observation, StoppedCall
+from engine.testing.crash.tree import (
+    ATTRIBUTES,
+    BYTES_MAX,
+    NEW,
+    ROOT,
+    FileOperation,
+    Step,
+    Tree,
+    Undecided,
+    differences,
+)
+
+OPERATIONS_MAX = 200_000
+RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE = 6, 16, 4, 1
+
+
+def _stat(path: str, *, follow: bool = True) -> os.stat_result | None:
+    try:
+        return os.stat(path, follow_symlinks=follow)
+    except OSError:
+        return None
+
+
+class Recorder(MountBorder):
+    """Observer that records the operations on `folder`, a real path with the contents of `tree`.
+
+    It may serve several runs. It handles SIGIO for its process. All methods raise Undecided if the
+    recording cannot be right.
+    """
+
+    verbs = frozenset(call.verb for call in CALLS.values()) - {"look", "own"}
+
+    def __init__(
+        self,
+        folder: str,
+        tree: Tree,
+        copy: str = "",
+        output: PrintedOutput | None = None,
+        stacks: Stacks | None = None,
+    ) -> None:
+        super().__init__(folder, copy)
+        self._tree, self._output, self._stacks = tree.copy(), output, stacks
+        self.operations: list[FileOperation] = []
+        self.written_outside: set[str] = set()
+        self.uses_async_io = False
+        self._nodes = {inode_of(os.lstat(f"{folder}/{path}")): node for path, node in tree.walk()}
+        self._inodes = {node: inode for inode, node in self._nodes.items()}
+        self._links = Counter(node for _, node in tree.walk())
+        self._names = {
+            node: (parent, name)
+            for parent, entries in tree.entries.items()
+            for name, node in entries.items()
+        }
+        self._unsynced: dict[tuple[int, int], int] = {}
+        """The first unsynced offset of files outside, which may yet be moved into the folder."""
+        self._mapped: dict[int, int] = {}
+        """A descriptor for each node that may have a writable mapping."""
+        self._printed_when_compared = 0, 0
+        self._steps: list[Step] = []
+        self._bytes = 0
+        signal.signal(signal.SIGIO, lambda *_: None)
+
+    def finish(self) -> list[FileOperation]:
+        """Check the recording against the folder after a run, and return all operations."""
+        self._compare_mappings()
+        found = read_tree(self.folder, 3 * BYTES_MAX).state()
+        for path, phrase in differences(self._tree.state(), found).items():
+            raise self._mismatch(f"{path or '.'} {phrase}")
+        return self.operations
+
+    def idle(self) -> None:
+        self._printed()
+
+    def is_independent(self, call: StoppedCall) -> bool:
+        stats = _stat(call.path()) if call.verb == "write" else None
+        return stats is not None and not stat.S_ISREG(stats.st_mode)
+
+    def observe(self, call: StoppedCall) -> Observation:
+        if call.verb in ("signal", "async"):
+            self.uses_async_io |= call.verb == "async"
+            return
+        first = len(self.operations)
+        self._compare_mappings()
+        before_call = len(self.operations)
+        if call.verb in ("rename", "link", "create", "mkdir", "remove"):
+            yield from self._change_names(call, call.verb, call.path())
+        elif call.verb == "sync":
+            yield from self._sync(call)
+        elif stats := _stat(path := call.path()):
+            yield from self._change_node(call, path, stats)
+        elif call.verb == "open" and call.number("flags", os.O_CREAT) & os.O_CREAT:
+            path = os.path.realpath(path) if os.path.islink(path) else path
+            yield from self._change_names(call, "create", path)
+        if self._stacks and (end := len(self.operations)) > before_call:
+            source = yield from self._stacks.source_of(call)
+            for index in range(first, end):
+                self.operations[index] = self.operations[index]._replace(source=source)
+
+    # --- contents --------------------------------------------------------------------------------
+
+    def _change_node(self, call: StoppedCall, path: str, stats: os.stat_result) -> Observation:
+        node, verb = self._nodes.get(inode_of(stats), 0), call.verb
+        if verb in ("chmod", "chown", "touch"):
+            if node:
+                printed, real_path = self._printed(), os.path.realpath(path)
+                yield EXECUTE
+                after = _stat(path) or _stat(real_path) or stats
+                if attributes_of(after) != attributes_of(stats):
+                    self._add((ATTRIBUTES, node, attributes_of(after)))
+                self._commit(verb, node, printed)
+            return
+        is_plain_open = verb == "open" and not call.number("flags", os.O_TRUNC) & os.O_TRUNC
+        if is_plain_open or not stat.S_ISREG(stats.st_mode):
+            return
+        if verb == "map" and call.position_and_flags()[1] & os.O_ACCMODE != os.O_RDWR:
+            return
+        offset, syncs = _write_target(call, stats.st_size) if verb == "write" else (0, False)
+        if not node:
+            inode = inode_of(stats)
+            if syncs:
+                self._unsynced.pop(inode, None)
+            elif verb in ("write", "map", "clone"):
+                if inode not in self._unsynced:
+                    self.written_outside.add(os.path.realpath(path))
+                self._unsynced[inode] = min(offset, self._unsynced.get(inode, offset))
+            return
+        if stats.st_size != len(self._tree.contents[node]):
+            raise self._mismatch(f"{self._path(node)} has another size")
+        fd, printed = _open(path), self._printed()
+        try:
+            if verb == "map":
+                if node not in self._mapped:
+                    self._mapped[node], self._printed_when_compared = os.dup(fd), printed
+                return
+            result = yield EXECUTE_BESIDE_OTHERS if call.name == "splice" else EXECUTE
+            punches = verb == "allocate" and call.number("flags") & ~FALLOC_KEEP_SIZE
+            if result is None or punches or verb == "clone":
+                self._compare(node, fd)
+            elif verb != "write":
+                self._resize(node, os.fstat(fd).st_size)
+            elif result > 0:
+                self._count_bytes(result + max(0, offset - stats.st_size))
+                self._add((WRITE, node, (offset, read_at(fd, result, offset))))
+            if self._steps:
+                self._add((ATTRIBUTES, node, attributes_of(os.fstat(fd))))
+        finally:
+            os.close(fd)
+        self._commit("truncate" if verb == "open" else verb, node, printed)
+        if syncs and (result or 0) > 0:
+            self._add((SYNC, node, None))
+            self._commit("sync", node, self._printed())
+
+    def _resize(self, node: int, size: int) -> None:
+        if growth := size - len(self._tree.contents[node]):
+            self._count_bytes(max(0, growth))
+            self._add((CUT, node, size))
+
+    def _compare(self, node: int, fd: int) -> None:
+        """Record the pages of a file that differ from the tree as written."""
+        size = os.fstat(fd).st_size
+        if size < len(self._tree.contents[node]):
+            self._resize(node, size)
+        for start in range(0, size, 1 << 18):
+            chunk = os.pread(fd, 1 << 18, start)
+            if not self._tree.contents[node].startswith(chunk, start):
+                for offset in range(0, len(chunk), PAGE_BYTES):
+                    page = chunk[offset : offset + PAGE_BYTES]
+                    if not self._tree.contents[node].startswith(page, start + offset):
+                        self._count_bytes(len(page))
+                        self._add((WRITE, node, (start + offset, page)))
+
+    def _compare_mappings(self) -> None:
+        """Record all that was stored into mappings since the last call as one operation."""
+        if not self._mapped:
+            return
+        printed = self._printed()
+        for node, fd in list(self._mapped.items()):
+            has_writers = _has_writers(fd)
+            self._compare(node, fd)
+            if not has_writers:
+                os.close(self._mapped.pop(node))
+        if self._steps:
+            self._commit("store into", self._steps[0][1], self._printed_when_compared)
+        self._printed_when_compared = printed
+
+    def _sync(self, call: StoppedCall) -> Observation:
+        inode = None
+        if call.name != "sync":
+            if not (stats := _stat(_mapped_path(call) if call.name == "msync" else call.path())):
+                return
+            if call.name != "syncfs":
+                inode = inode_of(stats)
+            elif stats.st_dev != os.stat(self.folder).st_dev:
+                return
+        if (yield EXECUTE) != 0:
+            return
+        if inode is None:
+            self._unsynced.clear()
+        elif inode not in self._nodes:
+            self._unsynced.pop(inode, None)
+            return
+        node = self._nodes[inode] if inode else 0
+        self._add((SYNC, node, None))
+        self._commit("sync" if node else "sync all of", node or ROOT, self._printed())
+
+    # --- names -----------------------------------------------------------------------------------
+
+    def _change_names(self, call: StoppedCall, verb: str, path: str) -> Observation:
+        paths = [real_name(path)]
+        if verb in ("rename", "link"):
+            paths.append(real_name(call.path("new_")))
+        if self.folder in paths and (
+            verb == "rename" or (verb == "remove" and not self._tree.entries[ROOT])
+        ):
+            raise Undecided(
+                f"the program removes or replaces {self.folder} itself: test the folder above it"
+            )
+        places = []
+        for one in dict.fromkeys(paths):
+            parent, name = os.path.split(one)
+            folder = self._nodes.get(inode_of(stats), 0) if (stats := _stat(parent)) else 0
+            if folder in self._tree.entries:
+                old, stats = self._tree.entries[folder].get(name, 0), _stat(one, follow=False)
+                if old != (self._nodes.get(inode_of(stats)) if stats else 0):
+                    raise self._mismatch(f"{self._relative(one)} was created or removed")
+                places.append((folder, name, old, one))
+        if not places:
+            return
+        printed = self._printed()
+        yield from self.execute(call)
+        bindings = [
+            (folder, name, old, new)
+            for folder, name, old, one in places
+            if (new := self._adopt(one, (folder, name))) != old
+        ]
+        if not bindings:
+            return
+        self._links.update(new for *_, new in bindings)
+        for _, _, old, _ in bindings:
+            if old:
+                self._forget(old)
+        node, kind = bindings[-1][3] or bindings[-1][2], RENAME if len(bindings) == 2 else LINK
+        if kind == LINK and node in self._tree.entries:
+            kind = MKDIR if bindings[0][3] else RMDIR
+        self._add((kind, node, bindings))
+        self._commit(verb, node, printed, *map(self._relative, paths))
+
+    def _adopt(self, path: str, name: tuple[int, str]) -> int:
+        """Return the node at a path, or 0. One that is new to the folder is added to the tree."""
+        if not (stats := _stat(path, follow=False)):
+            return 0
+        if (inode := inode_of(stats)) not in self._nodes:
+            node = self._nodes[inode] = len(self._tree.attributes) + 1
+            self._inodes[node] = inode
+            self._add((ATTRIBUTES, node, attributes_of(stats)))
+            if stat.S_ISDIR(stats.st_mode):
+                names = sorted(os.listdir(path))
+                entries = {one: self._adopt(f"{path}/{one}", (node, one)) for one in names}
+                self._links.update(entries.values())
+                self._add((NEW, node, entries))
+            else:
+                self._count_bytes(stats.st_size)
+                data = contents_of(path, stats.st_mode)
+                synced = self._unsynced.pop(inode, len(data))
+                synced = synced if self._tree.is_file(node) else len(data)
+                self._add((NEW, node, data[:synced]))
+                if synced < len(data):
+                    self._add((WRITE, node, (synced, data[synced:])))
+        self._names[self._nodes[inode]] = name
+        return self._nodes[inode]
+
+    def _forget(self, node: int) -> None:
+        """Count a name less. A node without one is unknown from now on, since a new file may get
+        its inode."""
+        self._links[node] -= 1
+        if not self._links[node]:
+            del self._nodes[self._inodes.pop(node)]
+            for child in self._tree.entries.get(node, {}).values():  # it was moved out
+                self._forget(child)
+
+    # --- the recording ---------------------------------------------------------------------------
+
+    def _add(self, step: Step) -> None:
+        self._tree.apply(step)
+        self._steps.append(step)
+
+    def _commit(
+        self, verb: str, node: int, printed: tuple[int, int], path: str = "", new_path: str = ""
+    ) -> None:
+        """Make one operation of the steps since the last one, if there are any."""
+        if not self._steps:
+            return
+        if len(self.operations) == OPERATIONS_MAX:
+            raise Undecided(
+                f"the program made over {OPERATIONS_MAX:,} operations: give it less work"
+            )
+        steps, self._steps, path = self._steps, [], path or self._path(node)
+        self.operations.append(FileOperation(verb, node, path, new_path, steps, printed))
+
+    def _count_bytes(self, size: int) -> None:
+        self._bytes += size
+        if self._bytes > BYTES_MAX:
+            raise Undecided(f"the program wrote more than {BYTES_MAX >> 30} GiB: give it less work")
+
+    def _printed(self) -> tuple[int, int]:
+        return self._output.read() if self._output else (0, 0)
+
+    def _path(self, node: int) -> str:
+        """Return the latest name of a node."""
+        names: dict[int, str] = {}
+        while node != ROOT and node not in names:
+            names[node], node = self._names[node][::-1]
+        return "/".join(reversed(names.values()))
+
+    def _relative(self, path: str) -> str:
+        is_unnamed = path.startswith("/proc/")
+        return "an unnamed file" if is_unnamed else path.removeprefix(f"{self.folder}/")
+
+    def _mismatch(self, difference: str) -> Undecided:
+        reason = "it was changed in a way that is not recorded, or by a process that is not traced"
+        if self.uses_async_io:
+            reason = "the program uses io_uring or Linux's AIO, so switch that off for the test"
+        return Undecided(f"the folder differs from the recording ({difference}): {reason}")
+
+
+def _open(path: str) -> int:
+    try:
+        return os.open(path, os.O_RDONLY)
+    except FileNotFoundError:
+        raise ProcessLookupError from None
+
+
+def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:
+    """Return the offset of a write to a file of this size, and whether the write syncs."""
+    position, open_flags = call.position_and_flags()
+    offset, flags = call.number("offset", -1), call.number("flags")
+    if open_flags & os.O_APPEND or flags & RWF_APPEND:
+        offset = size
+    return position if offset < 0 else offset, bool(open_flags & os.O_DSYNC or flags & RWF_SYNCS)
+
+
+def _mapped_path(call: StoppedCall) -> str:
+    """Return the path of the file that `msync` waits for, or ""."""
+    if call.number("flags") & MS_SYNC:
+        with suppress(FileNotFoundError), open(f"{call.proc}/maps", "rb") as lines:
+            for line in lines:
+                addresses, *_, path = line[:-1].split(maxsplit=5)
+                if call.number("address") < int(addresses.partition(b"-")[2], 16):
+                    return os.fsdecode(path)
+    return ""
+
+
+def _has_writers(fd: int) -> bool:
+    """Return whether a file may be open or mapped for writing, which rules out a read lease."""
+    try:
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError:
+        return True
+    return False

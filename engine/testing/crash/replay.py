@@ -1,0 +1,109 @@
+"""The folder after any operation of a recording, and after a power loss at that point."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+
+from engine.testing.chaos.power_loss.journal import CUT, DONE, SYNC, WRITE, Durability, JournalEntry
+from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan, RestoreTotals, restore
+from engine.testing.crash.tree import (
+    ATTRIBUTES,
+    NEW,
+    Binding,
+    FileOperation,
+    State,
+    Step,
+    Tree,
+    bind,
+    resize,
+    write_into,
+)
+
+ALL_LOST = LossPlan(0, None)
+
+
+class Replay:
+    """Applies operations to a copy of a tree, and enters them into a power-loss journal, in which
+    the offset of a change is the number of its operation, from 1."""
+
+    def __init__(self, tree: Tree, operations: Sequence[FileOperation]) -> None:
+        self.tree, self._operations = tree.copy(), operations
+        self.point = 0
+        """The number of operations that were applied."""
+        self.unsynced_data: dict[int, list[FileChange]] = {}
+        self.unsynced_names: list[int] = []
+        """The numbers of the operations whose changes of names are not durable."""
+        self._model, self._old_data = Durability(), bytearray()
+        self._bindings: dict[int, Sequence[Binding]] = {}
+
+    def advance(self, point: int) -> None:
+        """Apply all operations up to the one with this number."""
+        for operation in self._operations[self.point : point]:
+            self.point += 1
+            for step in operation.steps:
+                if step[0] not in (NEW, ATTRIBUTES):
+                    self._model.add(self._journal_entry(step))
+                self.tree.apply(step)
+        model = self._model
+        model.find_durable_names()
+        model.names = [name for name in model.names if not name.kept]
+        self.unsynced_names = [name.entry.journal_offset for name in model.names]
+        for inode, changes in list(model.changes.items()):
+            if not changes or changes[-1].kept:
+                del model.changes[inode]
+            elif changes[0].kept:
+                changes[:] = [change for change in changes if not change.kept]
+        self.unsynced_data = {node: changes for (node, _), changes in model.changes.items()}
+
+    def _journal_entry(self, step: Step) -> JournalEntry:
+        kind, node, detail = step
+        entry = partial(JournalEntry, self.point, kind, DONE, node)
+        if kind == SYNC:
+            return entry(old_size=node in self.tree.entries)
+        if kind not in (WRITE, CUT):
+            self._bindings[self.point] = detail
+            return entry(detail[0][0], detail[-1][0])
+        contents, start = self.tree.contents[node], len(self._old_data)
+        offset = detail if kind == CUT else detail[0]
+        length = max(0, len(contents) - offset) if kind == CUT else len(detail[1])
+        self._old_data += contents[offset : offset + length]
+        old_data = start, len(self._old_data) - start
+        return entry(0, 0, offset, length, len(contents), old_data, "", "", "")
+
+    def state(
+        self, lost_names: int = 0, plan_of: Callable[[int], LossPlan | None] = lambda _: None
+    ) -> State:
+        """Return the folder without the last `lost_names` unsynced changes of names, and with the
+        loss that `plan_of` gives for each node. The default is the state after a kill."""
+        tree, older = self.tree, dict[int, dict[str, int]]()
+        for number in self.unsynced_names[: -lost_names - 1 : -1]:
+            for folder, name, old, _ in self._bindings[number]:
+                if folder not in older:
+                    older[folder] = dict(tree.entries[folder])
+                bind(older[folder], name, old)
+        state, contents = State(), dict[int, bytes]()
+        for path, node in tree.walk(older):
+            if node not in contents:
+                plan = plan_of(node) if node in self.unsynced_data else None
+                contents[node] = self.after_loss(node, plan) if plan else tree.frozen(node)
+            state[path] = node, tree.attributes[node], contents[node]
+        return state
+
+    def lost_state(self) -> State:
+        """Return the folder without all that was not synced."""
+        return self.state(len(self.unsynced_names), lambda _: ALL_LOST)
+
+    def torn_state(self, rng: Random) -> State:
+        """Return the folder with a random size of each file, and version of each sector."""
+        lost_names = rng.choice((0, rng.randint(0, len(self.unsynced_names))))
+        seed = rng.getrandbits(32)  # the order of random names must not matter
+        return self.state(lost_names, lambda node: LossPlan(0, Random(seed + node)))
+
+    def after_loss(self, node: int, plan: LossPlan) -> bytes:
+        data, changes = bytearray(self.tree.contents[node]), self.unsynced_data[node]
+        with memoryview(self._old_data) as journal:
+            write = partial(write_into, data)
+            resize(data, restore(write, len(data), changes, plan, journal, RestoreTotals()))
+        return bytes(data)

@@ -1,0 +1,139 @@
+"""The result of a crash test, as text and as JSON."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from engine.record import Record
+from engine.terminal import printable
+from engine.testing.crash.crash_states import Crash
+from engine.testing.crash.findings import CAUSES, FailureGroup
+from engine.testing.crash.settings import KILL, CrashSettings
+from engine.testing.crash.tree import FileOperation, Source
+
+LINES_SHOWN, LINE_LENGTH = 4, 300
+
+
+class CrashFinding(Record):
+    """A group of failed states, with the result of its example and the folder that keeps that."""
+
+    group: FailureGroup
+    problem: str
+    output: str
+    kept: str
+
+    @property
+    def explanation(self) -> str:
+        return CAUSES[self.group.cause][0].format(path=self.group.path)
+
+    @property
+    def cure(self) -> str:
+        return CAUSES[self.group.cause][1]
+
+
+def crash_text(crash: Crash) -> str:
+    when = f"after operation {crash.point}" if crash.point else "before the first operation"
+    return f"kill {when}" if crash.kind == KILL else f"power loss {when}: {crash.effect}"
+
+
+def source_text(source: Source) -> str:
+    return str(source).removeprefix(f"{os.getcwd()}/")
+
+
+def _last_lines(output: str) -> list[str]:
+    """Return the end of an output; of Python's traceback only the exception."""
+    _, is_traceback, rest = output.rpartition("Traceback (most recent call last):\n")
+    lines = [line[:LINE_LENGTH] for line in rest.splitlines() if line.strip()]
+    if not is_traceback:
+        return lines[-LINES_SHOWN:]
+    start = next((i for i, line in enumerate(lines) if not line.startswith(" ")), 0)
+    if lines[start:] == ["AssertionError"]:  # only its place says anything
+        return [line.strip() for line in lines if line.strip(" ^~")][-3:]
+    return lines[start : start + LINES_SHOWN]
+
+
+class CrashReport:
+    """The `verdict` is ok, failed or undecided, and `summary` says why."""
+
+    def __init__(self, settings: CrashSettings) -> None:
+        self.settings = settings
+        self.verdict, self.summary = "undecided", ""
+        self.output = ""
+        """The end of the output of the run that the summary is about."""
+        self.findings: list[CrashFinding] = []
+        self.notes: list[str] = []
+        self.operations: Sequence[FileOperation] = ()
+        self.printed = b"", b""
+        self.crashes: dict[Crash, tuple[int, bool]] = {}
+        """The number of the state of each tried crash, and whether it failed."""
+        self.states = self.failed_states = self.workers = 0
+        self.is_sample = False
+        self.kept = ""
+        """The folder with a replayed state."""
+        self.seconds = self.check_seconds = 0.0
+
+    def printed_before(self, crash: Crash) -> list[bytes]:
+        return [data[:size] for data, size in zip(self.printed, crash.printed, strict=True)]
+
+    def details(self, finding: CrashFinding) -> list[tuple[str, str]]:
+        """Return the labelled lines that describe a finding."""
+        group = finding.group
+        operation = self.operations[group.operation - 1]
+        stdout, stderr = self.printed_before(group.crash)
+        last_line = (stdout or stderr).rstrip().rpartition(b"\n")[2].decode(errors="replace")
+        return [
+            ("at", source_text(operation.source)),
+            ("", f"operation {group.operation}: {operation}"),
+            ("crash", crash_text(group.crash)),
+            *([("printed", last_line[:LINE_LENGTH])] if last_line else []),
+            ("result", finding.problem),
+            *(("", line) for line in _last_lines(finding.output)),
+            ("cure", finding.cure),
+            ("state", finding.kept or f"add --replay {group.states[0]} to get it in a folder"),
+        ]
+
+    def text(self) -> str:
+        lines: list[str] = []
+        for finding in self.findings:
+            lines += ["", finding.explanation] if lines else [finding.explanation]
+            lines += [f"  {label:<8}{text}" for label, text in self.details(finding)]
+        lines += [f"  {line}" for line in _last_lines(self.output)]
+        lines += [f"note: {note}" for note in self.notes]
+        return "\n".join(map(printable, [*lines, f"{self.verdict}: {self.summary}"]))
+
+    def to_json(self) -> dict[str, object]:
+        return {
+            "verdict": self.verdict,
+            "summary": self.summary,
+            "output": self.output,
+            "notes": self.notes,
+            "seed": self.settings.seed,
+            "operations": len(self.operations),
+            "states": self.states,
+            "failed_states": self.failed_states,
+            "sampled": self.is_sample,
+            "workers": self.workers,
+            "seconds": round(self.seconds, 3),
+            "check_seconds": round(self.check_seconds, 3),
+            "kept": self.kept or None,
+            "findings": [*map(self._finding_json, self.findings)],
+            "error": None if self.verdict == "ok" else self.summary,
+        }
+
+    def _finding_json(self, finding: CrashFinding) -> dict[str, object]:
+        group, crash = finding.group, finding.group.crash
+        operation = self.operations[group.operation - 1]
+        return {
+            "cause": group.cause,
+            "explanation": finding.explanation,
+            "cure": finding.cure,
+            "path": group.path,
+            "operation": {"number": group.operation, "text": str(operation)},
+            "source": operation.source._asdict(),
+            "crash": {"kind": crash.kind, "after": crash.point, "effect": crash.effect},
+            "result": finding.problem,
+            "output": finding.output,
+            "states": group.states,
+            "kept": finding.kept or None,
+        }

@@ -1,0 +1,315 @@
+"""A process that runs the program or its check on a copy of the user's folder.
+
+Its owner sends [method of `Sandbox`, argument, …] in msgpack, and gets [result, error].
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import stat
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.errors import EngineError
+from engine.record import Record
+from engine.testing.chaos.keeper_process import adopt_orphans, exit_after, kill_descendants
+from engine.testing.crash.folders import FolderWriter, is_within, read_tree
+from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
+from engine.testing.crash.python_site import sitecustomize
+from engine.testing.crash.recorder import Recorder
+from engine.testing.crash.settings import STREAM_VARIABLES, CrashSettings, Runnable
+from engine.testing.crash.sources import PrintedOutput, Stacks
+from engine.testing.crash.tracer import (
+    WAKE_SIGNALS,
+    Observation,
+    StoppedCall,
+    Tracer,
+    wait_for_children,
+)
+from engine.testing.crash.tree import BYTES_MAX, State, Tree, differences, digest
+
+GRACE_SECONDS = 10.0
+"""Time for which the program's other processes may go on after its first one."""
+OUTPUT_BYTES = 4096
+IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
+
+
+class MessageChannel:
+    """Messages over a stream socket. Records and lists arrive as tuples."""
+
+    def __init__(self, stream: socket.socket) -> None:
+        self.stream = stream
+        self._unpacker = msgpack.Unpacker(
+            use_list=False, max_buffer_size=2**32 - 1, unicode_errors="surrogateescape"
+        )
+
+    def send(self, *message: object) -> None:
+        self.stream.sendall(msgpack.packb(message, unicode_errors="surrogateescape"))
+
+    def receive(self) -> Any:
+        """Return the next message, or None at the end."""
+        while (message := next(self._unpacker, None)) is None and (
+            data := self.stream.recv(1 << 16)
+        ):
+            self._unpacker.feed(data)
+        return message
+
+
+class CheckOutcome(Record):
+    """The result of a check, or of another run of the program, in one state."""
+
+    exit_code: int | None
+    """None after the timeout."""
+    output: str
+    seconds: float
+    difference: str = ""
+    """The first difference from the undisturbed run."""
+    folder_digest: int = 0
+    leftover: str = ""
+    """A temporary file of the crashed run that the next one has not removed."""
+
+    @property
+    def has_failed(self) -> bool:
+        return self.exit_code != 0 or bool(self.difference)
+
+
+class RecordedRun(Record):
+    outcome: CheckOutcome
+    operations: Sequence[Any]
+    printed: tuple[bytes, bytes]
+    crosses_border: bool
+    notes: Sequence[str]
+
+
+def descriptors_within(folder: str) -> dict[int, str]:
+    """Return the files of a folder that this process has open."""
+    found = {}
+    for name in os.listdir("/dev/fd"):
+        with suppress(OSError):
+            if is_within(path := os.readlink(f"/dev/fd/{name}"), folder):
+                found[int(name)] = path
+    return found
+
+
+class _LookObserver(MountBorder):
+    """Notices whether a program looks at one of some paths, or lists the folder of one."""
+
+    verbs = MountBorder.verbs | {"open", "look"}
+
+    def __init__(self, folder: str, copy: str, paths: Sequence[str]) -> None:
+        super().__init__(folder, copy)
+        self._paths = {f"{folder}/{path}" for path in paths}
+        self._folders = {os.path.dirname(path) for path in self._paths}
+        self.has_looked = False
+
+    def observe(self, call: StoppedCall) -> Observation:
+        if not self.has_looked:
+            path = real_name(call.path())
+            paths = {path, os.path.realpath(path) if os.path.islink(path) else path}
+            self.has_looked = bool(
+                paths & self._paths or (call.verb == "open" and paths & self._folders)
+            )
+        if call.verb in MountBorder.verbs:
+            yield from self.execute(call)
+
+
+class Sandbox:
+    """The public methods are the requests. In a state, None stands for the contents in `tree`."""
+
+    def __init__(self, settings: CrashSettings, tree: Tree, cwd: str, stdin: int, own: str) -> None:
+        self._settings, self._tree, self._cwd, self._stdin = settings, tree, cwd, stdin
+        self._own, self._folder, self._copy = own, settings.folder, ""
+        self._writer = FolderWriter(own + "/copy")
+        self._initial, self._expected = tree.state(), State()
+        # Output counts when it is printed, and Python's own cache is not under test.
+        self._variables = os.environ | {"PYTHONUNBUFFERED": "1", "PYTHONDONTWRITEBYTECODE": "1"}
+
+    def serve(self) -> None:
+        """Answer the requests on stdin until it is closed."""
+        channel = MessageChannel(socket.socket(fileno=os.dup(0)))
+        adopt_orphans()
+        signal.pthread_sigmask(signal.SIG_BLOCK, WAKE_SIGNALS)
+        for fd in descriptors_within(self._folder):
+            os.set_inheritable(fd, False)
+        with suppress(ConnectionError):
+            while request := channel.receive():
+                try:
+                    reply = getattr(self, request[0])(*request[1:]), ""
+                except EngineError as error:
+                    reply = None, str(error).removesuffix(".")
+                except OSError as error:
+                    reply = None, f"{error.filename or self._own} cannot be used ({error.strerror})"
+                channel.send(*reply)
+
+    def isolate(self) -> bool:
+        """Mount the copy, and return whether the system allows that."""
+        os.makedirs(copy := self._own + "/copy")
+        try:
+            mount_privately(copy, self._folder)
+        except OSError:
+            return False
+        self._copy = copy
+        return True
+
+    def work_in_place(self) -> None:
+        """Use the path of the folder itself, which the keeper has set aside."""
+        os.mkdir(self._own)
+        self._writer = FolderWriter(self._folder)
+
+    def record(self, timeout: float) -> RecordedRun:
+        self._enter(self._initial)
+        output, stacks = PrintedOutput(), Stacks(self._own + "/stacks")
+        recorder = Recorder(self._folder, self._tree, self._copy, output, stacks)
+        tracer, began = Tracer(recorder, timeout, GRACE_SECONDS), time.monotonic()
+        streams, variables = (self._stdin, *output.descriptors), self._variables | stacks.variables
+        code = tracer.run(partial(_become, self._settings.program, variables, streams))
+        output.read()
+        stdout, stderr = map(bytes, output.streams)
+        text = (stderr or stdout)[-OUTPUT_BYTES:].decode(errors="replace")
+        outcome, notes = CheckOutcome(code, text, time.monotonic() - began), []
+        if tracer.has_expired and code is not None:
+            notes.append(f"processes that outlived the program by {GRACE_SECONDS:g} s were killed")
+        outside = sorted(path for path in recorder.written_outside if self._is_users_file(path))
+        if outside:
+            more = f" and {len(outside) - 1:,} more" * (len(outside) > 1)
+            notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
+        if recorder.uses_async_io:
+            notes.append("the program uses io_uring or Linux's AIO, whose syncs are not seen")
+        operations = recorder.finish() if code == 0 else []
+        return RecordedRun(outcome, operations, (stdout, stderr), recorder.was_crossed, notes)
+
+    def expect(self, state: State) -> None:
+        """Take the folder of the undisturbed run."""
+        self._expected = self._without_ignored(self._complete(state))
+
+    def check(
+        self, state: State, printed: Sequence[bytes], timeout: float, traced: bool
+    ) -> CheckOutcome:
+        """Run the check in a state, or else the program. Tracing lets renames cross the mount."""
+        observer = MountBorder(self._folder, self._copy) if traced and self._copy else None
+        outcome = self._run(state, printed, timeout, observer)
+        if self._settings.check:
+            return outcome
+        found = State()
+        with suppress(FileNotFoundError):
+            found = self._without_ignored(read_tree(self._folder, 3 * BYTES_MAX).state())
+        left = (found.keys() & state.keys()) - self._expected.keys() - self._initial.keys()
+        found = {path: item for path, item in found.items() if path not in left}
+        difference = " ".join(min(differences(self._expected, found).items(), default=()))
+        return CheckOutcome(*outcome[:3], difference, digest(found), min(left, default=""))
+
+    def looks_at(
+        self, state: State, printed: Sequence[bytes], timeout: float, paths: Sequence[str]
+    ) -> bool:
+        """Run the check, and return whether it has looked at one of these paths."""
+        observer = _LookObserver(self._folder, self._copy, paths)
+        self._run(state, printed, timeout, observer)
+        return observer.has_looked
+
+    def _run(
+        self, state: State, printed: Sequence[bytes], timeout: float, observer: MountBorder | None
+    ) -> CheckOutcome:
+        self._enter(self._complete(state))
+        variables, stdin, grace = dict(self._variables), os.devnull, GRACE_SECONDS
+        if self._settings.check:
+            for name, data in zip(STREAM_VARIABLES, printed, strict=True):
+                variables[name] = f"{self._own}/{name[-6:].lower()}"
+                with _new_file(variables[name]) as file:
+                    file.write(data)
+            stdin, grace = variables[STREAM_VARIABLES[0]], 0
+        elif stat.S_ISREG(os.fstat(self._stdin).st_mode):
+            stdin = f"/proc/self/fd/{self._stdin}"
+        runnable = self._settings.check or self._settings.program
+        with open(stdin, "rb") as source, _new_file(self._own + "/output") as output:
+            streams, began = (source.fileno(), output.fileno(), output.fileno()), time.monotonic()
+            if observer:
+                start = partial(_become, runnable, variables, streams)
+                code = Tracer(observer, timeout, grace).run(start)
+            else:
+                code = _wait(_spawn(runnable, variables, streams), timeout, grace)
+            seconds = time.monotonic() - began
+            output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
+            return CheckOutcome(code, output.read().decode(errors="replace"), seconds)
+
+    def _enter(self, state: State) -> None:
+        self._writer.write(state)
+        os.chdir(self._cwd)  # by its path, which may lead into the copy
+
+    def _complete(self, state: State) -> State:
+        return {
+            path: (node, attributes, self._tree.frozen(node) if data is None else data)
+            for path, (node, attributes, data) in state.items()
+        }
+
+    def _without_ignored(self, state: State) -> State:
+        return {path: item for path, item in state.items() if not self._settings.ignores(path)}
+
+    def _is_users_file(self, path: str) -> bool:
+        return os.path.isfile(path) and not path.startswith(("/proc/", "/sys/", f"{self._folder}/"))
+
+
+def _new_file(path: str) -> Any:
+    """Replace a file by an empty one. ext4 would write a truncated file to the disk."""
+    with suppress(FileNotFoundError):
+        os.unlink(path)
+    return open(path, "a+b")
+
+
+def _become(runnable: Runnable, variables: dict[str, str], streams: Sequence[int]) -> NoReturn:
+    """Run a command or a function in this forked process."""
+
+    def run() -> None:
+        os.setpgid(0, 0)  # a script may signal its whole group
+        for target, stream in enumerate(streams):
+            os.dup2(stream, target)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if callable(runnable):
+            os.environ.update(variables)
+            sys.stdin, sys.dont_write_bytecode = open(0, errors="replace", closefd=False), True
+            sitecustomize.register()
+            runnable()
+            return
+        for number in IGNORED_BY_PYTHON:
+            signal.signal(number, signal.SIG_DFL)
+        try:
+            os.execvpe(runnable[0], list(runnable), variables)
+        except OSError as error:
+            sys.exit(f"{runnable[0]} cannot be started: {error.strerror}")
+
+    exit_after(run)
+
+
+def _spawn(runnable: Runnable, variables: dict[str, str], streams: Sequence[int]) -> int:
+    if not callable(runnable):
+        with suppress(OSError):  # the slower way reports it
+            return os.posix_spawnp(
+                runnable[0],
+                list(runnable),
+                variables,
+                file_actions=[(os.POSIX_SPAWN_DUP2, fd, to) for to, fd in enumerate(streams)],
+                setpgroup=0,
+                setsigmask=(),
+                setsigdef=IGNORED_BY_PYTHON,
+            )
+    return os.fork() or _become(runnable, variables, streams)
+
+
+def _wait(pid: int, timeout: float, grace: float) -> int | None:
+    """Wait as `Tracer.run` does, for a child that is not traced."""
+    code, deadline = None, time.monotonic() + timeout
+    with suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0] or time.monotonic() < deadline:
+            if ended[0] == pid:
+                code, deadline = os.waitstatus_to_exitcode(ended[1]), time.monotonic() + grace
+            elif not ended[0]:
+                wait_for_children()
+    kill_descendants()
+    return code

@@ -1,0 +1,204 @@
+"""The sandboxes of a test, under a keeper that cleans up however their owner ends.
+
+The keeper is a fork of the owner, so the sandboxes inherit the folder's contents, and functions.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import select
+import signal
+import socket
+import tempfile
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any
+
+from engine.closeable import Closeable
+from engine.errors import RefusedError, UsageError
+from engine.kernels.process import set_title
+from engine.runtime.limits import usable_cores
+from engine.terminal import print_notice
+from engine.testing.chaos.keeper import Keeper
+from engine.testing.chaos.keeper_process import Children, adopt_orphans, exit_after, keep
+from engine.testing.crash.folders import FolderWriter, is_within
+from engine.testing.crash.isolation import aside_path
+from engine.testing.crash.sandbox import MessageChannel, Sandbox
+from engine.testing.crash.settings import CrashSettings
+from engine.testing.crash.tree import Tree, Undecided
+
+Request = tuple[Any, ...]
+
+
+class _SandboxChildren(Children):
+    """The keeper's side."""
+
+    def __init__(self, create: Callable[[str], Sandbox], sockets: str) -> None:
+        super().__init__(sockets)
+        self._create, self._cleanup = create, ExitStack()
+        adopt_orphans()
+
+    def run_sandbox(self, own: str, *streams: int) -> int:
+        self._cleanup.callback(FolderWriter(own).write, {})  # it can remove read-only folders
+        return self._run_function(lambda: self._create(own).serve(), streams)
+
+    def set_aside(self, folder: str) -> None:
+        """Rename the user's folder until the keeper ends."""
+        try:
+            os.rename(folder, aside_path(folder))
+        except OSError as error:
+            raise UsageError(
+                f"This system forbids mount namespaces, and {folder} cannot be renamed instead "
+                f"({error.strerror}): copy it to a new folder, and test that."
+            ) from None
+        self._cleanup.callback(os.rename, aside_path(folder), folder)
+        self._cleanup.callback(FolderWriter(folder).write, {})
+
+    def close(self) -> None:
+        with self._cleanup:
+            running = [pid for pid, code in self._exit_codes.items() if code is None]
+            for pid in running:
+                os.kill(pid, signal.SIGKILL)
+            for pid in running:
+                os.waitpid(pid, 0)
+            super().close()
+
+
+class _ForkedKeeper(Keeper):
+    def __init__(self, create: Callable[[str], Sandbox], parent: str) -> None:
+        owner = os.getpid()
+
+        def serve(channel: int) -> None:
+            os.setsid()
+            gc.freeze()  # the owner's garbage may have finalizers
+            signal.set_wakeup_fd(-1)
+            self._channel.close()
+            os.dup2(channel, 0)
+            os.close(channel)
+            set_title(f"engine: crash test of process {owner}")
+            keep(owner, parent, (), partial(_SandboxChildren, create))
+
+        def launch(channel: int) -> int:
+            with warnings.catch_warnings(action="ignore"):  # about threads, as of pytest-xdist
+                pid = os.fork()
+            return pid or exit_after(partial(serve, channel))
+
+        self._connect(launch)
+
+    def run_sandbox(self, number: int) -> MessageChannel:
+        ours, theirs = socket.socketpair()
+        with theirs:
+            self._start((theirs.fileno(), None, 2), "run_sandbox", f"{self.folder}/{number}")
+        return MessageChannel(ours)
+
+    def _end(self) -> None:
+        with self._channel, suppress(OSError):
+            self._channel.shutdown(socket.SHUT_RDWR)
+            os.waitpid(self.pid, 0)
+
+
+class SandboxPool(Closeable):
+    """Up to `workers` sandboxes, which start when they are needed. Methods raise Undecided."""
+
+    def __init__(self, settings: CrashSettings, tree: Tree) -> None:
+        self.workers = settings.workers or usable_cores()
+        self._channels: list[MessageChannel] = []
+        self._shared: list[Request] = []
+        self._started = 0
+        folder, is_quiet = settings.folder, os.isatty(0) or callable(settings.program)
+        with ExitStack() as self._resources:
+            with open(os.devnull if is_quiet else os.dup(0), "rb") as stdin:
+                create = partial(Sandbox, settings, tree, os.getcwd(), stdin.fileno())
+                self._keeper = self._resources.enter_context(_ForkedKeeper(create, _parent(folder)))
+            if not _call(channel := self._start(), ("isolate",)):
+                self._keeper.request("set_aside", folder)
+                print_notice(
+                    "this system forbids mount namespaces, so checks run one at a time. Do not use "
+                    f"{folder} meanwhile: it is a copy, and yours is {aside_path(folder)}."
+                )
+                self.workers = 1
+                _call(channel := self._start(), ("work_in_place",))
+            self._channels.append(channel)
+            self._resources = self._resources.pop_all()
+
+    def _start(self) -> MessageChannel:
+        self._started += 1
+        channel = self._keeper.run_sandbox(self._started)
+        self._resources.callback(channel.stream.close)
+        return channel
+
+    def call(self, *request: Any) -> Any:
+        """Return the result of a request, while no other one runs."""
+        return _call(self._channels[0], request)
+
+    def share(self, *request: Any) -> None:
+        """Send a request to all sandboxes, also to later ones."""
+        self._shared.append(request)
+        for channel in self._channels:
+            _call(channel, request)
+
+    def results(self, requests: Iterable[tuple[int, Request]]) -> Iterator[tuple[int, Any]]:
+        """Run numbered requests side by side. The next one is made while all sandboxes work."""
+        idle, poll = self._channels[: self.workers], select.poll()
+        busy: dict[int, tuple[int, MessageChannel]] = {}
+
+        def collect() -> tuple[int, Any]:
+            poll.unregister(fd := poll.poll()[0][0])
+            number, channel = busy.pop(fd)
+            idle.append(channel)
+            return number, _result(channel)
+
+        for number, request in requests:
+            if not idle and len(self._channels) < self.workers:
+                idle += self._add()
+            if not idle:
+                yield collect()
+            _send(channel := idle.pop(), request)
+            busy[channel.stream.fileno()] = number, channel
+            poll.register(channel.stream, select.POLLIN)
+        while busy:
+            yield collect()
+
+    def _add(self) -> list[MessageChannel]:
+        if not _call(channel := self._start(), ("isolate",)):  # the limit of namespaces is reached
+            self.workers = len(self._channels)
+            return []
+        for request in self._shared:
+            _call(channel, request)
+        self._channels.append(channel)
+        return [channel]
+
+    def close(self) -> None:
+        self._resources.close()
+
+
+def _send(channel: MessageChannel, request: Request) -> None:
+    with suppress(ConnectionError):  # the missing result shows it
+        channel.send(*request)
+
+
+def _result(channel: MessageChannel) -> Any:
+    reply = None
+    with suppress(ConnectionError):
+        reply = channel.receive()
+    result, error = reply or (None, "a process of the test has ended, perhaps for lack of memory")
+    if error:
+        raise Undecided(error)
+    return result
+
+
+def _call(channel: MessageChannel, request: Request) -> Any:
+    _send(channel, request)
+    return _result(channel)
+
+
+def _parent(folder: str) -> str:
+    """Return the place for copies: on the folder's file system if possible, as renames need."""
+    places = [os.path.realpath(tempfile.gettempdir()), os.path.dirname(folder)]
+    places = [one for one in places if os.access(one, os.W_OK) and not is_within(one, folder)]
+    if not places:
+        raise RefusedError(f"There is no place for copies of {folder}: set TMPDIR outside it.")
+    return min(places, key=lambda place: os.stat(place).st_dev != os.stat(folder).st_dev)

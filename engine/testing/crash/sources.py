@@ -1,0 +1,85 @@
+"""The context of an operation: the line of Python that made it, and the output before it."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+from collections.abc import Generator
+from contextlib import suppress
+from functools import lru_cache
+
+from engine.testing.crash.python_site import sitecustomize
+from engine.testing.crash.python_site.sitecustomize import STACK_FD, STACK_SIGNAL, STACK_VARIABLE
+from engine.testing.crash.tracer import StoppedCall, read_proc
+from engine.testing.crash.tree import Source, Undecided
+
+OUTPUT_BYTES_MAX = 64 << 20
+FRAME = r'(?m)^  File "(.*)", line (\d+) in (.*)$'
+STANDARD_LIBRARY = r"^<frozen |/lib(64)?/python3\.\d+t?/(?!\w+-packages/)"
+INSTALLED = r"/(site|dist)-packages/|/bin/[^/.]+$"
+
+
+class Stacks:
+    """The file to which Python processes write a stack on request."""
+
+    def __init__(self, path: str) -> None:
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+        self._stats = os.fstat(self._fd)
+        folders = os.path.dirname(sitecustomize.__file__), os.environ.get("PYTHONPATH")
+        self.variables = {STACK_VARIABLE: path, "PYTHONPATH": ":".join(filter(None, folders))}
+
+    def source_of(self, call: StoppedCall) -> Generator[int, int | None, Source]:
+        """Continue the observation of an executed call, and return its source."""
+        status = read_proc(f"{call.proc}/status", 1 << 16)
+        program = os.fsdecode(status.partition(b"\n")[0].removeprefix(b"Name:\t"))
+        blocked, caught = (int(one, 16) for one in re.findall(rb"\nSig(?:Blk|Cgt):\t(.*)", status))
+        with suppress(FileNotFoundError):
+            if (caught & ~blocked) >> (STACK_SIGNAL - 1) & 1 and os.path.samestat(
+                os.stat(f"{call.proc}/fd/{STACK_FD}"), self._stats
+            ):
+                os.lseek(self._fd, 0, os.SEEK_END)
+                yield STACK_SIGNAL
+                return _users_frame(program, os.read(self._fd, 1 << 16))
+        return Source(program)
+
+
+@lru_cache(maxsize=1024)
+def _users_frame(program: str, stack: bytes) -> Source:
+    """Return the innermost frame of the user's own code, or else of an installed package."""
+    frames = []
+    for file, line, function in re.findall(FRAME, stack.decode("unicode_escape", "replace")):
+        if os.path.dirname(file) == os.path.dirname(__file__):
+            break  # the sandbox, which has called a function
+        frames.append(Source(program, file, int(line), function))
+
+    def distance(frame: Source) -> list[bool]:
+        return [bool(re.search(one, frame.file)) for one in (STANDARD_LIBRARY, INSTALLED)]
+
+    return min(frames, key=distance, default=Source(program))
+
+
+class PrintedOutput:
+    """Pipes for a program's stdout and stderr, which send SIGIO. A file would be truncated by
+    `> /dev/stderr`."""
+
+    def __init__(self) -> None:
+        self.streams = bytearray(), bytearray()
+        self._ends, self.descriptors = zip(os.pipe(), os.pipe(), strict=True)
+        self._whole_lines = [0, 0]
+        for fd in self._ends:
+            fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
+            fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
+
+    def read(self) -> tuple[int, int]:
+        """Empty the pipes, and return the bytes of whole lines in each stream so far."""
+        for index, stream in enumerate(self.streams):
+            with suppress(BlockingIOError):
+                while data := os.read(self._ends[index], 1 << 16):
+                    if end := data.rfind(b"\n") + 1:
+                        self._whole_lines[index] = len(stream) + end
+                    stream += data
+                    if len(stream) > OUTPUT_BYTES_MAX:
+                        limit = f"{OUTPUT_BYTES_MAX >> 20} MiB"
+                        raise Undecided(f"the program printed more than {limit}: give it less work")
+        return self._whole_lines[0], self._whole_lines[1]

@@ -1,0 +1,171 @@
+"""A folder in memory, and the recorded operations that change it."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from engine.errors import OutcomeUnknown
+from engine.record import Record
+from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
+
+ROOT = 1
+BYTES_MAX = 1 << 30
+"""Limit for the folder at the start, and for the data that the program writes."""
+NEW, ATTRIBUTES = -1, -2
+
+Step = tuple[int, int, Any]
+"""A kind, a node (a file or a folder, whatever its names are), and for each kind:
+
+* NEW: the durable contents of a node that has no name yet: bytes, or nodes by name;
+* ATTRIBUTES: `Attributes`; WRITE: (offset, data); CUT: the size; SYNC: None, and node 0 for all;
+* the journal's other kinds: `Binding`s, which change together.
+"""
+Attributes = tuple[int, int, int, int]
+"""Mode, user, group, and the time of modification in nanoseconds."""
+Binding = tuple[int, str, int, int]
+"""A folder, a name in it, and the node of that name before and afterwards; 0 is none."""
+State = dict[str, tuple[int, Attributes, bytes]]
+"""Node, attributes and contents by relative path. A folder precedes its entries; "" is the root."""
+
+
+class Undecided(OutcomeUnknown):
+    """There can be no verdict. The message is the reason, as a clause that follows a colon."""
+
+
+class Source(Record):
+    """The program that made an operation, and its line of Python if it has one."""
+
+    program: str = ""
+    file: str = ""
+    line: int = 0
+    function: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.file}:{self.line}, in {self.function}" if self.file else self.program
+
+
+class FileOperation(Record):
+    """A system call that changed or synced the folder."""
+
+    verb: str
+    node: int
+    path: str
+    new_path: str
+    steps: Sequence[Step]
+    printed: tuple[int, int]
+    """Bytes of stdout and stderr that were printed before it took effect."""
+    source: Source = Source()
+
+    def __str__(self) -> str:
+        text = f"{self.verb} {self.path or '.'}"
+        if self.new_path:
+            return f"{text} to {self.new_path}"
+        if writes := [detail for kind, _, detail in self.steps if kind == WRITE]:
+            size = sum(len(data) for _, data in writes)
+            return f"{text} ({counted(size, 'byte')} at {writes[0][0]:,})"
+        return text
+
+
+def counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+def write_into(contents: bytearray, data: bytes, offset: int) -> None:
+    if offset > len(contents):
+        resize(contents, offset)
+    contents[offset : offset + len(data)] = data
+
+
+def resize(contents: bytearray, size: int) -> None:
+    contents[size:] = bytes(max(0, size - len(contents)))
+
+
+def bind(entries: dict[str, int], name: str, node: int) -> None:
+    if node:
+        entries[name] = node
+    else:
+        entries.pop(name, None)
+
+
+class Tree:
+    """Nodes with their attributes, and contents (for a symbolic link its target) or entries."""
+
+    def __init__(self) -> None:
+        self.attributes: dict[int, Attributes] = {}
+        self.contents: dict[int, bytes | bytearray] = {}
+        self.entries: dict[int, dict[str, int]] = {}
+
+    def copy(self) -> Tree:
+        tree = Tree()
+        tree.attributes = dict(self.attributes)
+        tree.contents = {node: self.frozen(node) for node in self.contents}
+        tree.entries = {node: dict(entries) for node, entries in self.entries.items()}
+        return tree
+
+    def apply(self, step: Step) -> None:
+        kind, node, detail = step
+        if kind == ATTRIBUTES:
+            self.attributes[node] = detail
+        elif kind == NEW and isinstance(detail, dict):
+            self.entries[node] = dict(detail)
+        elif kind == NEW:
+            self.contents[node] = detail
+        elif kind in (WRITE, CUT):
+            if not isinstance(contents := self.contents[node], bytearray):
+                contents = self.contents[node] = bytearray(contents)
+            if kind == CUT:
+                resize(contents, detail)
+            else:
+                write_into(contents, detail[1], detail[0])
+        elif kind != SYNC:
+            for folder, name, _, new in detail:
+                bind(self.entries[folder], name, new)
+
+    def frozen(self, node: int) -> bytes:
+        """Return a node's contents: the same object, which keeps its hash, until they change."""
+        if node in self.entries:
+            return b""
+        contents = self.contents[node] = bytes(self.contents[node])
+        return contents
+
+    def is_file(self, node: int) -> bool:
+        return stat.S_ISREG(self.attributes[node][0])
+
+    def walk(self, other: Mapping[int, dict[str, int]] = {}) -> Iterator[tuple[str, int]]:
+        """Yield all paths with their nodes; `other` replaces the entries of some folders."""
+        waiting = [("", ROOT)]
+        while waiting:
+            path, node = waiting.pop()
+            yield path, node
+            if entries := other.get(node, self.entries.get(node)):
+                prefix = path and f"{path}/"
+                waiting += [(prefix + name, entries[name]) for name in sorted(entries)[::-1]]
+
+    def state(self) -> State:
+        return {path: (n, self.attributes[n], self.frozen(n)) for path, n in self.walk()}
+
+
+def digest(state: State) -> int:
+    """Return a hash of names, hard links, modes and contents, which forked processes agree on."""
+    first: dict[int, str] = {}
+    items = state.items()
+    return hash(tuple([(p, first.setdefault(n, p), of[0], data) for p, (n, of, data) in items]))
+
+
+def differences(expected: State, found: State) -> dict[str, str]:
+    """Return the paths that differ, each with a phrase such as "is missing"."""
+    phrases = {path: "is missing" for path in expected if path not in found}
+    for path, (_, (mode, *_), data) in found.items():
+        if path not in expected:
+            phrases[path] = "is not expected"
+            continue
+        _, (right_mode, *_), right = expected[path]
+        if mode != right_mode:
+            phrases[path] = f"has the mode {stat.filemode(mode)}, not {stat.filemode(right_mode)}"
+        elif len(data) != len(right):
+            phrases[path] = f"has {counted(len(data), 'byte')} instead of {len(right):,}"
+        elif data != right:
+            phrases[path] = "has other contents"
+    return phrases
