@@ -47,9 +47,13 @@ def chaos(*arguments: str) -> Iterator[subprocess.Popen[str]]:
 @pytest.mark.parametrize(
     ("method", "flags", "kinds"),
     [
-        ("append_once", [], {kind.partition(":")[0] for kind in KINDS}),
-        ("add_with_cas", ["--only", "move,kill"], {"move", "kill"}),
-        ("set_again", ["--only", "kill:all"], {"kill"}),
+        (
+            "append_once",
+            ["--only", ",".join([*KINDS, "resets:clients"])],
+            {kind.partition(":")[0] for kind in KINDS},
+        ),
+        ("add_with_cas", ["--only", "move,kill,resets:clients"], {"move", "kill"}),
+        ("set_again", ["--only", "kill:all,lost-reply"], {"kill"}),
     ],
 )
 def test_correct_program_passes(method: str, flags: list[str], kinds: set[str], seed: int) -> None:
@@ -57,7 +61,7 @@ def test_correct_program_passes(method: str, flags: list[str], kinds: set[str], 
     with chaos(*flags, "--", *COUNTER, method) as run:
         missing, lines = set(kinds), []
         while missing and (line := run.stderr.readline()):
-            lines.append(line)
+            lines += [line] * (" at " not in line)  # without the faults of clients
             if re.search(r"requests meanwhile: [1-9]", line):
                 missing.discard(re.search(r" s  ([a-z-]+)", lines[-2])[1])
         out, err = run.communicate()  # the program ends with its stdin
@@ -90,7 +94,7 @@ def test_program_that_no_fault_has_hit_does_not_pass() -> None:
     ran = engine("chaos", "--seed", "5", "--", sys.executable, "-c", show, *names)
     assert ran.code == 5, ran
     assert re.match(r"redis://127\.0\.0\.1:(\d+) \1 \1,\d+,\d+ 5 None\n", ran.out)
-    assert "no fault hit it: it sent no request" in ran.out
+    assert "or lost lease: it sent no request" in ran.out
 
 
 ONE_REQUEST = """
@@ -102,12 +106,68 @@ sys.stdin.read()
 """
 
 
-def test_faults_while_the_program_is_idle_do_not_count() -> None:
+def test_faults_that_cause_no_error_do_not_count() -> None:
     with chaos("--only", "delay", "--", sys.executable, "-c", ONE_REQUEST) as run:
         assert any("recovered" in line for line in run.stderr)
         out, _ = run.communicate()
     assert run.returncode == 5
-    assert out.endswith("no fault hit it: let it work longer\n")
+    assert out.endswith("or lost lease: let it work longer, or leave out --only\n")
+
+
+WRITER = """
+import os, sys
+from engine.errors import ConnectionFailed, OutcomeUnknown
+from engine.kv.client import Store
+store, unknown = Store(os.environ["ENGINE_CLUSTER"], timeout=eval(sys.argv[1])), 0
+while unknown < int(sys.argv[2]):
+    try:
+        store.put("key\\x1b", "")
+    except (ConnectionFailed, OutcomeUnknown) as error:
+        unknown += isinstance(error, OutcomeUnknown)
+sys.exit(3)
+"""
+
+
+def test_failure_counts_the_errors_and_names_their_faults() -> None:
+    ran = engine("chaos", "--only", "lost-reply", "--", sys.executable, "-c", WRITER, None, 3)
+    first, *causes = ran.out.splitlines()[:3]
+    assert first.endswith("after 3 unknown outcomes, 0 broken connections and 0 lost leases")
+    assert causes == ["  unknown outcomes:", "     3 by lost-reply at put 'key\\x1b'"]
+
+
+def test_default_run_has_an_outage_beyond_the_timeout() -> None:
+    with chaos("--", sys.executable, "-c", WRITER, "1", "1000000") as run:
+        for fault in ("outage:after at put", "lost-reply at put"):  # only once it has given up
+            assert any(fault in line for line in run.stderr)
+        run.terminate()
+        run.communicate()
+
+
+def test_program_is_killed_only_with_restart() -> None:
+    default = set(program_kinds([], sharded=False))
+    assert default >= {"lost-reply", "resets:clients", "end-watch", "late-write", "pause-program"}
+    added = set(program_kinds([], sharded=False, restart=True)) - default
+    assert added == {"kill-program:before", "kill-program:after"}
+
+
+def test_program_that_kills_itself_is_not_restarted_nor_checked() -> None:
+    ran = engine("chaos", "--restart", "--check", "echo checked", "--", "sh", "-c", "kill -9 $$")
+    assert (ran.code, ran.out.startswith("the program was ended by signal 9")) == (1, True), ran
+
+
+def test_check_gets_a_healed_store() -> None:
+    check = shlex.join([sys.executable, "-c", ONE_REQUEST]) + " && exit 7"
+    flags = "--seed", "1", "--only", "kill:all", "--fault-seconds", "600", "--check", check
+    with chaos(*flags, "--", "sh", "-c", '"$@" & cat', "sh", *COUNTER, "append_once") as run:
+        assert any("kill:all" in line for line in run.stderr)
+        out, _ = run.communicate()
+    assert (run.returncode, "the check exited with code 7" in out) == (1, True), out
+    assert shlex.join(["--check", check]) in out
+
+
+def test_check_that_cannot_run_is_no_verdict() -> None:
+    ran = engine("chaos", "--check", "./absent", "--", "true")
+    assert (ran.code, "The shell cannot run --check './absent'" in ran.err) == (2, True), ran
 
 
 def test_run_with_only_quiet_says_that_it_has_no_faults() -> None:
@@ -179,7 +239,11 @@ def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
         (["--", "./app.py", "--json"], 3, "give its interpreter first"),
         (["--only", "power-loss", "--", "true"], 2, "'power-loss' is no fault for a command"),
         (["--only", "foo", "--", "true"], 2, "'foo' is no fault for a command: use kill, pause,"),
-        (["--only", "resets:clients", "--", "true"], 2, "is no fault for a command"),
+        (["--only", "resets:all", "--", "true"], 2, "is no fault for a command"),
+        (["--only", "kill-program", "--", "true"], 2, "add --restart"),
+        (["--check", " ", "--", "true"], 2, "--check is empty"),
+        (["--check", "true", "--dir", "new"], 2, "--check is only valid with -- COMMAND"),
+        (["--restart", "--dir", "new"], 2, "--restart is only valid with -- COMMAND"),
         (["--plan", "app.py", "--", "true"], 2, "--plan cannot be combined with a command"),
         (["--replicas", "2", "--", "true"], 2, "3, 5 or 7 replicas, not 2"),
         (["--dir", ".", "--", "true"], 6, ". is not empty"),

@@ -1,8 +1,8 @@
 """Runs any program against a temporary store under faults (`engine chaos -- COMMAND`).
 
-The first fault follows the program's first request, so a slow start wastes none. After each fault
-the store recovers. A fault has *hit* if the program has sent requests to the faulty group between
-its beginning and the recovery; the run itself sends none.
+The proxy aims the faults of clients at the program's requests
+(`engine.testing.chaos.client_faults`). Beside those, this module injects faults of the replicas
+from the first request on, one after the other, and starts the program again after a kill.
 """
 
 from __future__ import annotations
@@ -13,25 +13,31 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from math import inf
 from random import Random
 from threading import Event
 from time import monotonic
 
-from engine.errors import UsageError
+from engine.errors import EngineError, UsageError
 from engine.kv.store_parts import CONTROLLER
 from engine.record import Record
 from engine.runtime.health import start_thread
+from engine.testing.chaos.client_faults.aim import FREQUENCIES, KILL_AFTER, KILL_BEFORE
+from engine.testing.chaos.client_faults.events import KILL, ClientEvent
 from engine.testing.chaos.fault_plan import NO_FAULT, Fault, check_kind, schedule
 from engine.testing.chaos.keeper import KeptProcess
 from engine.testing.chaos.nemesis import Nemesis
 from engine.testing.chaos.process_group import RUNNING, process_state
 from engine.testing.kill_tests.temporary_store import TemporaryStore
+from engine.waiting import wait_until
 
 KINDS = (
     *("kill", "pause", "lost-disk", "lead"),
     *("isolate", "split", "one-way", "delay", "weather", "resets:peers"),
 )
-"""Faults of a run by default."""
+"""Faults of the replicas by default."""
+CLIENT_KINDS = tuple(FREQUENCIES)
+KILL_KINDS = (KILL_BEFORE, KILL_AFTER)
 FURTHER_KINDS = (NO_FAULT, "bridge", "ring", "one-link", "snapshot", "move")
 FIRST_KIND = "kill:leader"
 """The first fault by default: a short program may see no other."""
@@ -40,24 +46,37 @@ MOVED_SHARDS = 3
 CALM_SECONDS = 0.1
 """Time without a fault after each recovery, in which clients reconnect; it counts as a part of
 the recovery."""
-POLL_SECONDS = 0.01
+POLL_SECONDS = 0.03
 STOP_SECONDS = 3.0
 """Time that the program has to end by itself after Ctrl-C."""
 
 
-def program_kinds(only: Sequence[str], *, sharded: bool) -> list[str]:
+def program_kinds(only: Sequence[str], *, sharded: bool, restart: bool = False) -> list[str]:
     """Return the kinds of faults for a program: these, or the default ones. Raises UsageError."""
-    kinds = ["resets:peers" if kind == "resets" else kind for kind in only]
-    allowed = (*KINDS, *FURTHER_KINDS)
-    for kind in kinds:
-        if kind not in allowed and kind.partition(":")[0] not in allowed:
-            raise UsageError(f"{kind!a} is no fault for a command: use {', '.join(allowed)}.")
-        check_kind(kind, target_required=False)
-    return kinds or [*KINDS, *["move"] * sharded]
+    kinds = [kind for name in only for kind in _kinds_named(name)]
+    has_kills = any(kind in KILL_KINDS for kind in kinds)
+    if has_kills and not restart:
+        raise UsageError("kill-program ends the program: add --restart to start it again.")
+    defaults = [
+        *KINDS,
+        *["move"] * sharded,
+        *[one for one in CLIENT_KINDS if one not in KILL_KINDS],
+    ]
+    return [*(kinds or defaults), *KILL_KINDS * (restart and not has_kills)]
+
+
+def _kinds_named(name: str) -> list[str]:
+    allowed = (*KINDS, *FURTHER_KINDS, *CLIENT_KINDS)
+    if found := [kind for kind in allowed if name in (kind, kind.partition(":")[0])]:
+        return found
+    if name.partition(":")[0] not in (*KINDS, *FURTHER_KINDS):
+        raise UsageError(f"{name!a} is no fault for a command: use {', '.join(allowed)}.")
+    return [check_kind(name, target_required=False)]
 
 
 def program_faults(seed: int, kinds: Sequence[str], seconds: float) -> Iterator[Fault]:
-    """Return endless faults of these kinds, each of which lasts up to `seconds`."""
+    """Return endless faults of the replicas, each of which lasts up to `seconds`."""
+    kinds = [kind for kind in kinds if kind not in CLIENT_KINDS] or [NO_FAULT]
     first = [next(schedule(seed, [FIRST_KIND], seconds))] if "kill" in kinds else []
     return chain(first, schedule(seed, kinds, seconds))
 
@@ -75,8 +94,8 @@ class InjectedFault(Record):
 
 
 class ProgramRun:
-    """One run of a program: call `run` once. `on_fault` is called when a fault has begun, and
-    `on_recovery` when it is over."""
+    """One run of a program: call `run` once. `on_fault` is called when a fault of replicas has
+    begun, `on_recovery` when it is over, and `on_event` with each of `events`."""
 
     def __init__(
         self,
@@ -84,20 +103,33 @@ class ProgramRun:
         stop_event: Event,
         on_fault: Callable[[InjectedFault], None],
         on_recovery: Callable[[float, InjectedFault], None],
+        on_event: Callable[[ClientEvent], None] = lambda _: None,
     ) -> None:
         self._store, self._stop_event = store, stop_event
-        self._on_fault, self._on_recovery = on_fault, on_recovery
+        self._on_fault, self._on_recovery, self._on_event = on_fault, on_recovery, on_event
+        self._proxy = store.groups[1].proxy
         self._groups = {n: group for n, group in store.groups.items() if n != CONTROLLER}
         self._counters: dict[int, int] = {}
         """Last number of requests of each process, by its ID."""
         self.requests = dict.fromkeys(self._groups, 0)
         """Number of requests to each group; those just before a kill are missing."""
         self.faults: list[InjectedFault] = []
+        self.events: list[ClientEvent] = []
+        """Faults of clients and errors of the program, in seconds since its first start."""
+        self.request_count = 0
+        """Number of requests that the program has sent, whether or not they arrived."""
         self.exit_code: int | None = None
         """Exit code of the program, negative for a signal; None if it was interrupted."""
         self.seconds = 0.0
         self._started_at = monotonic()
         self._program: KeptProcess
+        self._nemesis: Nemesis | None = None
+        self._failure: Exception | None = None
+        self._deadline = inf
+
+    def aim_at_requests(self, kinds: Sequence[str], seconds_max: float) -> None:
+        """Inject the faults of clients among these kinds from now on."""
+        self._proxy.clients("draw_faults", [*set(kinds) & set(CLIENT_KINDS)], seconds_max)
 
     def run(
         self, command: Sequence[str], streams: Sequence[int], faults: Iterator[Fault], until: float
@@ -105,22 +137,34 @@ class ProgramRun:
         """Run a command until it exits or the stop event is set. No fault begins later than `until`
         seconds after the first. Raises EngineError if the store does not recover."""
         self._started_at = monotonic()
-        self._program = self._store.keeper.run_program(command, self._store.environment(), streams)
-        waiter = start_thread("waiter", self._await_exit)
+        self._start(command, streams)
+        waiter = start_thread("waiter", partial(self._supervise, command, streams, until))
         try:
-            while not any(self.requests.values()):
-                has_ended = self._stop_event.wait(POLL_SECONDS)
-                self._count_all_requests()
-                if has_ended:
-                    return
-            deadline = monotonic() + until
-            while monotonic() < deadline and not self._stop_event.is_set():
-                self._inject(next(faults))
+            while monotonic() < self._deadline and not self._stop_event.is_set():
+                request_count, has_fault = self._proxy.clients("status")
+                if request_count and not has_fault and self._groups_in_use():
+                    self._inject(next(faults))
+                else:
+                    self._stop_event.wait(POLL_SECONDS)
             waiter.join()
         finally:
             self._stop_event.set()
             waiter.join()
             self._store.keeper.check()  # a program that has died with the keeper is not to blame
+        if self._failure:
+            raise self._failure
+        self._proxy.clients("heal")
+        self._read_events()
+
+    def check(self, line: str, streams: Sequence[int], stop: Callable[[], object]) -> int | None:
+        """Heal the store, run a line of the shell, and return its exit code; None if `stop` returns
+        true before."""
+        if self._nemesis:
+            self._nemesis.heal()
+        self._start(["/bin/sh", "-c", line], streams)
+        wait_until(lambda: bool(stop()) or self._program.poll() is not None, None, POLL_SECONDS)
+        self._store.keeper.check()
+        return self._program.poll()
 
     def interrupt(self, number: int) -> None:
         """Pass a signal on to the program and its children, and give it time to clean up."""
@@ -129,15 +173,44 @@ class ProgramRun:
         with suppress(subprocess.TimeoutExpired):
             self._program.wait(STOP_SECONDS)
 
-    def _await_exit(self) -> None:
-        while self.exit_code is None and not self._stop_event.wait(POLL_SECONDS):
-            self.exit_code = self._program.poll()
-        self.seconds = monotonic() - self._started_at
-        self._stop_event.set()
+    def _start(self, command: Sequence[str], streams: Sequence[int]) -> None:
+        self._program = self._store.keeper.run_program(command, self._store.environment(), streams)
+        self._proxy.clients("follow_program", self._program.pid)
 
-    def _count_all_requests(self) -> None:
+    def _supervise(self, command: Sequence[str], streams: Sequence[int], until: float) -> None:
+        """Start the program again after each kill by the proxy, until it ends in another way."""
+        was_killed = False
+        try:
+            while self.exit_code is None and not self._stop_event.wait(POLL_SECONDS):
+                code = self._program.poll()
+                was_killed |= any(event.error == KILL for event in self._read_events())
+                if self.request_count:
+                    self._deadline = min(self._deadline, monotonic() + until)
+                if monotonic() >= self._deadline:
+                    self.aim_at_requests((), 0)
+                if was_killed and code == -signal.SIGKILL:
+                    was_killed = False
+                    self._start(command, streams)
+                else:
+                    self.exit_code = code
+        except (EngineError, OSError) as error:
+            self._failure = error
+        finally:
+            self.seconds = monotonic() - self._started_at
+            self._stop_event.set()
+
+    def _read_events(self) -> list[ClientEvent]:
+        """Add the proxy's new events to `events`, and return them."""
+        self.request_count, first = self._proxy.clients("status")[0], len(self.events)
+        for event in self._proxy.client_events(first):
+            self.events.append(event._replace(at=round(event.at - self._started_at, 3)))
+            self._on_event(self.events[-1])
+        return self.events[first:]
+
+    def _groups_in_use(self) -> list[int]:
         for number in self._groups:
             self._count_requests(number)
+        return [number for number, count in self.requests.items() if count]
 
     def _count_requests(self, number: int) -> int:
         """Return the number of requests that a group has received since the last call."""
@@ -157,12 +230,12 @@ class ProgramRun:
             self._stop_event.wait(fault.seconds)
             return
         rng, kind = Random(fault.seed), fault.kind
-        self._count_all_requests()
+        self._proxy.clients("set_replica_fault", kind)
         number = rng.choice([number for number, count in self.requests.items() if count])
         if fault.name == "move":
             self._move_shards(number, rng)
             fault = fault._replace(kind=FIRST_KIND if fault.target == "leader" else NO_FAULT)
-        nemesis = Nemesis(
+        nemesis = self._nemesis = Nemesis(
             self._groups[number], partial(self._await_leader, number), stop_event=self._stop_event
         )
 
@@ -175,6 +248,7 @@ class ProgramRun:
 
         nemesis.inject(fault, on_injected)
         self._stop_event.wait(CALM_SECONDS)
+        self._proxy.clients("set_replica_fault", "")
         self.faults[-1] = self.faults[-1]._replace(requests=self._count_requests(number))
         if not self._stop_event.is_set():
             self._on_recovery(monotonic() - self._started_at, self.faults[-1])

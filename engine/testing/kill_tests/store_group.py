@@ -22,6 +22,10 @@ class StoreGroup(ReplicaGroup):
         replicas, _ = read_cluster(folder)
         self._replicas = {str(number): one for number, one in enumerate(replicas, first)}
         self.redis_ports: dict[str, int] = {}
+        """Ports at which the replicas listen for Redis clients."""
+        self.proxy_ports: dict[str, int] = {}
+        """Ports of the proxy in front of those."""
+        self._has_proxied_clients = False
         for name, replica in self._replicas.items():
             cluster.assign_address(name, replica.peers)
         super().__init__(
@@ -37,14 +41,26 @@ class StoreGroup(ReplicaGroup):
         return Path(self._replicas[name].folder)
 
     def client_address(self, name: str) -> str:
-        return self._replicas[name].client
+        return self._replicas[name].client + (".own" if self._has_proxied_clients else "")
 
     def admin_address(self, name: str) -> str:
         return self._replicas[name].admin
 
+    def proxy_clients(self) -> None:
+        """Let the proxy take the replicas' addresses for clients; call it before `start`."""
+        self._has_proxied_clients = True
+        for name, replica in self._replicas.items():
+            self.proxy.serve_native_clients(name, replica.client, self.client_address(name))
+        for name, port in self.redis_ports.items():
+            self.proxy_ports[name] = self.proxy.serve_redis_clients(name, port)
+
     def start(self, name: str, **options: Any) -> None:
-        port = self.redis_ports.get(name)
-        super().start(name, flags=("--redis", str(port)) if port else (), **options)
+        flags = ["--redis", str(self.redis_ports[name])] if self.redis_ports else []
+        if self.proxy_ports:
+            flags += ["--redis-announce", f"127.0.0.1:{self.proxy_ports[name]}"]
+        super().start(name, flags=flags, **options)
+        if self._has_proxied_clients:
+            self.proxy.exempt_replica(name, self.cluster.node(name).process.pid)
 
     def reset(self, name: str) -> None:
         super().reset(name)

@@ -2,8 +2,8 @@
 its manual.
 
 The replicas are children of a keeper (`engine.testing.chaos.keeper`), which removes them and their
-files when the owner of the store ends in any way. Messages between replicas pass the fault proxy;
-clients connect directly.
+files when the owner of the store ends in any way. The messages of replicas and of clients pass the
+fault proxy, which listens at the addresses that clients know.
 """
 
 from __future__ import annotations
@@ -11,15 +11,18 @@ from __future__ import annotations
 import os
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from random import Random
 from threading import RLock
+from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.runtime.forks import process_identity
+from engine.testing.chaos.client_faults import aim
+from engine.testing.chaos.client_faults.events import ClientErrors, count_errors
 from engine.testing.chaos.keeper import Keeper
 from engine.waiting import Deadline
 
@@ -34,6 +37,7 @@ SEGMENT_BYTES = 1 << 20
 LEADER_SECONDS = 60.0
 POLL_SECONDS = 0.01
 LOG_LINES = 200
+PREFIX_BYTES_MAX = 1 << 16
 REPLICA_MODULES = (
     "engine_cmd.kv",
     "engine_cmd.kv.serve",
@@ -59,8 +63,8 @@ class TemporaryStore(Closeable):
 
     It has one group of `replicas` replicas, or is sharded over `groups` groups of that size. With
     `redis`, each replica of a group has a port for Redis clients. Without `proxy` the replicas run
-    exactly as those of `engine kv up`, and `partition` is unavailable. The files are in a new
-    folder in `dir`, by default in that for temporary files.
+    exactly as those of `engine kv up`, without `partition` and the faults of clients. The files
+    are in a new folder in `dir`, by default in that for temporary files.
 
     Replicas are numbered from 1, group by group, those of the shard controller last. A fault that
     is given no replica chooses one by `seed` (default: $ENGINE_SEED, or random), and returns the
@@ -91,7 +95,7 @@ class TemporaryStore(Closeable):
         self._sides: dict[int, int] = {}
         """Side of each replica that a partition has cut off; all others are on side 0."""
         self._events: list[str] = []
-        self._last_logs = ""
+        self._last_logs, self._has_proxy = "", proxy
         self._resources = ExitStack()
         self._close = weakref.finalize(self, _close_in_owner, self._resources, self._owner)
         try:
@@ -125,6 +129,8 @@ class TemporaryStore(Closeable):
             for name in group.names if redis and part != CONTROLLER else ():
                 port = self._resources.enter_context(reserve_port("127.0.0.1", 0, "Redis clients"))
                 group.redis_ports[name] = port.getsockname()[1]
+            if proxy and part != CONTROLLER:
+                group.proxy_clients()
         self._start_replicas(self.replicas())
         self._await_recovery()
 
@@ -183,8 +189,8 @@ class TemporaryStore(Closeable):
     @property
     def redis_ports(self) -> dict[int, int]:
         """Return the port at 127.0.0.1 of each replica; it stays the same after a restart."""
-        groups = self.groups.values()
-        ports = {int(name): port for one in groups for name, port in one.redis_ports.items()}
+        tables = [group.proxy_ports or group.redis_ports for group in self.groups.values()]
+        ports = {int(name): port for table in tables for name, port in table.items()}
         if not ports:
             raise UsageError("This temporary store has no Redis ports: create it with redis=True.")
         return ports
@@ -239,11 +245,25 @@ class TemporaryStore(Closeable):
             if not self._close.alive:
                 return self._last_logs
             sections = {f"faults (seed {self.seed})": self._events or ["none"]}
+            if lines := self._client_fault_lines():
+                sections["faults of clients"] = lines[-LOG_LINES:]
             for number in self.replicas():
                 sections[f"replica {number}"] = self._processes.log_lines(str(number))[-LOG_LINES:]
             return "\n".join(
                 "\n  ".join([f"{title}:", *lines]) for title, lines in sections.items()
             )
+
+    def _client_fault_lines(self) -> list[str]:
+        if process_identity() == self._owner:
+            with suppress(EngineError):  # there is no proxy, or it has ended
+                events, offset = self._processes.proxy.client_events(), time() - monotonic()
+                return [f"{_timestamp(at + offset)} {text}" for at, text, met in events if not met]
+        return []
+
+    def client_errors(self) -> ClientErrors:
+        """Return the numbers of the errors that clients have met so far."""
+        with self._in_use():
+            return count_errors(self._processes.proxy.client_events())
 
     # --- faults ----------------------------------------------------------------------------------
 
@@ -299,6 +319,62 @@ class TemporaryStore(Closeable):
                 self._group_of(number).lose_disks(str(number))
         return chosen
 
+    # --- faults of clients: each waits for the next request whose key begins with `prefix` -------
+
+    def drop_reply(self, prefix: str | bytes = "") -> None:
+        """Carry out the next write, and lose its reply: the call raises OutcomeUnknown, or the
+        connection of a Redis client breaks."""
+        self._arm(aim.LOST_REPLY, prefix)
+
+    def drop_request(self, prefix: str | bytes = "") -> None:
+        """Lose the next write; its client sees the same as after `drop_reply`."""
+        self._arm(aim.LOST_REQUEST, prefix)
+
+    def break_connection(self, prefix: str | bytes = "") -> None:
+        """Reset the connection of the next request, before the store gets it."""
+        self._arm(aim.RESET, prefix)
+
+    def end_watch(self, prefix: str | bytes = "") -> None:
+        """Raise `Compacted` in place of the next events of a watch, or break the connection of a
+        Redis subscriber in place of its next message."""
+        self._arm(aim.END_WATCH, prefix)
+
+    def delay_write(self, prefix: str | bytes = "") -> None:
+        """Hold back the next write of a client that holds a lease, and its renewals, until the
+        lease has expired and other clients could take over."""
+        self._arm(aim.LATE_WRITE, prefix)
+
+    def pause_program(self, pid: int, prefix: str | bytes = "") -> None:
+        """Stop a child process with SIGSTOP at its next request under a lease, until that lease
+        has expired."""
+        self._arm(aim.PAUSE, prefix, pid)
+
+    def kill_program(self, pid: int, prefix: str | bytes = "") -> None:
+        """Kill a child process and its descendants before the store gets its next request."""
+        self._arm(aim.KILL_BEFORE, prefix, pid)
+
+    def cut_off_clients(self) -> None:
+        """Answer no request of any client until `heal`; connections stay open."""
+        with self._in_use():
+            self._processes.proxy.clients("begin_outage")
+
+    def _arm(self, kind: str, prefix: object, pid: int | None = None) -> None:
+        key = prefix.encode(errors="surrogateescape") if isinstance(prefix, str) else prefix
+        if not isinstance(key, bytes) or len(key) > PREFIX_BYTES_MAX:
+            raise UsageError(f"prefix must be the beginning of a key, not {prefix!a:.60}.")
+        with self._in_use():
+            if kind in (aim.PAUSE, aim.KILL_BEFORE):
+                self._check_program(pid)
+                self._processes.proxy.clients("follow_program", pid)
+            self._processes.proxy.clients("arm", kind, key)
+
+    def _check_program(self, pid: int | None) -> None:
+        import psutil
+
+        own = [self.keeper.pid, self._processes.proxy.pid, *self.pids()]
+        if pid in own or pid not in [one.pid for one in psutil.Process().children(recursive=True)]:
+            raise UsageError(f"pid must be that of a program that this one started, not {pid!a}.")
+
     # --- repairs ---------------------------------------------------------------------------------
 
     def restart(self, *replicas: int) -> list[int]:
@@ -326,6 +402,8 @@ class TemporaryStore(Closeable):
     def heal(self) -> None:
         """Undo all faults, and return when the store has recovered."""
         with self._in_use():
+            if self._has_proxy:
+                self._processes.proxy.clients("heal")
             if self._sides:
                 self._record("heal", sorted(self._sides))
                 self._processes.proxy.heal()
@@ -383,8 +461,7 @@ class TemporaryStore(Closeable):
 
     def _record(self, action: str, replicas: Sequence[int]) -> None:
         if replicas:
-            now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-            self._events.append(f"{now} {action} {_listed(replicas)}")
+            self._events.append(f"{_timestamp(time())} {action} {_listed(replicas)}")
 
     def _kill(self, replicas: Sequence[int]) -> None:
         for group in self.groups.values():
@@ -414,6 +491,11 @@ def _close_in_owner(resources: ExitStack, owner: int) -> None:
 def _check_count(name: str, value: object, first: int, last: int) -> None:
     if type(value) is not int or not first <= value <= last:
         raise UsageError(f"{name} must be a number from {first} to {last}, not {value!a}.")
+
+
+def _timestamp(seconds: float) -> str:
+    moment = datetime.fromtimestamp(seconds, UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _listed(numbers: Sequence[int]) -> str:

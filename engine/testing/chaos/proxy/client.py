@@ -30,8 +30,9 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
+from engine.testing.chaos.client_faults.events import ClientEvent
 from engine.testing.chaos.keeper import Keeper, KeptProcess, end_by_channel
-from engine.testing.chaos.proxy.links import DIRECTIONS, Counts
+from engine.testing.chaos.proxy.links import DIRECTIONS, NATIVE_CLIENTS, REDIS_CLIENTS, Counts
 from engine.testing.simulator.message_faults import MessageFaults
 from engine.wire.addresses import check_dial
 
@@ -43,6 +44,7 @@ POLL_SECONDS = 0.02
 """Limit of one wait, because another thread may have received the event meanwhile."""
 NAME_BYTES_MAX = 80
 PACKET_MAX = 1 << 18
+EVENTS_PER_RESPONSE = 200
 
 
 class LogEntry(Record):
@@ -162,6 +164,33 @@ class Proxy(Closeable):
             if left <= 0:
                 raise EngineError(f"No reply was dropped within {timeout:g} s.")
             _readable(self._channel, min(left, POLL_SECONDS))
+
+    # --- clients of a user ----------------------------------------------------------------------
+
+    def serve_native_clients(self, replica: str, address: str, target: str) -> None:
+        """Listen at the ipc `address` by which clients know a replica that listens at `target`."""
+        path = address.removeprefix("ipc://")
+        self._send_command("client_port", NATIVE_CLIENTS, replica, target, path)
+
+    def serve_redis_clients(self, replica: str, port: int) -> int:
+        """Return a port at 127.0.0.1 that leads to the Redis port of a replica."""
+        target = f"tcp://127.0.0.1:{port}"
+        return int(self._send_command("client_port", REDIS_CLIENTS, replica, target, ""))
+
+    def exempt_replica(self, replica: str, pid: int) -> None:
+        """Keep the faults of clients from the connections of a replica."""
+        self._send_command("replica_pid", replica, pid)
+
+    def clients(self, command: str, *arguments: Any) -> Any:
+        """Run a command of `engine.testing.chaos.client_faults.injector.Injector`."""
+        return self._send_command("clients", command, *arguments)
+
+    def client_events(self, first: int = 0) -> list[ClientEvent]:
+        """Return the faults and errors of clients from this index on."""
+        events: list[ClientEvent] = []
+        while page := self.clients("events_from", first + len(events), EVENTS_PER_RESPONSE):
+            events += map(ClientEvent._make, page)
+        return events
 
     # --- counters and log ------------------------------------------------------------------------
 

@@ -15,7 +15,8 @@ import struct
 from collections import deque
 from itertools import islice
 
-from engine.testing.chaos.proxy.links import DIRECTIONS, REPLY, REQUEST, Link
+from engine.testing.chaos.proxy.links import DIRECTIONS, REDIS_CLIENTS, REPLY, REQUEST, Link
+from engine.testing.chaos.proxy.resp import RespSplitter
 from engine.testing.chaos.proxy.zmtp import Splitter
 
 READ_BYTES = 1 << 18
@@ -44,9 +45,9 @@ class ConnectionState(enum.Enum):
 class Endpoint:
     """A socket, and the data that waits to be written to it."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.socket, link: Link) -> None:
         self.sock = sock
-        self.splitter = Splitter()
+        self.splitter = RespSplitter() if link.source == REDIS_CLIENTS else Splitter()
         self.out_buffers: deque[bytes | memoryview] = deque()
         self.queued_bytes = 0
         self.epoll_events = 0
@@ -81,7 +82,7 @@ class ProxiedConnection:
 
     def __init__(self, number: int, link: Link, near: socket.socket) -> None:
         self.number, self.link = number, link
-        self.endpoints = [Endpoint(near)]
+        self.endpoints = [Endpoint(near, link)]
         self.state = ConnectionState.WAITING
         self.held_setup: tuple[list[bytes], list[bytes]] = ([], [])
         """Connection setup data that arrived while its direction was blocked, by direction."""
@@ -116,7 +117,7 @@ class ProxiedConnection:
         except OSError:
             destination.close()
             return False
-        self.endpoints.append(Endpoint(destination))
+        self.endpoints.append(Endpoint(destination, self.link))
         return True
 
     def finish_connect(self) -> bool:

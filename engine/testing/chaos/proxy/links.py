@@ -29,6 +29,9 @@ KEEP_ALIVE_KIND = 7
 """The one kind of handshake message that may be lost without consequences."""
 KIND_OFFSET = 5
 
+NATIVE_CLIENTS, REDIS_CLIENTS = CLIENT_SOURCES = "native clients", "Redis clients"
+"""Sources of the links that a user's program connects to. No rule applies to them."""
+
 UNCOUNTED = -1
 """Size of a message that is not counted."""
 
@@ -245,6 +248,8 @@ class Links:
 
 def matches(link: Link, source: str, destination: str) -> bool:
     """Return whether the names of a rule, where `*` means all, match the link."""
+    if link.source in CLIENT_SOURCES:
+        return False
     return source in ("*", link.source) and destination in ("*", link.destination)
 
 

@@ -28,16 +28,27 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 from time import monotonic_ns
-from typing import Any, NoReturn, TypeVarTuple
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVarTuple
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import UsageError
 from engine.sansio import SECOND, Nanos
 from engine.testing.chaos.proxy.connection import READ_BYTES, ConnectionState, ProxiedConnection
-from engine.testing.chaos.proxy.links import REPLY, REQUEST, RULES, UNCOUNTED, Link, Links
+from engine.testing.chaos.proxy.links import (
+    REDIS_CLIENTS,
+    REPLY,
+    REQUEST,
+    RULES,
+    UNCOUNTED,
+    Link,
+    Links,
+)
 from engine.testing.chaos.proxy.zmtp import Item, Message, Setup
 from engine.wire.addresses import is_valid_socket_path, private_address
+
+if TYPE_CHECKING:
+    from engine.testing.chaos.proxy.client_ports import ClientPorts
 
 PACKET_MAX = 1 << 17
 """Maximum packet on the control channel; under half of the smallest socket buffer."""
@@ -53,6 +64,8 @@ REFUSAL_DELAY: Nanos = SECOND // 50
 Clients of a dead server would otherwise reconnect 250 times a second each, because ZeroMQ slows
 down only if no connection is accepted.
 """
+WINDOW_POLL_SECONDS = 0.05
+"""Interval of the checks whether a fault of clients is over."""
 
 LogRow = tuple[Nanos, str, str, str, tuple[Nanos, ...]]
 
@@ -64,7 +77,8 @@ class ProxyServer:
 
     def __init__(self, control: socket.socket, directory: str, seed: int) -> None:
         self._control, self._directory = control, directory
-        self._links = Links(seed)
+        self._seed, self._links = seed, Links(seed)
+        self._client_ports: ClientPorts | None = None
         self._link_connections: dict[int, set[ProxiedConnection]] = {}
         self._listeners: dict[int, socket.socket] = {}
         self._epoll = select.epoll()
@@ -95,11 +109,30 @@ class ProxyServer:
             while self._timers and self._timers[0][0] <= now:
                 _, _, action, arguments = heappop(self._timers)
                 action(*arguments)
+            self._serve_clients()
+
+    def heal_clients(self) -> None:
+        """End the faults of clients, so that no process stays paused."""
+        if self._client_ports:
+            self._client_ports.execute("heal")
+
+    def _serve_clients(self) -> None:
+        written = set()
+        for connection, direction, raw in self._client_ports.output() if self._client_ports else ():
+            if raw is None:
+                connection.flush()
+                self._close(connection, reset=True)
+            else:
+                connection.enqueue(direction, raw)
+                written.add(connection)
+        for connection in written:
+            self._flush_or_close(connection)
 
     def _poll_timeout(self) -> float | None:
-        if not self._timers:
-            return None
-        return max(0, self._timers[0][0] - monotonic_ns()) / 1e9
+        waits = [max(0, self._timers[0][0] - monotonic_ns()) / 1e9] if self._timers else []
+        if (ports := self._client_ports) and (ports.injector.window or ports.injector.outbox):
+            waits.append(WINDOW_POLL_SECONDS)
+        return min(waits, default=None)
 
     def _schedule(self, delay: Nanos, action: Callable[[*Args], None], *arguments: *Args) -> None:
         self._timer_count += 1
@@ -129,6 +162,8 @@ class ProxyServer:
             connection = ProxiedConnection(self._connection_count, link, source_socket)
             self._link_connections[link.number].add(connection)
             self._connection_fds[source_socket.fileno()] = connection, REQUEST
+            if self._client_ports:
+                self._client_ports.on_accepted(connection)
             if link.any_direction_blocked:
                 self._update_epoll(connection)
             else:
@@ -228,6 +263,8 @@ class ProxyServer:
         for endpoint in connection.endpoints:
             del self._connection_fds[endpoint.sock.fileno()]
         connection.close(reset=reset)
+        if self._client_ports:
+            self._client_ports.on_closed(connection)
         connection.link.on_connection_closed(connection.number)
         self._link_connections[connection.link.number].discard(connection)
 
@@ -236,7 +273,8 @@ class ProxyServer:
     def _relay_item(self, connection: ProxiedConnection, direction: int, item: Item) -> None:
         link = connection.link
         if isinstance(item, Message):
-            self._on_message(connection, direction, item)
+            if not (self._client_ports and self._client_ports.take(connection, direction, item)):
+                self._on_message(connection, direction, item)
         elif not link.is_blocked(direction):
             connection.enqueue(direction, item.raw)
         elif isinstance(item, Setup):
@@ -320,6 +358,12 @@ class ProxyServer:
             self._apply_rule(name, *arguments)
         elif name == "link":
             return self._create_link(*arguments)
+        elif name == "client_port":
+            return self._create_client_port(*arguments)
+        elif name == "replica_pid" and self._client_ports:
+            self._client_ports.replica_pids[arguments[0]] = arguments[1]
+        elif name == "clients" and self._client_ports:
+            return self._client_ports.execute(*arguments)
         elif name == "drop_reply":
             self._drop_reply(*arguments)
         elif name == "counts":
@@ -354,14 +398,29 @@ class ProxyServer:
         if not is_valid_socket_path(path):
             raise UsageError(f"{path} is too long for a socket: set TMPDIR to a shorter path.")
         if link.number not in self._listeners:
-            listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            listener.setblocking(False)
-            listener.bind(path)
-            listener.listen(BACKLOG)
-            self._listeners[link.number] = listener
-            self._link_connections[link.number] = set()
-            self._add_accept_handler(listener.fileno(), lambda: self._accept(link))
+            self._listen(link, socket.AF_UNIX, path)
         return f"ipc://{path}"
+
+    def _create_client_port(self, source: str, destination: str, target: str, path: str) -> int:
+        """Listen for native clients at a path, or for Redis clients at the returned port."""
+        from engine.testing.chaos.proxy.client_ports import ClientPorts
+
+        self._client_ports = self._client_ports or ClientPorts(self._seed)
+        link = self._links.create(source, destination)
+        link.target = target
+        if source == REDIS_CLIENTS:
+            return int(self._listen(link, socket.AF_INET, ("127.0.0.1", 0)).getsockname()[1])
+        self._listen(link, socket.AF_UNIX, path)
+        return 0
+
+    def _listen(self, link: Link, family: int, address: str | tuple[str, int]) -> socket.socket:
+        listener = self._listeners[link.number] = socket.socket(family, socket.SOCK_STREAM)
+        listener.setblocking(False)
+        listener.bind(address)
+        listener.listen(BACKLOG)
+        self._link_connections[link.number] = set()
+        self._add_accept_handler(listener.fileno(), lambda: self._accept(link))
+        return listener
 
     def _drop_reply(self, source: str, destination: str, hide: Nanos) -> None:
         link = self._links.get(source, destination)
@@ -393,12 +452,15 @@ def main() -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     directory = os.path.dirname(private_address().removeprefix("ipc://"))
+    control = socket.socket(fileno=channel)
+    server = ProxyServer(control, directory, seed)
 
     def end(number: int, frame: object) -> NoReturn:
         """Remove the folder and exit, because the harness is gone.
 
         The loop may have noticed its exit already, and this may interrupt the removal.
         """
+        server.heal_clients()
         shutil.rmtree(directory, ignore_errors=True)
         os._exit(0)
 
@@ -408,10 +470,10 @@ def main() -> None:
         parent_death_signal(signal.SIGTERM)
         if os.getppid() != harness:  # the harness exited before the line above
             return
-        control = socket.socket(fileno=channel)
         control.send(msgpack.packb(["done", directory]))
-        ProxyServer(control, directory, seed).run()
+        server.run()
     finally:
+        server.heal_clients()
         shutil.rmtree(directory, ignore_errors=True)
 
 

@@ -1,0 +1,118 @@
+"""Chooses the requests that get a fault.
+
+Requests are counted by their site (`Request.site`). Each site gets each fault that fits it within
+its first requests, and then at growing distances. So a short program meets all faults, a rare
+request gets as many as a frequent one, and a long program makes progress.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Hashable, Sequence
+from math import inf
+from random import Random
+
+from engine.record import Record
+from engine.testing.chaos.client_faults.requests import GRANT, Request
+
+LOST_REPLY, LOST_REQUEST, RESET = "lost-reply", "lost-request", "resets:clients"
+OUTAGE_AFTER, OUTAGE_BEFORE = "outage:after", "outage:before"
+END_WATCH, LATE_WRITE, PAUSE = "end-watch", "late-write", "pause-program"
+KILL_BEFORE, KILL_AFTER = "kill-program:before", "kill-program:after"
+
+
+class Frequency(Record):
+    """A fault skips about `skipped` requests of a site. Faults that take long have limits for a
+    site and for a run. Of those that are due, one of the lowest `rank` is chosen."""
+
+    rank: int
+    skipped: int = 0
+    site_max: float = inf
+    run_max: float = inf
+
+
+FREQUENCIES = {
+    LOST_REPLY: Frequency(2),
+    LOST_REQUEST: Frequency(2),
+    RESET: Frequency(3),
+    OUTAGE_AFTER: Frequency(0, run_max=1),
+    OUTAGE_BEFORE: Frequency(3, skipped=6, site_max=1, run_max=3),
+    END_WATCH: Frequency(2),
+    LATE_WRITE: Frequency(1, site_max=3, run_max=6),
+    PAUSE: Frequency(3, skipped=3, site_max=1, run_max=3),
+    KILL_BEFORE: Frequency(2, site_max=2, run_max=20),
+    KILL_AFTER: Frequency(2, site_max=2, run_max=20),
+}
+SITES_MAX = 32
+"""Number of sites beyond which requests differ only by their operation."""
+RESERVED_REQUESTS = 30
+"""Number of requests after the first lease that wait for a late write: other faults would keep the
+program from reaching the work under its lock."""
+GROWTH, GROWTH_STEPS_MAX = 3, 6
+
+
+class Site:
+    """Faults of one site, which do not depend on how threads interleave it with others."""
+
+    def __init__(self, rng: Random) -> None:
+        self.rng = rng
+        self.hits: Counter[str] = Counter()
+        self.to_skip: dict[str, int] = {}
+        self.was_just_hit = False
+
+
+class Aim:
+    """Draws faults of `kinds` from a seed. `armed` has single faults, each for the next request
+    that it fits and whose key has a prefix."""
+
+    def __init__(self, seed: int) -> None:
+        self.kinds: Collection[str] = ()
+        self.armed: list[tuple[str, bytes]] = []
+        self._seed = seed
+        self._sites: dict[Hashable, Site] = {}
+        self._hits: Counter[str] = Counter()
+        self._requests_since_lease = 0
+
+    def has(self, kind: str) -> bool:
+        return kind in self.kinds or any(kind == armed for armed, _ in self.armed)
+
+    def choose(self, request: Request, fitting: Sequence[str]) -> str:
+        """Return one of the faults that fit a request, or ""."""
+        for kind, prefix in self.armed:
+            if kind in fitting and request.key.startswith(prefix):
+                self.armed.remove((kind, prefix))
+                return kind
+        if LATE_WRITE in self.kinds and not self._hits[LATE_WRITE]:
+            self._requests_since_lease += bool(
+                self._requests_since_lease or request.lease_use == GRANT
+            )
+            if 0 < self._requests_since_lease <= RESERVED_REQUESTS:
+                fitting = [kind for kind in fitting if kind in (LATE_WRITE, OUTAGE_AFTER, PAUSE)]
+        site = self._site_of(request)
+        due = [kind for kind in fitting if kind in self.kinds and self._count_down(site, kind)]
+        if site.was_just_hit or not due:  # the program's retry succeeds
+            site.was_just_hit = False
+            return ""
+        site.rng.shuffle(due)
+        kind = min(due, key=lambda one: (site.hits[one], FREQUENCIES[one].rank))
+        site.hits[kind] += 1
+        self._hits[kind] += 1
+        distance = GROWTH ** min(site.hits[kind], GROWTH_STEPS_MAX)
+        site.to_skip[kind], site.was_just_hit = site.rng.randint(distance, 2 * distance), True
+        return kind
+
+    def _site_of(self, request: Request) -> Site:
+        name = request.site
+        if name not in self._sites and len(self._sites) >= SITES_MAX:
+            name = request.name, b""
+        if name not in self._sites:
+            self._sites[name] = Site(Random(f"{self._seed}/{name}"))
+        return self._sites[name]
+
+    def _count_down(self, site: Site, kind: str) -> bool:
+        """Count a request that a fault fits, and return whether the fault is due."""
+        _, skipped, site_max, run_max = FREQUENCIES[kind]
+        if kind not in site.to_skip:
+            site.to_skip[kind] = site.rng.randint(skipped, skipped + skipped // 2)
+        site.to_skip[kind] -= 1
+        return site.to_skip[kind] < 0 and site.hits[kind] < site_max and self._hits[kind] < run_max

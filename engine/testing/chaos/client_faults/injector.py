@@ -1,0 +1,331 @@
+"""Carries out the faults of clients, and records the errors that they meet; no sockets, no clock.
+
+A native client repeats a write until its timeout, so a lost reply alone is no error for its caller.
+To save that wait, the repetition is answered as after a very long outage: the session has expired.
+A client without a timeout would never see this, so a run first finds out by a real outage whether
+the program gives up at all.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from math import inf
+from typing import Any
+
+from engine.testing.chaos.client_faults import aim, events, native, windows
+from engine.testing.chaos.client_faults.leases import Lease, Leases
+from engine.testing.chaos.client_faults.program import Program
+from engine.testing.chaos.client_faults.requests import GRANT, RELEASE, Client, Reply, Request
+from engine.testing.chaos.proxy.links import REPLY, REQUEST
+from engine.testing.chaos.proxy.zmtp import Message
+
+TTL_SECONDS_MAX = 30.0
+"""Longest lease whose end a run waits for by default."""
+RECENT_SECONDS = 0.1
+"""Time for which a native client waits at least before it repeats a request."""
+_LOSSES = (aim.LOST_REPLY, aim.LOST_REQUEST)
+_SIGNALS = (aim.KILL_BEFORE, aim.KILL_AFTER, aim.PAUSE)
+
+
+class Injector:
+    """Gets all messages of clients' connections, and `advance` before each call. The caller then
+    takes `outbox`: bytes for a direction of a connection, or None to reset it."""
+
+    def __init__(self, seed: int, program: Program) -> None:
+        self.outbox: deque[tuple[Client, int, bytes | None]] = deque()
+        self.events: list[events.ClientEvent] = []
+        self.window: windows.Window | None = None
+        self.request_count = 0
+        self._aim, self._leases, self._program = aim.Aim(seed), Leases(), program
+        self._clients: set[Client] = set()
+        self._processes: dict[Client, Any] = {}
+        """Cache of `Program.process_of`."""
+        self._sessions: dict[bytes, Request] = {}
+        self._now, self._seconds_max = 0.0, inf
+        self._gives_up = True
+        """False until a native client of a run has shown that it has a timeout."""
+        self._replica_fault = ""
+
+    # --- commands of the harness -----------------------------------------------------------------
+
+    def draw_faults(self, kinds: Sequence[str], seconds_max: float) -> None:
+        """Draw faults of these kinds from now on. `seconds_max` can raise their time limits."""
+        self._aim.kinds, self._seconds_max = kinds, seconds_max
+        self._gives_up = aim.OUTAGE_AFTER not in kinds
+
+    def arm(self, kind: str, prefix: bytes) -> None:
+        """Aim one fault at the next request that it fits."""
+        self._aim.armed.append((kind, prefix))
+
+    def follow_program(self, pid: int) -> None:
+        self._program.follow(pid)
+        self._processes.clear()
+
+    def begin_outage(self) -> None:
+        """Answer no request until `heal`."""
+        self._end_window()
+        self._record("outage")
+        self.window = windows.Outage("outage")
+
+    def set_replica_fault(self, description: str) -> None:
+        """Name the fault that explains errors from now on; "" once the store has recovered."""
+        self._replica_fault = description
+        if self.window and not description:
+            self.window.on_store_recovered(self._now)
+
+    def heal(self) -> None:
+        self._aim.kinds, self._aim.armed = (), []
+        self._end_window()
+
+    def status(self) -> tuple[int, bool]:
+        """Return the number of requests so far, and whether a fault lasts."""
+        return self.request_count, self.window is not None
+
+    def events_from(self, first: int, count: int) -> list[tuple[Any, ...]]:
+        return [*map(tuple, self.events[first : first + count])]
+
+    # --- input -----------------------------------------------------------------------------------
+
+    def advance(self, now: float) -> None:
+        """Set the time, and end a fault that has had its effect."""
+        self._now, window = now, self.window
+        if isinstance(window, windows.Outage) and window.target and window.is_abandoned(now):
+            self._give_up(window.target)
+        if window and window.is_over(now):
+            self._end_window()
+
+    def connect(self, peer: int, *, is_redis: bool) -> Client:
+        client: Client
+        if is_redis:
+            from engine.testing.chaos.client_faults.redis import RedisClient
+
+            client = RedisClient(peer)
+        else:
+            client = native.NativeClient(peer, self._sessions)
+        self._clients.add(client)
+        return client
+
+    def on_message(self, client: Client, direction: int, message: Message) -> None:
+        if client in self._clients:
+            (self._on_request if direction == REQUEST else self._on_reply)(client, message)
+
+    def on_closed(self, client: Client, *, by_client: bool) -> None:
+        if by_client:
+            for request in self._remove(client):
+                if request.cause:  # otherwise the program may just have ended
+                    self._give_up(request)
+        else:
+            self._on_broken(client, self._replica_fault or events.NO_FAULT)
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def _on_request(self, client: Client, message: Message) -> None:
+        requests = client.requests_in(message)
+        new = [one for one in requests if one.client is None and not one.is_settled]
+        self.request_count += len(new)
+        for request in requests:
+            if request.client and self._replica_fault:
+                request.cause = request.cause or self._replica_fault
+            request.client, request.sent_at = client, self._now
+        for request in new:
+            if request.session:
+                if previous := self._sessions.get(request.session):
+                    self._give_up(previous)  # a session has one write at a time
+                self._sessions[request.session] = request
+        self.advance(self._now)
+        if self._is_aiming():
+            for request in new:
+                if self._choose(request, self._fitting(client, request)):
+                    self._inject(client, request)
+                    break
+        lost = [at for at, one in enumerate(requests) if one.fault == aim.LOST_REQUEST]
+        if client in self._clients:
+            raw = native.without_effect(message, lost) if lost else message.raw
+            window = self.window
+            decision = window.on_requests(client, requests, self._now) if window else windows.PASS
+            self._relay(client, REQUEST, raw, decision, requests)
+
+    def _is_aiming(self) -> bool:
+        return not self.window and bool(self._aim.kinds or self._aim.armed)
+
+    def _fitting(self, client: Client, request: Request) -> list[str]:
+        """Return the kinds of faults that can hit a request."""
+        kinds = [aim.RESET, aim.OUTAGE_AFTER if request.session else aim.OUTAGE_BEFORE]
+        if request.is_write and (client.is_redis or (request.session and self._gives_up)):
+            kinds += _LOSSES
+        is_about_lease = request.lease_use == GRANT or self._leases.used_by(request)
+        if self._held_by(client) and not (is_about_lease and request.lease_use == RELEASE):
+            kinds.append(aim.PAUSE)
+            if request.is_write and request.key and not is_about_lease:
+                kinds.append(aim.LATE_WRITE)
+        kinds += [aim.KILL_BEFORE, aim.KILL_AFTER] if request.is_write else [aim.KILL_BEFORE]
+        kinds = [*filter(self._aim.has, kinds)]
+        return [kind for kind in kinds if kind not in _SIGNALS or self._process_of(client)]
+
+    def _choose(self, request: Request, fitting: Sequence[str]) -> bool:
+        request.fault = self._aim.choose(request, fitting)
+        if request.fault:
+            request.cause = f"{request.fault} at {request}"
+            self._record(request.cause)
+        return bool(request.fault)
+
+    def _inject(self, client: Client, request: Request) -> None:
+        """Begin the fault of a request, unless it waits for the answer."""
+        kind, now = request.fault, self._now
+        if kind == aim.RESET or (kind == aim.LOST_REQUEST and client.is_redis):
+            self._break(client, request.cause)
+        elif kind in (aim.OUTAGE_AFTER, aim.OUTAGE_BEFORE):
+            ends_at = now + max(windows.OUTAGE_SECONDS, self._seconds_max)
+            self.window = windows.Outage(request.cause, ends_at, request)
+        elif kind == aim.LATE_WRITE:
+            self.window = windows.LateWrite(request, self._held_by(client), self._leases, now)
+        elif kind == aim.PAUSE:
+            self._program.pause(self._process_of(client))
+            self.window = windows.LeaseExpiry(request.cause, self._held_by(client), now)
+        elif kind == aim.KILL_BEFORE:
+            self._kill(request.cause)
+
+    def _held_by(self, client: Client) -> list[Lease]:
+        return self._leases.held_by(client, self._now, max(TTL_SECONDS_MAX, self._seconds_max))
+
+    def _process_of(self, client: Client) -> Any:
+        if client not in self._processes:
+            self._processes[client] = self._program.process_of(client)
+        return self._processes[client]
+
+    # --- replies ---------------------------------------------------------------------------------
+
+    def _on_reply(self, client: Client, message: Message) -> None:
+        replies, watch = client.replies_in(message), client.watch_in(message)
+        requests, window, decision = [one.request for one in replies], self.window, windows.PASS
+        if window and (replies or watch):
+            decision = window.on_replies(replies, self._now)
+        for reply in replies:
+            self._follow_lease(client, reply)
+        waiting = [one for one in requests if not one.is_settled]
+        lost = [one for one in waiting if one.fault in _LOSSES]
+        if fatal := next((one for one in waiting if one.fault == aim.KILL_AFTER), None):
+            self._kill(fatal.cause)
+        elif watch and self._ends(watch):
+            if client.is_redis:
+                self._break(client, watch.cause)
+            else:
+                self.outbox.append((client, REPLY, native.as_compacted(message)))
+        elif lost and client.is_redis:
+            self._break(client, lost[0].cause, lost)
+        elif decision == windows.DROP or not all(one.answers_dropped for one in lost):
+            self._relay(client, REPLY, message.raw, windows.DROP, requests)
+            for request in waiting:
+                request.answers_dropped += 1
+                if client.is_redis:  # it cannot ask again
+                    self._give_up(request)
+        else:
+            self._deliver(client, message, requests)
+
+    def _ends(self, watch: Request) -> bool:
+        """Return whether a watch ends in place of its next events."""
+        if not watch.fault and self._is_aiming() and self._choose(watch, [aim.END_WATCH]):
+            self._record(watch.cause, events.ENDED_WATCH)
+        return bool(watch.fault)
+
+    def _deliver(self, client: Client, message: Message, requests: list[Request]) -> None:
+        lost = [at for at, one in enumerate(requests) if one.fault in _LOSSES]
+        for at in lost:
+            self._give_up(requests[at])
+        for request in requests:
+            if client.is_redis and message.raw.startswith(b"-UNKNOWN"):
+                self._give_up(request)
+            request.is_settled = True
+        raw = native.with_expired_sessions(message, lost) if lost else message.raw
+        self._relay(client, REPLY, raw, windows.PASS, requests)
+
+    def _follow_lease(self, client: Client, reply: Reply) -> None:
+        request = reply.request
+        is_unknown_to_holder = request.fault in _LOSSES and request.lease_use == GRANT
+        if request.fault == aim.LOST_REQUEST or request.is_settled or is_unknown_to_holder:
+            return
+        if lease := self._leases.on_reply(client, reply, self._now):
+            cause = lease.cause or request.cause or self._replica_fault or events.NO_FAULT
+            self._record(cause, events.LOST_LEASE)
+
+    # --- effects ---------------------------------------------------------------------------------
+
+    def _relay(
+        self, client: Client, direction: int, raw: bytes, decision: int, requests: list[Request]
+    ) -> None:
+        window = self.window
+        if decision == windows.PASS and not (window and client in window.broken):
+            self.outbox.append((client, direction, raw))
+        elif window:
+            for request in requests:
+                request.cause = request.cause or window.cause
+            if decision == windows.BREAK:
+                self._break(client, window.cause)
+            elif decision == windows.HOLD:
+                window.held.setdefault(client, []).append(raw)
+            elif client.is_redis:
+                window.broken.add(client)
+
+    def _end_window(self) -> None:
+        window, self.window = self.window, None
+        if window is None:
+            return
+        self._program.resume()
+        for lease in self._leases.by_id.values():
+            if lease.expires_at <= self._now and not lease.owner.is_redis:
+                lease.cause = lease.cause or window.cause
+        for client in window.broken:
+            self._break(client, window.cause)
+        for client, messages in window.held.items():
+            if client in self._clients:
+                self.outbox += [(client, REQUEST, raw) for raw in messages]
+
+    def _kill(self, cause: str) -> None:
+        """Kill the program, which meets no errors in the requests that it leaves."""
+        clients = [*filter(self._process_of, self._clients)]
+        self._program.kill()
+        self._record(cause, events.KILL)
+        self._leases.by_id.clear()
+        for client in clients:
+            for request in self._remove(client):
+                request.is_settled = True
+            self.outbox.append((client, REPLY, None))
+
+    def _break(self, client: Client, cause: str, answered: Sequence[Request] = ()) -> None:
+        self._on_broken(client, cause, answered)
+        self.outbox.append((client, REPLY, None))
+
+    def _on_broken(self, client: Client, cause: str, answered: Sequence[Request] = ()) -> None:
+        is_subscribed = client.is_subscribed and client in self._clients
+        waiting = [*answered, *self._remove(client)]
+        if waiting or is_subscribed:
+            self._record(cause, events.BROKEN_CONNECTION)
+        for request in waiting:
+            request.cause = cause if client.is_redis else request.cause or cause
+            if client.is_redis:
+                self._give_up(request)
+
+    def _remove(self, client: Client) -> list[Request]:
+        """Forget a connection, and return the requests that wait on it."""
+        if client not in self._clients:
+            return []
+        self._clients.remove(client)
+        self._processes.pop(client, None)
+        known = dict.fromkeys([*client.unanswered(), *self._sessions.values()])
+        waiting = [one for one in known if one.client is client and not one.is_settled]
+        # A native client has long repeated an old read, which is another `Request`.
+        since = -inf if client.is_redis else self._now - RECENT_SECONDS
+        return [one for one in waiting if one.session or one.sent_at >= since]
+
+    def _give_up(self, request: Request) -> None:
+        """Record that a client has stopped waiting, unless it has the answer."""
+        if not request.is_settled and request.is_write:
+            self._record(
+                request.cause or self._replica_fault or events.NO_FAULT, events.UNKNOWN_OUTCOME
+            )
+            self._gives_up |= bool(request.session)
+        request.is_settled = True
+
+    def _record(self, fault: str, error: str = "") -> None:
+        self.events.append(events.ClientEvent(self._now, fault, error))

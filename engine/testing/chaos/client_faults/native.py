@@ -1,0 +1,170 @@
+"""Connection of a `Store` or `AsyncStore`: decodes its messages, and changes them for a fault."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv import commands
+from engine.kv.messages import (
+    EXECUTE,
+    WRITE,
+    ClientRequest,
+    ClientRequests,
+    ClientResponse,
+    Watch,
+    WatchEvents,
+    WrongShard,
+)
+from engine.replica.client_messages import Rejected
+from engine.testing.chaos.client_faults.requests import (
+    ATTACH,
+    GRANT,
+    RELEASE,
+    RENEW,
+    Client,
+    Reply,
+    Request,
+)
+from engine.testing.chaos.proxy.zmtp import LONG, Message
+from engine.wire import codec, envelope
+
+_KEYED = commands.operations_with("key") | commands.operations_with("start")
+_LEASE_POSITIONS = commands.operations_with("lease")
+_LEASE_USES = {commands.LEASE_KEEP_ALIVE: RENEW, commands.LEASE_REVOKE: RELEASE}
+
+
+class NativeClient(Client):
+    """`sessions` has the last write of each session, and is shared by all connections."""
+
+    def __init__(self, peer: int, sessions: dict[bytes, Request]) -> None:
+        super().__init__(peer)
+        self._sessions = sessions
+        self._frames: dict[int, list[Request]] = {}
+        self._watches: dict[int, Request] = {}
+
+    def requests_in(self, message: Message) -> list[Request]:
+        content, found = _decode(message), []
+        if isinstance(content, Watch):
+            if content.credit:
+                self._watches.setdefault(content.number, Request("watch", content.start))
+            else:
+                self._watches.pop(content.number, None)
+        elif isinstance(content, ClientRequest | ClientRequests) and content.mode != EXECUTE:
+            parse = self._write if content.mode == WRITE else _request
+            with suppress(ValueError, TypeError, LookupError):  # the store will refuse it
+                for number, *rows in _frames(content):
+                    self._frames[number] = [*map(parse, rows)]
+                    found += self._frames[number]
+        return found
+
+    def _write(self, row: commands.Command) -> Request:
+        last = self._sessions.get(row[0])
+        if last is not None and last.sequence == row[1]:
+            return last
+        request = _request(row[2:])
+        request.session, request.sequence = row[0], int(row[1])
+        request.is_settled = last is not None and request.sequence < last.sequence
+        return request
+
+    def replies_in(self, message: Message) -> list[Reply]:
+        content, found = _decode(message), []
+        if isinstance(content, Rejected | WrongShard):
+            for number in content.numbers:
+                self._frames.pop(number, None)
+        elif isinstance(content, ClientResponse):
+            for number, *answers in _frames(content):
+                requests = self._frames.pop(number, None) or [Request("", b"") for _ in answers]
+                found += [_reply(*pair) for pair in zip(requests, answers, strict=False)]
+        return found
+
+    def watch_in(self, message: Message) -> Request | None:
+        content = _decode(message) if self._watches else None
+        if isinstance(content, WatchEvents) and content.events:
+            return self._watches.get(content.number)
+        return None
+
+    def unanswered(self) -> list[Request]:
+        return [request for requests in self._frames.values() for request in requests]
+
+
+def _request(command: commands.Command) -> Request:
+    operation, parts = commands.OPERATIONS[command[0]], commands.operations_in(command)
+    key = next((part[1] for part in parts if part[0] in _KEYED), b"")
+    request = Request(operation.name, b"" + key, operation.is_write)
+    if operation.code == commands.LEASE_GRANT:
+        request.lease_use = GRANT
+    elif operation.code in _LEASE_USES:
+        request.lease_use, request.lease = _LEASE_USES[operation.code], int(command[1])
+    for part in parts:
+        if part[0] in _LEASE_POSITIONS and (lease := part[_LEASE_POSITIONS[part[0]]]) > 0:
+            request.lease_use, request.lease = ATTACH, lease
+    return request
+
+
+def _reply(request: Request, answer: commands.Answer) -> Reply:
+    succeeded = answer[0] == commands.OK and (request.name != "txn" or answer[2])
+    if succeeded and request.lease_use == GRANT:
+        request.lease, request.ttl = answer[2], answer[3] / 1000
+    return Reply(request, succeeded, answer[0] == commands.NOT_FOUND)
+
+
+# --- changed messages ----------------------------------------------------------------------------
+
+
+def without_effect(message: Message, positions: Collection[int]) -> bytes:
+    """Return a message in which these writes change nothing, but are still answered."""
+    content = _decode(message)
+    nothing = commands.lease_keep_alive(commands.INTEGER_MAX)
+    frames = _replace_rows(content, positions, 2, nothing)
+    if isinstance(content, ClientRequest):
+        return _encode(message, content._replace(frame=frames[0]))
+    return _encode(message, content._replace(frames=frames))
+
+
+def with_expired_sessions(message: Message, positions: Collection[int]) -> bytes:
+    """Return a message in which these answers are those after a very long outage."""
+    content = _decode(message)
+    frames = _replace_rows(content, positions, 0, (commands.SESSION_EXPIRED,))
+    return _encode(message, content._replace(frames=frames))
+
+
+def as_compacted(message: Message) -> bytes:
+    """Return the message that a watch gets in place of these events if it has fallen behind."""
+    content = _decode(message)
+    return _encode(message, content._replace(since=0, compacted=content.after, events=()))
+
+
+def _replace_rows(
+    content: Any, positions: Collection[int], kept: int, rest: commands.Command
+) -> tuple[bytes, ...]:
+    """Return the frames with `rest` after the first `kept` fields of the rows at these positions,
+    which count through all frames."""
+    frames, first = [], 0
+    for number, *rows in _frames(content):
+        new = [row[:kept] + rest if at in positions else row for at, row in enumerate(rows, first)]
+        frames.append(commands.pack_frame(number, *new))
+        first += len(rows)
+    return tuple(frames)
+
+
+def _frames(content: ClientRequest | ClientRequests | ClientResponse) -> list[Any]:
+    frames = [content.frame] if isinstance(content, ClientRequest) else content.frames
+    return [msgpack.unpackb(frame, use_list=False) for frame in frames if frame]
+
+
+def _decode(message: Message) -> Any:
+    try:
+        kind, _, _, body = envelope.unpack(message.raw[message.begin :])
+        return codec.decode(kind, body)
+    except codec.DecodeError:
+        return None
+
+
+def _encode(original: Message, content: object) -> bytes:
+    kind, cluster, link, _ = envelope.unpack(original.raw[original.begin :])
+    frame = envelope.pack(kind, cluster, link, codec.encode(content)[1])
+    return bytes([LONG]) + len(frame).to_bytes(8, "big") + frame
