@@ -21,6 +21,7 @@ MODULES = {
     "sort": "jobs.sort",
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",
+    "verdicts": "jobs.compare_verdicts",
     "coordinator": "jobs.coordinator_cpu",
     "store": "store.throughput",
     "requests": "store.request_targets",

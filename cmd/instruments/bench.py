@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError, Namespace
+from argparse import Namespace
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from engine.errors import OutcomeUnknown, UsageError
+from engine.errors import UsageError
 from engine_cmd.flags import CommandGroup, Parser, print_json
 from engine_cmd.instruments.bench_report import (
+    EXIT_CODES,
+    THRESHOLD,
     check_page_path,
     print_warnings,
     report_flags,
     table_text,
+    threshold_flag,
 )
 from engine_cmd.instruments.verdicts import run_check
 
@@ -23,6 +26,7 @@ EXAMPLES = """\
 examples:
   engine bench mr                             the word count, with 1 to N workers
   engine bench mr my_job.py books --profile
+  engine bench mr new.py books --against old.py
   engine bench kv                             a temporary store
   engine bench kv --json > before.json
   engine bench compare before.json after.json
@@ -30,9 +34,8 @@ examples:
 COMPARE = """\
 Say which figures of B differ from those of A by more than the noise of their rounds.
 
-Exit codes: 0 nothing is worse, 1 something is worse, 5 too few rounds to tell, 70 the comparison
-itself failed."""
-EXIT_CODES = {"ok": 0, "worse": 1, "undecided": OutcomeUnknown.exit_code}
+Exit codes: 0 nothing is worse, 1 something is worse, 5 the noise could hide a loss beyond the
+threshold, 70 the comparison itself failed."""
 
 
 def mr(argv: list[str]) -> int:
@@ -75,8 +78,7 @@ def _compare(argv: list[str]) -> int:
     parser = BENCH.parser("compare", COMPARE)
     parser.positional("before", "FILE", "A, the earlier output of --json; - is stdin")
     parser.positional("after", "FILE", "B, the later one; - is stdin")
-    help_text = "smallest change that counts (default: 5)"
-    parser.option("--threshold", "PERCENT", help_text, type=_percent, default=5.0)
+    threshold_flag(parser, THRESHOLD)
     parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     if flags.before == flags.after == "-":
@@ -86,21 +88,10 @@ def _compare(argv: list[str]) -> int:
     comparison = compare_reports(_read(flags.before), _read(flags.after), flags.threshold / 100)
     print_warnings(comparison.warnings)
     if flags.json:
-        changes = [change._asdict() for change in comparison.changes]
-        summary = {"verdict": comparison.verdict, "warnings": comparison.warnings}
-        print_json({**summary, "changes": changes, "error": None})
+        print_json({**comparison.to_json(), "error": None})
     else:
         print(f"{table_text(comparison.table())}\n\n{comparison.summary()}")
     return EXIT_CODES[comparison.verdict]
-
-
-def _percent(text: str) -> float:
-    try:
-        if 0 <= (value := float(text.removesuffix("%"))) <= 1000:
-            return value
-    except ValueError:
-        pass  # refused below
-    raise ArgumentTypeError(f"{text!r} is not a percentage from 0 to 1000")
 
 
 def _read(path: str) -> Report:

@@ -4,25 +4,38 @@ from __future__ import annotations
 
 import os
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
 from engine_cmd.flags import DASH_ADVICE, PATH_METAVARS, Parser, int_between
-from engine_cmd.instruments.bench_report import print_report, show_progress
+from engine_cmd.instruments.bench_report import (
+    EXIT_CODES,
+    THRESHOLD,
+    print_report,
+    show_progress,
+    threshold_flag,
+)
 from engine_cmd.mr.flags import APP_HELP, job_arguments
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from engine.bench.job_runs import JobRuns
 
 DESCRIPTION = """\
 Run a job with 1 to N workers, in interleaved rounds after a warm-up, and name what limits it.
 Each run is a whole `engine mr run`, whose output is compared and deleted. Without INPUT the job
 reads a generated text, or --books. Figures are medians, with half their range.
 
-Exit codes: 0 all outputs are equal, 1 they differ or the job failed."""
+Exit codes: 0 all outputs are equal, 1 they differ or the job failed. With --against, also 1 if the
+job is worse than that version, and 5 if the noise could hide a loss beyond the threshold."""
 EXAMPLES = """\
 examples:
   engine bench mr                                  the word count of a generated text
   engine bench mr --books texts --size 1G          after `engine data fetch --out texts`
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
+  engine bench mr new.py pages --against old.py    is new.py slower?
 """
 WORKERS_MAX = 512
 
@@ -37,8 +50,10 @@ def add_arguments(parser: Parser) -> None:
     app.required = inputs.required = False  # with nargs ? and *, no flag could precede an INPUT
     help_text = "1 to N workers (default: number of cores), or a list such as 2,8"
     parser.option("--workers", "N", help_text, type=_worker_counts)
-    help_text = "runs for each number of workers (default: 5)"
-    parser.option("--rounds", "N", help_text, type=int_between(1, 1000), default=5)
+    help_text = "runs for each number of workers (default: 5; with --against 10)"
+    parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
+    parser.option("--against", "APP", "compare with this version of the job, in alternating rounds")
+    threshold_flag(parser, None)
     parser.flag("--profile", "also show the job's own hottest functions")
     help_text = "of the text (default: 256M to 1G to count words, by the cores; otherwise 16M)"
     parser.option("--size", "SIZE", help_text)
@@ -108,17 +123,14 @@ def run(flags: Namespace) -> int:
     from pathlib import Path
 
     from engine.bench.job_inputs import check_repeatable, find_books, write_text
-    from engine.bench.job_report import make_report
-    from engine.bench.job_runs import JobRunner, find_difference
+    from engine.bench.job_report import add_comparison, make_report
     from engine.bench.machine import busy_warnings, describe_machine
     from engine.mapreduce.inputs.input_files import public_name
-    from engine.mapreduce.loading.job_loader import find_job_class
     from engine.mapreduce.outputs.output_committer import make_temporary_output
     from engine.runtime.limits import usable_cores
     from engine.storage.files import remove_tree
 
-    if ":" not in flags.app and not flags.app.endswith(".py"):
-        find_job_class(flags.app)  # the user's code is imported only by the runs
+    _check_versions(flags)
     cores = min(usable_cores(), WORKERS_MAX)
     size = _text_size(flags, cores)
     books = [] if flags.books is None else find_books(flags.books)
@@ -140,9 +152,7 @@ def run(flags: Namespace) -> int:
         if size:
             show_progress(f"writing {text}")
             write_text(work / "text", size, books)
-        arguments = [*flags.job_flags, "--", flags.app, *(flags.inputs or [str(work / "text")])]
-        runner = JobRunner(arguments, work, show_progress)
-        runs = runner.run_all(counts, flags.rounds, profile=flags.profile)
+        runs = _run_rounds(flags, counts, work)
         machine = describe_machine(work)
     except OSError as error:
         where = error.filename or work
@@ -154,8 +164,35 @@ def run(flags: Namespace) -> int:
             remove_tree(str(work))
     title = f"{flags.app} on {names[0]}" + (f" and {len(names) - 1} more" if names[1:] else "")
     settings = {"app": flags.app, "inputs": names, "flags": flags.job_flags}
-    print_report(flags, make_report(title, settings, machine, runs, busy))
-    return 1 if find_difference(runs) else 0
+    report, verdict = make_report(title, settings, machine, runs, busy), "ok"
+    if flags.against is not None:
+        threshold = THRESHOLD if flags.threshold is None else flags.threshold
+        report, verdict = add_comparison(report, runs, flags.against, threshold / 100)
+    print_report(flags, report)
+    return 1 if runs.difference else EXIT_CODES[verdict]
+
+
+def _check_versions(flags: Namespace) -> None:
+    from engine.mapreduce.loading.job_loader import find_job_class
+
+    if flags.against is None and flags.threshold is not None:
+        raise UsageError("--threshold is for a comparison: name the other version with --against.")
+    for app in (flags.app, flags.against):
+        if app is not None and ":" not in app and not app.endswith(".py"):
+            find_job_class(app)  # the user's code is imported only by the runs
+
+
+def _run_rounds(flags: Namespace, counts: list[int], work: Path) -> JobRuns:
+    from engine.bench.job_runs import JobRunner
+
+    def runner(app: str, label: str = "") -> JobRunner:
+        arguments = [*flags.job_flags, "--", app, *(flags.inputs or [str(work / "text")])]
+        return JobRunner(arguments, work, show_progress, label)
+
+    if flags.against is None:
+        return runner(flags.app).run_all(counts, flags.rounds or 5, profile=flags.profile)
+    old, new = runner(flags.against, " (A)"), runner(flags.app, " (B)")
+    return new.run_all(counts, flags.rounds or 10, profile=flags.profile, baseline=old)
 
 
 def _text_size(flags: Namespace, cores: int) -> int:

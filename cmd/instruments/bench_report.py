@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
-from argparse import Namespace
+from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
-from engine.errors import UsageError
+from engine.errors import OutcomeUnknown, UsageError
 from engine.terminal import print_notice, printable, printable_lines
 from engine_cmd.flags import Parser, print_json
 
 if TYPE_CHECKING:
     from engine.bench.results import Report, Table
+
+EXIT_CODES = {"ok": 0, "worse": 1, "undecided": OutcomeUnknown.exit_code}
+"""Exit codes by the verdict of a comparison."""
+THRESHOLD = 5.0
 
 
 def report_flags(parser: Parser, kind: str) -> None:
@@ -22,6 +26,20 @@ def report_flags(parser: Parser, kind: str) -> None:
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--html", metavar="FILE", help=help_text, dest="page", default=page)
     group.add_argument("--no-html", action="store_true", help="write no page")
+
+
+def threshold_flag(parser: Parser, default: float | None) -> None:
+    help_text = f"smallest change that counts in a comparison (default: {THRESHOLD:g})"
+    parser.option("--threshold", "PERCENT", help_text, type=_percent, default=default)
+
+
+def _percent(text: str) -> float:
+    try:
+        if 0 <= (value := float(text.removesuffix("%"))) <= 1000:
+            return value
+    except ValueError:
+        pass  # refused below
+    raise ArgumentTypeError(f"{text!r} is not a percentage from 0 to 1000")
 
 
 def check_page_path(flags: Namespace) -> None:

@@ -1,28 +1,34 @@
-"""Comparison of two results: which means differ by more than the noise of their rounds.
+"""Comparison of two results: which figures are worse, and which are shown not to be.
 
-The noise of a metric is the half-width of Welch's confidence interval for the difference of the
-means. The level is divided among all metrics (Bonferroni), so that two runs of the same program
-raise a false alarm at most once in twenty comparisons, however many cases they have. That assumes
-an unchanged machine: rounds of one run cannot show how it drifts between runs.
+Figures are trimmed means, so that one disturbed round in five has no effect. Their difference gets
+Yuen's test, or that of Tukey and McLaughlin if the rounds are pairs. Each metric has two tests:
+
+* It is worse if its loss exceeds the noise. The level is divided among all metrics (Bonferroni),
+  since any of them can raise a false alarm.
+* It passes if the upper confidence bound of its loss is within the threshold. This level is not
+  divided, since all metrics must pass.
 """
 
 from __future__ import annotations
 
 import math
 from statistics import fmean, variance
+from typing import Any
 
-from engine.bench.results import Metric, Report, Table
+from engine.bench.results import Case, Metric, Report, Table
 from engine.errors import UsageError
 from engine.record import Record
 from engine.web.plots import format_number
 
-FALSE_ALARMS = 0.05
+ERROR_RATE = 0.05
+"""Probability of a false alarm, and that of passing a loss that just exceeds the threshold."""
+ROUNDS_PER_OUTLIER = 5
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Parts of a machine's description whose difference deserves a warning."""
 
 
 class Change(Record):
-    """One metric of one case in both results. `change` and `noise` are relative to `before`."""
+    """One metric of one case in both results. Differences are relative to `before`."""
 
     case: str
     metric: str
@@ -33,7 +39,14 @@ class Change(Record):
     """None if `before` is 0."""
     noise: float | None
     verdict: str
-    """`better`, `worse`, `same`, or `unknown` if a result has only one round."""
+    """`better`, `worse`, `same`, or `unknown` if a loss beyond the threshold is possible."""
+    loss_max: float | None = None
+    """Largest loss that the noise could hide."""
+
+    def remark(self) -> str:
+        if self.verdict != "unknown":
+            return "" if self.verdict == "same" else self.verdict
+        return "too few rounds" if self.loss_max is None else f"may be {self.loss_max:.1%} worse"
 
 
 class Comparison(Record):
@@ -45,10 +58,10 @@ class Comparison(Record):
 
     @property
     def verdict(self) -> str:
-        """`worse`, `undecided` if no metric has enough rounds, or `ok`."""
+        """`worse`, `undecided` if a metric may be worse, or `ok`."""
         if self.count_of("worse"):
             return "worse"
-        return "undecided" if self.count_of("unknown") == len(self.changes) else "ok"
+        return "undecided" if self.count_of("unknown") else "ok"
 
     def table(self) -> Table:
         rows = [["", "", "A", "B", "change", "noise", ""]]
@@ -56,59 +69,97 @@ class Comparison(Record):
             means = (format_number(one.before), format_number(one.after))
             change = "" if one.change is None else f"{one.change:+.1%}"
             noise = "" if one.noise is None else f"±{one.noise:.1%}"
-            verdict = {"same": "", "unknown": "only one round"}.get(one.verdict, one.verdict)
-            rows.append([one.case, one.label, *means, change, noise, verdict])
+            rows.append([one.case, one.label, *means, change, noise, one.remark()])
         return Table("", rows)
 
     def summary(self) -> str:
-        if self.verdict == "undecided":
-            return "One round shows no noise: measure both again with --rounds 3 or more."
-        worse, better, same = map(self.count_of, ("worse", "better", "same"))
-        return f"{worse} worse, {better} better, {same} within the noise or the threshold."
+        worse, better, same, unknown = map(self.count_of, ("worse", "better", "same", "unknown"))
+        counts = f"{worse} worse, {better} better, {same} no worse than the threshold"
+        if self.verdict != "undecided":
+            return f"{counts}, {unknown} undecided." if unknown else f"{counts}."
+        losses = [one.loss_max for one in self.changes if one.verdict == "unknown"]
+        if None in losses:
+            return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
+        return (
+            f"undecided: {counts}, but the noise could hide a loss of "
+            f"{max(filter(None, losses)):.1%}; measure with more --rounds (four times as many "
+            "halve the noise) on an idle machine, or raise --threshold."
+        )
+
+    def to_json(self) -> dict[str, Any]:
+        changes = [change._asdict() for change in self.changes]
+        return {"verdict": self.verdict, "warnings": self.warnings, "changes": changes}
 
 
 def compare_reports(before: Report, after: Report, threshold: float) -> Comparison:
-    """Compare the metrics that both results have; a relative change up to `threshold` is none.
-    Raises UsageError if there are no such metrics."""
+    """Compare two results that were measured one after the other."""
     if before.kind != after.kind:
         raise UsageError(
             f"A is from `bench {before.kind}` and B from `bench {after.kind}`: give two results "
             "of the same benchmark."
         )
+    changes = compare_cases(before.cases, after.cases, threshold, paired=False)
+    return Comparison(changes, _warnings(before, after))
+
+
+def compare_cases(
+    before: list[Case], after: list[Case], threshold: float, *, paired: bool
+) -> list[Change]:
+    """Compare the metrics that both sides have; a relative change up to `threshold` is none.
+    With `paired`, their rounds have alternated. Raises UsageError if there are no such metrics."""
     old, new = _judged_metrics(before), _judged_metrics(after)
     common = [key for key in old if key in new]
     if not common:
         raise UsageError("A and B have no case in common: measure both with the same flags.")
-    level = FALSE_ALARMS / len(common)
-    changes = [_change(key[0], old[key], new[key], level, threshold) for key in common]
-    return Comparison(changes, _warnings(before, after))
+    level = ERROR_RATE / len(common)
+    return [_change(key[0], old[key], new[key], level, threshold, paired) for key in common]
 
 
-def _judged_metrics(report: Report) -> dict[tuple[str, str], Metric]:
-    return {
-        (case.name, one.key): one for case in report.cases for one in case.metrics if one.better
-    }
+def _judged_metrics(cases: list[Case]) -> dict[tuple[str, str], Metric]:
+    return {(case.name, one.key): one for case in cases for one in case.metrics if one.better}
 
 
-def _change(case: str, old: Metric, new: Metric, level: float, threshold: float) -> Change:
-    before, after = fmean(old.samples), fmean(new.samples)
-    noise = _noise(old.samples, new.samples, level)
-    if noise is None:
-        verdict = "unknown"
-    elif abs(after - before) <= max(noise, threshold * abs(before)):
-        verdict = "same"
-    else:
-        verdict = "better" if (after > before) == (new.better == "higher") else "worse"
-    change = (after - before) / abs(before) if before else None
-    noise = noise / abs(before) if before and noise is not None else None
-    return Change(case, new.key, new.label, before, after, change, noise, verdict)
+def _change(
+    case: str, old: Metric, new: Metric, level: float, threshold: float, paired: bool
+) -> Change:
+    before, after = fmean(_trimmed(old.samples)), fmean(_trimmed(new.samples))
+    difference, groups = after - before, [old.samples, new.samples]
+    if paired:
+        groups = [[b - a for a, b in zip(*groups, strict=True)]]
+        difference = fmean(_trimmed(groups[0]))
+    verdict, noise, loss_max = "unknown", None, None
+    if min(map(len, groups)) > 1:
+        loss, allowed = (
+            -difference if new.better == "higher" else difference,
+            threshold * abs(before),
+        )
+        noise, loss_max = _noise(groups, level), loss + _noise(groups, 2 * ERROR_RATE)  # one side
+        if abs(loss) > max(noise, allowed):
+            verdict = "worse" if loss > 0 else "better"
+        elif loss_max <= allowed:
+            verdict = "same"
+    change, noise, loss_max = (
+        value / abs(before) if before and value is not None else None
+        for value in (difference, noise, loss_max)
+    )
+    return Change(case, new.key, new.label, before, after, change, noise, verdict, loss_max)
 
 
-def _noise(first: list[float], second: list[float], level: float) -> float | None:
-    """Return the difference of the means that chance exceeds with the probability `level`."""
-    if min(len(first), len(second)) < 2:
-        return None
-    errors = [(variance(one) / len(one), len(one) - 1) for one in (first, second)]
+def _trimmed(samples: list[float]) -> list[float]:
+    """Return the sorted samples without the lowest and the highest fifth."""
+    cut = len(samples) // ROUNDS_PER_OUTLIER
+    return sorted(samples)[cut : len(samples) - cut]
+
+
+def _noise(groups: list[list[float]], level: float) -> float:
+    """Return the error of a trimmed mean, or of the difference of two, that chance exceeds with
+    the probability `level`."""
+    errors = []
+    for samples in groups:
+        kept = _trimmed(samples)
+        winsorized = [min(max(sample, kept[0]), kept[-1]) for sample in samples]
+        squares = variance(winsorized) * (len(samples) - 1)
+        errors.append((squares / (len(kept) * (len(kept) - 1)), len(kept) - 1))
     total = sum(error for error, _ in errors)
     if not total:
         return 0.0

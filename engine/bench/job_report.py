@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+from itertools import chain
 from statistics import median
 from typing import Any
 
+from engine.bench.compare import Comparison, compare_cases
 from engine.bench.job_limits import DISK, PLANNING, FunctionTime, PartTime, divide_time
 from engine.bench.job_runs import JobRun, JobRuns, find_difference
 from engine.bench.machine import BUSY_SHARE, IN_MEMORY
@@ -62,14 +64,16 @@ def make_report(
     """Return the report of these runs; `busy` are the warnings from before them."""
     counts = list(runs.rounds)
     size = runs.probed.summary["bytes"]
-    cases = [_case(workers, runs) for workers in counts]
+    cases = _cases(runs.rounds)
     parts = divide_time(runs.probed.measurement, runs.tasks, runs.probed.samples)
     limit = max(parts, key=lambda part: parts[part].share)
-    difference = find_difference(runs)
+    difference = runs.difference
     findings = [*_limit_findings(limit, parts[limit], runs), *_worker_findings(runs)]
     if difference:
         advice = "`engine mr chaos` names the first key and the likely cause"
         findings.insert(0, f"The outputs are not equal: {difference}; {advice}.")
+    elif not runs.probed.has_result:
+        findings.insert(0, "The job has no output and no counters, so no results were compared.")
     else:
         compared = len(runs.warm_ups + runs.timed)
         findings.append(f"The outputs and counters of all {compared} runs are equal.")
@@ -99,14 +103,37 @@ def make_report(
     )
 
 
+def add_comparison(
+    report: Report, runs: JobRuns, name: str, threshold: float
+) -> tuple[Report, str]:
+    """Return the report with a comparison to the baseline `name`, and its verdict."""
+    assert runs.baseline is not None
+    changes = compare_cases(_cases(runs.baseline), report.cases, threshold, paired=True)
+    difference = find_difference([runs.timed[0], *chain(*runs.baseline.values())])
+    warnings = [f"The two versions give different results: {difference}."] if difference else []
+    comparison = Comparison(changes, warnings)
+    title = f"{name} (A) and {report.settings['app']} (B) in alternating rounds"
+    report = report._replace(
+        findings=[comparison.summary(), *report.findings],
+        warnings=[*warnings, *report.warnings],
+        tables=(*report.tables, comparison.table()._replace(title=title)),
+        details={**(report.details or {}), "comparison": {"against": name, **comparison.to_json()}},
+    )
+    return report, comparison.verdict
+
+
 # --- tables --------------------------------------------------------------------------------------
 
 
-def _case(workers: int, runs: JobRuns) -> Case:
+def _cases(rounds: dict[int, list[JobRun]]) -> list[Case]:
+    return [_case(workers, rounds) for workers in rounds]
+
+
+def _case(workers: int, rounds: dict[int, list[JobRun]]) -> Case:
     """Return a row. Its speed-up is relative to the run with the fewest workers in each round."""
-    fewest, own = min(runs.rounds), runs.rounds[workers]
+    fewest, own = min(rounds), rounds[workers]
     costs = [run.measurement for run in own]
-    bases = [run.measurement.wall for run in runs.rounds[fewest]]
+    bases = [run.measurement.wall for run in rounds[fewest]]
     speed_ups = [base / cost.wall for base, cost in zip(bases, costs, strict=True)]
     speeds = [run.summary["bytes"] / MB / run.measurement.wall for run in own]
     metrics = [

@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from hashlib import file_digest
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,8 @@ class JobRun(Record):
     """The JSON object that it has printed."""
     digests: dict[str, str]
     """SHA-256 of each output file, by its name."""
+    has_result: bool
+    """Whether it has a row of output or a counter."""
 
 
 class JobRuns(Record):
@@ -51,18 +54,26 @@ class JobRuns(Record):
     """A run with the largest number of workers, whose tasks are in `tasks`."""
     tasks: list[TaskTime]
     profile: list[FunctionTime] | None
+    baseline: dict[int, list[JobRun]] | None = None
+    """Runs of another version of the job, each right before or after its partner in `rounds`."""
 
     @property
     def timed(self) -> list[JobRun]:
         return [run for runs in self.rounds.values() for run in runs]
+
+    @property
+    def difference(self) -> str:
+        return find_difference(self.warm_ups + self.timed)
 
 
 class JobRunner:
     """Runs a job as a user would; `arguments` follow `mr run`. It writes only below `work`."""
 
     def __init__(
-        self, arguments: Sequence[str], work: Path, progress: Callable[[str], None]
+        self, arguments: Sequence[str], work: Path, progress: Callable[[str], None], label: str = ""
     ) -> None:
+        """`label` ends the name of each run."""
+        self._label = label
         self._arguments, self._work, self._progress = arguments, work, progress
         # Byte code is cached, as in any installation, but not beside the job's files.
         self._environment = dict(os.environ)
@@ -70,22 +81,34 @@ class JobRunner:
             self._environment["PYTHONPYCACHEPREFIX"] = str(work / "bytecode")
         self._environment.pop("PYTHONDONTWRITEBYTECODE", None)
 
-    def run_all(self, counts: Sequence[int], rounds: int, *, profile: bool) -> JobRuns:
-        """Run the job with these numbers of workers. Raises the job's error if a run fails."""
-        warm_ups = [self.run("warm-up", workers) for workers in reversed(counts)]
-        timed: dict[int, list[JobRun]] = {workers: [] for workers in counts}
-        seconds = sum(run.measurement.wall for run in warm_ups)
+    def run_all(
+        self,
+        counts: Sequence[int],
+        rounds: int,
+        *,
+        profile: bool,
+        baseline: JobRunner | None = None,
+    ) -> JobRuns:
+        """Run the job with these numbers of workers, in turns with `baseline`. Raises the job's
+        error if a run fails."""
+        versions = [baseline, self] if baseline else [self]
+        warm_ups = {one: [one.run("warm-up", count) for count in counts[::-1]] for one in versions}
+        timed: dict[JobRunner, dict[int, list[JobRun]]] = {
+            one: {workers: [] for workers in counts} for one in versions
+        }
+        seconds = sum(run.measurement.wall for runs in warm_ups.values() for run in runs)
         for turn in range(rounds):
-            left = f", about {format_duration(seconds * (rounds - turn))} left"
-            for workers in rotated(counts, turn):
-                timed[workers].append(self.run(f"round {turn + 1} of {rounds}", workers, left))
-            seconds = sum(runs[-1].measurement.wall for runs in timed.values())
+            left, seconds = f", about {format_duration(seconds * (rounds - turn))} left", 0.0
+            for workers, version in product(rotated(counts, turn), rotated(versions, turn)):
+                run = version.run(f"round {turn + 1} of {rounds}", workers, left)
+                timed[version][workers].append(run)
+                seconds += run.measurement.wall
         probed, tasks = self.time_stages(counts[-1])
         if profile:
             self.run("profile", counts[-1], probe="profile")
-        return JobRuns(
-            warm_ups, timed, probed, tasks, read_profile(self._work) if profile else None
-        )
+        functions = read_profile(self._work) if profile else None
+        others = timed[baseline] if baseline else None
+        return JobRuns(warm_ups[self], timed[self], probed, tasks, functions, others)
 
     def time_stages(self, workers: int) -> tuple[JobRun, list[TaskTime]]:
         """Run the job once with a timer in each worker."""
@@ -95,7 +118,7 @@ class JobRunner:
 
     def run(self, purpose: str, workers: int, left: str = "", probe: str = "") -> JobRun:
         """Run the job once, and delete its output. `left` is added to the progress line."""
-        name = f"{purpose} with {plural(workers, 'worker')}"
+        name = f"{purpose} with {plural(workers, 'worker')}{self._label}"
         self._progress(name + left)
         out = self._work / "out"
         own = [f"--workers={workers}", f"--out={out}", "--json"]
@@ -104,10 +127,12 @@ class JobRunner:
         sampler = TreeSampler(states=probe == "stages")
         measurement = measure(command, self._work, environment, watch=sampler)
         summary = self._read_summary(name, measurement.code)
-        names = sorted(listed_outputs(read_manifest(str(out))))
+        manifest = read_manifest(str(out)) or {}
+        has_result = "counters" in manifest or any(file["total"] for file in manifest["files"])
+        names = sorted(listed_outputs(manifest))
         digests = {file: _digest(out / file) for file in names}
         remove_tree(str(out))
-        return JobRun(name, measurement, sampler.samples, summary, digests)
+        return JobRun(name, measurement, sampler.samples, summary, digests, has_result)
 
     def _read_summary(self, name: str, code: int) -> dict[str, Any]:
         try:
@@ -137,9 +162,9 @@ def _digest(path: Path) -> str:
         return file_digest(file, "sha256").hexdigest()
 
 
-def find_difference(runs: JobRuns) -> str:
+def find_difference(runs: list[JobRun]) -> str:
     """Return a clause that names two runs whose outputs or counters differ, or ""."""
-    first, *others = runs.warm_ups + runs.timed
+    first, *others = runs
     for run in others:
         files = sorted(name for name, _ in first.digests.items() ^ run.digests.items())
         if files or first.summary.get("counters") != run.summary.get("counters"):

@@ -27,6 +27,12 @@ class Lines(Job):
         yield key, len(values)
 
 
+class Ballast(Lines):
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.ballast = b"x" * 100_000_000
+
+
 class SlowStart(Lines):
     def __init__(self, **settings):
         super().__init__(**settings)

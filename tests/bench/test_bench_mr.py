@@ -7,6 +7,7 @@ others together.
 import gzip
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -97,7 +98,30 @@ def test_word_count_of_a_generated_text_has_all_figures_and_plots(folder):
         assert max(value for _, value in series["points"]) > 0, series["name"]
     assert result["page"] == str(folder / "bench-mr.html")
     (folder / "a.json").write_text(ran.out)
-    assert engine("bench", "compare", "a.json", "a.json").code == 0
+    assert engine("bench", "compare", "a.json", "a.json").code in (0, 5)
+
+
+def test_two_versions_alternate_and_are_compared():
+    versions = "jobs.py:Lines", "lines.txt", "--against", "wordcount"
+    ran = engine("bench", "mr", *versions, "--workers=1", "--rounds=2", "--json")
+    assert re.findall(r"engine: round \d .*\((.)\)", ran.err) == ["A", "B", "B", "A"]
+    comparison = json.loads(ran.out)["comparison"]
+    assert ran.code == {"ok": 0, "worse": 1, "undecided": 5}[comparison["verdict"]]
+    assert "The two versions give different results" in ran.err
+    assert "in alternating rounds" in Path("bench-mr.html").read_text()
+
+
+def test_version_that_needs_more_memory_is_worse():
+    versions = "jobs.py:Ballast", "lines.txt", "--against", "jobs.py:Lines"
+    comparison = bench(*versions, "--workers=1", "--rounds=3", code=1)["comparison"]
+    verdicts = {one["metric"]: one["verdict"] for one in comparison["changes"]}
+    assert (verdicts["largest_mb"], comparison["warnings"]) == ("worse", [])
+
+
+def test_one_round_and_an_empty_output_show_nothing():
+    result = bench("grep", "lines.txt", "--set=pattern=absent", "--against=grep", *ONCE, code=5)
+    assert result["findings"][0].startswith("undecided: ")
+    assert "no results were compared" in result["findings"][1]
 
 
 def test_default_is_every_core_and_books_are_repeated(folder):

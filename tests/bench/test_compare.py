@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from engine.bench.compare import compare_reports, t_critical
+from engine.bench.compare import compare_cases, compare_reports, t_critical
 from engine.bench.machine import busy_warnings
 from engine.bench.page import HEAD
 from engine.bench.results import Case, Metric, Report, to_json
@@ -47,7 +47,9 @@ def compare(tmp_path, monkeypatch, capsys):
         (report([70, 71, 69]), [], 1, ["worse", "same"]),
         (report([70, 71, 69]), ["--threshold", "40"], 0, ["same", "same"]),
         (report([130, 131, 129]), [], 0, ["better", "same"]),
-        (report([20, 70, 120]), [], 0, ["same", "same"]),
+        (report([20, 70, 120]), [], 5, ["unknown", "same"]),
+        (report([80, 100, 120]), ["--threshold", "40"], 0, ["same", "same"]),
+        (report([10]), [], 5, ["unknown", "same"]),
         (report([130, 131, 129], latencies=[2, 2]), [], 1, ["better", "worse"]),
         (report([10], latencies=[9]), [], 5, ["unknown", "unknown"]),
     ],
@@ -60,7 +62,7 @@ def test_only_a_change_beyond_noise_and_threshold_counts(compare, after, flags, 
 def test_table_shows_change_and_noise(compare):
     _, out, err = compare(report([100, 101, 99], size=1), report([70, 71, 69], size=2))
     assert out.splitlines()[1].split()[2:] == ["MB/s", "100", "70", "-30.0%", "±2.9%", "worse"]
-    assert out.endswith("1 worse, 0 better, 1 within the noise or the threshold.\n")
+    assert out.endswith("1 worse, 0 better, 1 no worse than the threshold.\n")
     assert err == "engine: warning: size differs: 1 in A, 2 in B.\n"
 
 
@@ -80,7 +82,40 @@ def test_false_alarms_stay_rare_with_many_cases():
         )
 
     assert alarms(100) <= 10
-    assert alarms(85) == 200
+    assert alarms(70) == 200
+
+
+@pytest.mark.parametrize("outlier", [1, 60, 1000])
+def test_one_outlier_neither_hides_nor_feigns_a_loss(compare, outlier):
+    steady, disturbed = report([100, 101, 99, 100, 100]), report([100, 101, 99, 100, outlier])
+    assert compare(disturbed, report([70, 71, 69, 70, 70]))[0] == 1
+    assert compare(steady, report([70, 71, 69, 70, outlier]))[0] == 1
+    assert compare(steady, disturbed)[0] == compare(disturbed, steady)[0] == 0
+
+
+def test_noise_that_could_hide_a_loss_is_named_with_advice(compare):
+    code, out, _ = compare(report([100, 100, 100]), report([80, 100, 120]))
+    assert (code, "may be 33.7% worse" in out, "more --rounds" in out) == (5, True, True)
+
+
+@pytest.mark.parametrize("paired", [False, True])
+@pytest.mark.parametrize("deviation", [1, 10, 30])
+def test_loss_beyond_the_threshold_rarely_passes_with_any_noise(paired, deviation):
+    draw = random.Random(1)
+
+    def passes():
+        two = (report(draw.gauss(mean, deviation) for _ in range(10)).cases for mean in (100, 94))
+        return compare_cases(*two, 0.05, paired=paired)[0].verdict in ("same", "better")
+
+    assert sum(passes() for _ in range(200)) <= 15  # 5 %, and the error of this sample
+
+
+@pytest.mark.parametrize(("factor", "verdict"), [(0.99, "same"), (0.9, "worse")])
+def test_pairs_cancel_the_drift_of_the_machine(factor, verdict):
+    speeds = range(60, 160, 10)
+    two = report(speeds).cases, report(factor * speed for speed in speeds).cases
+    found = [compare_cases(*two, 0.05, paired=paired)[0].verdict for paired in (False, True)]
+    assert found == ["unknown", verdict]
 
 
 def test_critical_values_are_those_of_the_tables():

@@ -95,4 +95,5 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
 
     (tmp_path / "a.json").write_text(ran.out)
     same = engine("bench", "compare", "a.json", "a.json", cwd=tmp_path)
-    assert (same.code, "0 worse, 0 better" in same.out) == (0, True)
+    assert same.code in (0, 5)
+    assert "0 worse, 0 better" in same.out
