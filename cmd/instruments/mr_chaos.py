@@ -23,7 +23,8 @@ examples:
   engine mr chaos wordcount texts --seeds 20 --json
 
 The job runs 15 to 30 times, so a sample of its input is best. The exit code is 0 if all results
-were equal, 1 if one differed, 5 if nothing could be shown, 70 if the job fails without faults.
+were equal, 1 if one differed, 5 if nothing could be shown or the job wrote twice to a file of its
+own, 70 if the job fails without faults.
 """
 
 
@@ -42,6 +43,8 @@ def _parser() -> Parser:
     help_text = "worker processes (default: number of cores, at least 2)"
     parser.option("--workers", "N", help_text, type=int_between(1, 512))
     parser.flag("--no-experiments", "only inject faults")
+    help_text = "a file, folder or glob beside the output to which the job may write twice"
+    parser.repeatable("--may-repeat", "PATH", help_text)
     patience_flag(parser)
     job_arguments(parser, repeated=True)
     return parser
@@ -64,7 +67,9 @@ def _run(argv: list[str]) -> int:
             print_progress(f"seed {seed}")
             chaos = JobChaos(request, folder, flags.patience, print_progress)
             seeds = range(seed, seed + flags.seeds)
-            report = chaos.run(seeds, with_experiments=not flags.no_experiments)
+            report = chaos.run(
+                seeds, with_experiments=not flags.no_experiments, may_repeat=flags.may_repeat
+            )
         finally:
             if flags.dir is None or not os.path.isdir(os.path.join(folder, "undisturbed", "out")):
                 remove_tree(folder)
@@ -127,10 +132,12 @@ def _print_verdict(report: dict[str, Any]) -> None:
     }
     for name, text in rows.items():
         print(f"{name:8}{printable(text)}")
+    for entry in report["side_files"]:
+        print(f"{'files':8}{printable(entry['text'])}")
     if report["verdict"] == "ok":
         print("all runs gave the same bytes and counters")
     elif report["verdict"] == "undecided":
-        print("undecided: no result differed, but the test is not complete:")
+        print("undecided: no result differed, but the job has not passed:")
         for text in report["undecided"]:
             print(f"  {printable(text)}")
     else:

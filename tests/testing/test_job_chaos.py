@@ -141,6 +141,13 @@ def test_aggregations_batches_and_jobs_without_reduce_pass(texts, name):
     check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=plant))
 
 
+@pytest.mark.parametrize(("steps", "is_equal"), [(300, None), (3000, True)])
+def test_generous_time_limit_is_no_finding(texts, steps, is_equal):
+    report = chaos("TimeLimit", texts, "--set", f"steps={steps}", plant=only_experiments("clock"))
+    found = {one["name"]: one["equal"] for one in report["experiments"]}
+    assert found.items() >= {"clock-ahead": True, "clock-fast": is_equal}.items()
+
+
 def test_compressed_input_of_many_splits_passes(texts):
     books = write_books(texts, 100_000)
     (texts / "all.gz").write_bytes(gzip.compress(b"".join(book.read_bytes() for book in books)))
@@ -167,6 +174,7 @@ def test_seed_is_printed_and_repeats_the_plan(texts):
 PLANTED = [
     ("Year", "clock", "map", "chaos_jobs.py, line"),
     ("MailDate", "clock", "map", "chaos_jobs.py, line"),
+    ("Duration", "elapsed-time", "map", "chaos_jobs.py, line"),
     ("Sample", "random", "map", "another seed of `random`"),
     ("RarelyDifferent", "not-deterministic", None, "nothing changed"),
     ("SetOrder", "set-order", "map", "PYTHONHASHSEED="),
@@ -210,6 +218,7 @@ def test_planted_fault_is_found_and_explained(texts, job, cause, method, detail)
         ("CountsItsStart", "state", "The counter 'starts' changes", "count only", "increment"),
         ("OwnGenerator", "state", "generator in OwnGenerator.generator", "Random(line)", "reduce"),
         ("SeedsOnce", "state", "generator of the module random", "Random(line)", "reduce"),
+        ("RunningMaximum", "state", "self.longest", "one key", "JoinJob"),
         ("MeanOfMeans", "combine", "For 'length', combine gave", "For a mean", "filter"),
         ("Frequent", "combine", "yields nothing for a part", "filter in reduce", "mean"),
     ],
@@ -259,6 +268,46 @@ def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):
     report = chaos("Claims", texts, "--set", "folder=claims", "--no-experiments", code=1)
     assert report["difference"]["runs"] == ["undisturbed", report["runs"][-1]["name"]]
     assert report["cause"]["name"] == "unknown"
+
+
+# --- side files ----------------------------------------------------------------------------------
+
+
+def with_side_files(job, texts, *arguments, **options):
+    (texts.parent / "side").mkdir()
+    return chaos(job, texts, "--no-experiments", *arguments, **options)
+
+
+@pytest.mark.parametrize("hash_seed", ["0", "random"], ids=["forked", "spawned"])
+def test_files_that_are_written_twice_are_no_pass(texts, monkeypatch, hash_seed):
+    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+    report = with_side_files("Invoices", texts, code=5)
+    found = {one["paths"][0]: one for one in report["side_files"]}
+    for name, function in (("side/invoices.txt", "append"), ("side/lines.txt", "__init__")):
+        assert (found[name]["written_twice"], found[name]["harmless"]) == (True, None)
+        assert found[name]["place"].startswith(f"{function} (chaos_jobs.py, line ")
+        assert any(name in text for text in report["undecided"])
+        written = (texts.parent / name).read_text().count("\n")
+        assert sum(found[name]["lines"].values()) == written
+    (mail,) = (one for name, one in found.items() if "mail-" in name)
+    assert sum(mail["lines"].values()) > 3 * 19
+    assert mail["written_twice"] == (max(mail["lines"].values()) > mail["lines"]["undisturbed"])
+
+
+def test_files_that_may_repeat_are_only_listed(texts):
+    allowed = "--may-repeat", "side/*.txt", "--may-repeat", texts.parent / "side/mail-*"
+    out = with_side_files("Invoices", texts, *allowed, as_json=False)
+    assert "wrote twice to side/lines.txt (allowed by --may-repeat): " in out
+
+
+def test_logs_caches_and_replaced_files_pass(texts):
+    report = with_side_files("HarmlessFiles", texts)
+    check_passed(report)
+    text = "\n".join(one["text"] for one in report["side_files"])
+    for part in ("messages.txt (a log)", "progress.txt (a log)", "known.txt, but nothing twice"):
+        assert part in text
+    assert "side/count-and and 18 other files, whose content is not compared" in text
+    assert (".db" in text, "model" in text, "side/." in text) == (True, False, False)
 
 
 # --- planted bugs in the engine ------------------------------------------------------------------

@@ -8,6 +8,7 @@ their functions. In the order of reading:
 * `fault_plan`: the points of a job's progress, and the faults that a seed places there.
 * `job_run`: one run. It starts the coordinator, sends the signals, and resumes a killed job.
 * `hooks`: the other side, in coordinator and workers, which stop at each point.
+* `side_files`: the files that the job writes beside its output, and whether it writes them twice.
 * `experiments`: runs that change one condition each, and the cause that a difference shows.
 * `findings`: the evidence and the advice for such a cause.
 * `variation`, `virtual_clock`: these changes, in a worker.

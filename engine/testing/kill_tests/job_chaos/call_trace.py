@@ -26,6 +26,8 @@ CLOCK, STATE, HAS_COMBINE = "clock", "state", "has combine"
 a job that has a `combine`."""
 RECORDS, DROPPED = "records", "dropped"
 """The same for the job's kind of records, and for a key of which `combine` has dropped a part."""
+REDUCE_STATE = "reduce state"
+"""The same for a variable that has changed during a reduce task."""
 GENERATOR = "the random generator "
 """Beginning of the name of a variable that is one."""
 CALLS_MAX = 20_000

@@ -20,6 +20,11 @@ from engine.testing.kill_tests.job_chaos.fault_plan import KILL, WORKER, Fault
 DAY_NS = 86_400 * 10**9
 CLOCK_SHIFT_DAYS = {"ahead": 400.5636, "behind": -9000.2718}
 """Each changes every field of a date and its weekday; the second is before most records."""
+EXACT_NS = 10**9 // 512
+"""Unit of a shift. It is exact as a float, so durations from `time.time` are rounded as before."""
+FAST_CLOCK_FACTOR = 7.654321
+SHORT_TICK_NS = 1_003
+"""Tick for a job that reads the clock so often that it reaches a time limit with the usual one."""
 COMBINE_SHARES = (0.34, 0.5, 0.75, 0.1)
 """Several groupings are tried, since a sum of floats may be equal in two of them."""
 SEEDS = 8
@@ -49,6 +54,12 @@ READS_CLOCK = Cause(
     "clock",
     "{method} is not deterministic: it depends on the clock",
     "Take the time from the record, or pass it as an option with --set.",
+)
+ELAPSED_TIME = Cause(
+    "elapsed-time",
+    "{method} is not deterministic: it depends on elapsed time",
+    "A worker may be slow or paused: keep durations out of the output, and limit the number of "
+    "steps, or raise an error when time runs out.",
 )
 RANDOM = Cause(
     "random",
@@ -119,10 +130,13 @@ REPEAT = Experiment(
     {"is_traced": True},
 )
 CONTROL = REPEAT._replace(name="control")
+SLOW_CONTROL = CONTROL._replace(
+    name="control-slow-clock", changes=CONTROL.changes | {"tick_ns": SHORT_TICK_NS}
+)
 
 
 def experiments(
-    control: list[Call], clock_ns: int, steps: int, *, is_stream: bool
+    control: list[Call], tick_ns: int, steps: int, *, is_stream: bool
 ) -> Iterator[Experiment]:
     """Yield the experiments for a job with this trace.
 
@@ -139,10 +153,11 @@ def experiments(
         yield changing(variation.REORDER_MAP, condition, COMMAND_KEEPS_STATE)
         return
     if any(call.method == CLOCK for call in control):
-        for direction, days in CLOCK_SHIFT_DAYS.items():
-            shifted = {"clock_ns": clock_ns + int(days * DAY_NS), "tick_ns": 7_654_321}
-            condition = f"when the clock is {abs(int(days)):,} days {direction}"
-            yield Experiment(f"clock-{direction}", condition, READS_CLOCK, shifted)
+        yield _other_date("ahead")
+        faster = {"tick_ns": int(tick_ns * FAST_CLOCK_FACTOR)}
+        condition = "when more time passes between two readings of the clock"
+        yield Experiment("clock-fast", condition, ELAPSED_TIME, faster)
+        yield _other_date("behind")  # last, since smaller floats round durations differently
     for seed in range(1, SEEDS + 1):
         seeds = {"hash_seed": seed, "random_seed": seed}
         yield Experiment(f"seeds-{seed}", "with another seed of `random`", RANDOM, seeds)
@@ -166,6 +181,13 @@ def experiments(
         variation.COMMIT_SPLITS, "with a new worker for each task", KEEPS_STATE_OF_TASKS
     )
     yield fresh._replace(faults=restarts)
+
+
+def _other_date(direction: str) -> Experiment:
+    days = CLOCK_SHIFT_DAYS[direction]
+    shifted = {"shift_ns": int(days * DAY_NS) // EXACT_NS * EXACT_NS}
+    condition = f"when the clock is {abs(int(days)):,} days {direction}"
+    return Experiment(f"clock-{direction}", condition, READS_CLOCK, shifted)
 
 
 def hash_seed_alone(experiment: Experiment) -> Experiment | None:

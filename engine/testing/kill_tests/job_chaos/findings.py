@@ -11,14 +11,19 @@ from engine.testing.kill_tests.job_chaos.call_trace import (
     DROPPED,
     GENERATOR,
     RECORDS,
+    REDUCE_STATE,
     STATE,
     Call,
     differing_calls,
 )
 from engine.testing.kill_tests.job_chaos.experiments import (
+    ELAPSED_TIME,
     KEEPS_STATE,
+    KEEPS_STATE_OF_TASKS,
     NOT_ASSOCIATIVE,
     RANDOM,
+    REDUCE_KEEPS_STATE,
+    Cause,
     Experiment,
 )
 
@@ -47,6 +52,8 @@ def explain(
     calls = differing_calls(comparable, varied, difference["key"] or "")
     method = cause.method or (calls[0].method if calls else None)
     step = calls[0].step if calls else 1 if steps == 1 else None
+    if cause == KEEPS_STATE_OF_TASKS and method == "reduce":
+        cause = _cause_in_reduce(control, step)
     result = f"counter {counter!r}" if counter else "output"
     evidence, advice = [f"The {result} changes {experiment.condition}."], cause.advice
     if calls and cause == NOT_ASSOCIATIVE:
@@ -56,9 +63,10 @@ def explain(
         two = _differing_pairs(calls)
         results = f"{two[0]} in one run and {two[1]} in the other" if two else "different results"
         evidence.append(f"For {calls[0].subject}, {method} gave {results}.")
-    subjects = _notes(control, cause.name, None) if cause.name in _NOTICED else []
+    kind = CLOCK if cause == ELAPSED_TIME else cause.name
+    subjects = _notes(control, kind, None) if kind in _NOTICED else []
     if subjects:
-        evidence.append(f"{_NOTICED[cause.name]} {' and '.join(subjects[:3])}.")
+        evidence.append(f"{_NOTICED[kind]} {' and '.join(subjects[:3])}.")
     if cause.name == STATE:
         if counter:
             advice = _FOR_COUNTER
@@ -75,6 +83,17 @@ def explain(
         "evidence": evidence,
         "advice": advice,
     }
+
+
+def _cause_in_reduce(control: list[Call], step: int | None) -> Cause:
+    """Return the cause for state that reduce uses, by the tasks that have changed variables."""
+    changed, by_reduce = (set(_notes(control, kind, step)) for kind in (STATE, REDUCE_STATE))
+    if changed and changed == by_reduce:
+        return REDUCE_KEEPS_STATE
+    if changed and not by_reduce:
+        return KEEPS_STATE_OF_TASKS
+    advice = f"{REDUCE_KEEPS_STATE.advice} {KEEPS_STATE_OF_TASKS.advice}"
+    return KEEPS_STATE_OF_TASKS._replace(advice=advice)
 
 
 def _notes(trace: list[Call], kind: str, step: int | None) -> list[str]:

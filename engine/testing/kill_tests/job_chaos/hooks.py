@@ -28,6 +28,7 @@ from engine.mapreduce.request import Request, Summary
 from engine.runtime import interpreter
 from engine.sansio import Event, Received, Send, Write
 from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
+from engine.testing.kill_tests.job_chaos.side_files import record_side_files
 from engine.testing.kill_tests.job_chaos.variation import Variation, VariedWorker
 
 SETTINGS = "_ENGINE_JOB_CHAOS"
@@ -65,18 +66,20 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
 def run_coordinator(request: Request, channel: int, variation: Variation | None) -> None:
     """Run a job in this process, which ends afterwards; send its error, if any, to the command."""
 
-    definition = os.path.join(os.path.dirname(request.out), DEFINITION)
+    folder = os.path.dirname(request.out)
 
     def run_step(step: Request, *arguments: Any) -> Summary:
         settings = {"channel": channel, "step": step.step[0], "variation": variation}
-        os.environ[SETTINGS] = json.dumps(settings | {"definition": definition})
+        os.environ[SETTINGS] = json.dumps(settings | {"folder": folder})
         return _run_local(step, *arguments)
 
     os.set_inheritable(channel, True)
     vars(runners)["run_local"] = run_step
     vars(worker)["main"] = run_worker
     vars(coordinator)["CoordinatorEnvironment"] = ReportingEnvironment
-    if variation is not None:
+    if variation is None:
+        record_side_files(folder)
+    else:
         vars(runners)["HASH_SEED"] = variation.hash_seed
         interpreter._seed = None  # forked workers would have the job's modules with the real clock
     result: dict[str, Any] = {"error": None}
@@ -98,7 +101,8 @@ class ReportingEnvironment(coordinator.CoordinatorEnvironment):
         for entry in self.plan.inputs:
             if is_local(entry.path) or not entry.is_stream:
                 definition[entry.path] = entry.identity
-        with open(json.loads(os.environ[SETTINGS])["definition"], "w", encoding="ascii") as file:
+        folder = json.loads(os.environ[SETTINGS])["folder"]
+        with open(os.path.join(folder, DEFINITION), "w", encoding="ascii") as file:
             json.dump(definition, file)
         _reach("plan journaled", is_stream=isinstance(self.plan.job, Stream))
 
@@ -139,6 +143,8 @@ def run_worker(node: int, address: str, arguments: tuple[Any, ...]) -> None:
     settings = json.loads(os.environ[SETTINGS])
     os.set_inheritable(settings["channel"], False)
     _reach("worker started", node=node)
+    if settings["variation"] is None:
+        record_side_files(settings["folder"])
 
     def make(config: messages.JobConfig, page: memoryview) -> Executor:
         if settings["variation"] is None:

@@ -19,16 +19,26 @@ from engine.mapreduce.units import format_duration, plural
 from engine.runtime.limits import usable_cores
 from engine.storage.files import remove_tree
 from engine.testing.kill_tests.job_chaos import experiments
-from engine.testing.kill_tests.job_chaos.call_trace import Call, read_trace
+from engine.testing.kill_tests.job_chaos.call_trace import CLOCK, Call, read_trace
 from engine.testing.kill_tests.job_chaos.differences import RunResult, first_difference, result_of
 from engine.testing.kill_tests.job_chaos.experiments import CONTROL, REPEAT, Experiment
 from engine.testing.kill_tests.job_chaos.fault_plan import Fault, plan_faults
 from engine.testing.kill_tests.job_chaos.findings import explain
 from engine.testing.kill_tests.job_chaos.job_run import JobRun, RunTimedOut, run_all
+from engine.testing.kill_tests.job_chaos.side_files import (
+    Writes,
+    describe_side_files,
+    read_side_files,
+)
 from engine.testing.kill_tests.job_chaos.variation import Variation
 
 TIMEOUT_SECONDS, TIMEOUT_FACTOR = 120.0, 30
 """A run may take the seconds, plus the factor times the undisturbed run for each worker."""
+_OUTCOMES = {
+    True: "same result",
+    False: "DIFFERENT result",
+    None: "the job stops at a time limit of its own, which is no finding",
+}
 UNEXPLAINED: dict[str, Any] = {
     "name": "unknown",
     "method": None,
@@ -80,7 +90,8 @@ class JobChaos:
         self._request = request._replace(on="local", workers=workers, memory=memory, scratch=None)
         self._folder, self._workers = folder, workers
         self._patience, self._progress = patience, progress
-        self._clock_ns = time.time_ns()
+        self._conditions = Variation("", time.time_ns())
+        """Conditions of the control run."""
         self._reference = JobRun(self._request, os.path.join(folder, "undisturbed"))
         self._runs: list[dict[str, Any]] = []
         self._experiments: list[dict[str, Any]] = []
@@ -90,15 +101,22 @@ class JobChaos:
         self._finding: tuple[Experiment, list[Call]] | None = None
         """The experiment that explains their difference, and its trace."""
         self._control_calls: list[Call] = []
+        self._side_files: dict[str, Writes] = {}
 
-    def run(self, seeds: Iterable[int], *, with_experiments: bool = True) -> dict[str, Any]:
-        """Return the report. Raises the job's own error if it fails without faults."""
+    def run(
+        self, seeds: Iterable[int], *, with_experiments: bool = True, may_repeat: Sequence[str] = ()
+    ) -> dict[str, Any]:
+        """Return the report. Raises the job's own error if it fails without faults.
+
+        `may_repeat` are paths or globs of files to which the job may write twice.
+        """
         reference = self._reference
         run_all([reference])
         if reference.error is not None:
             raise reference.error
         self._progress(f"undisturbed run: {format_duration(reference.seconds)}")
         expected = result_of(reference)
+        self._side_files["undisturbed"] = read_side_files(reference.folder)
         manifest = read_manifest(reference.request.out) or {}
         if not any(file["total"] for file in manifest["files"]) and "counters" not in manifest:
             self._undecided.append("The job has no output and no counters: nothing was compared.")
@@ -111,7 +129,14 @@ class JobChaos:
                 self._run_experiments(expected)
         except RunTimedOut as error:
             self._undecided.append(f"{error}: the job hangs, or needs a higher --patience.")
-        return self._report(manifest)
+        side_files = describe_side_files(self._side_files, may_repeat)
+        self._undecided += [
+            f"Repeated tasks write twice to {one['paths'][0]}: yield this data as output, or "
+            "replace one file for each key; if duplicates do no harm, name it with --may-repeat."
+            for one in side_files
+            if one["written_twice"] and not one["harmless"]
+        ]
+        return self._report(manifest) | {"side_files": side_files}
 
     def _run_all(self, runs: list[JobRun]) -> list[RunResult]:
         """Return the results of runs. Raises an error if they say nothing about the job."""
@@ -144,7 +169,8 @@ class JobChaos:
                 entry["equal"] = self._run_all([run]) == [expected]
             finally:
                 entry["faults"] = _describe_faults(run)
-            self._progress(f"{name}: {plural(len(run.hits), 'fault')}, {_outcome(entry['equal'])}")
+            self._side_files[name] = read_side_files(run.folder)
+            self._progress(f"{name}: {plural(len(run.hits), 'fault')}, {_OUTCOMES[entry['equal']]}")
             if not run.hits:
                 self._undecided.append(f"No fault hit the job in {name}.")
             if not entry["equal"]:
@@ -155,20 +181,23 @@ class JobChaos:
     # --- experiments ---
 
     def _run_experiments(self, expected: RunResult) -> None:
-        control, result = self._try([CONTROL])[0]
+        control, result = self._run_control(expected)
         if result.has_failed:
             reason = f"the job fails with one worker and a virtual clock: {control.error}"
             self._undecided.append(f"No experiment was possible, since {reason}")
             return
         calls = self._control_calls = read_trace(control.folder)
         steps, is_stream = self._reference.steps, self._reference.has_only_commands
-        waiting = list(experiments.experiments(calls, self._clock_ns, steps, is_stream=is_stream))
+        tick_ns = self._conditions.tick_ns
+        waiting = list(experiments.experiments(calls, tick_ns, steps, is_stream=is_stream))
         while waiting:
             batch, waiting = waiting[: self._workers], waiting[self._workers :]
             for experiment, (run, found) in zip(batch, self._try(batch), strict=True):
-                self._experiments.append({"name": experiment.name, "equal": found == result})
-                self._progress(f"experiment {experiment.name}: {_outcome(found == result)}")
-                if found != result:
+                at_limit = found.has_failed and experiment.cause == experiments.ELAPSED_TIME
+                is_equal = None if at_limit else found == result
+                self._experiments.append({"name": experiment.name, "equal": is_equal})
+                self._progress(f"experiment {experiment.name}: {_OUTCOMES[is_equal]}")
+                if is_equal is False:
                     self._differing = control, run  # in case that the next runs time out
                     self._differing = control, self._find_cause(experiment, run, result)
                     return
@@ -177,6 +206,18 @@ class JobChaos:
             remove_tree(control.folder)
         elif self._differing is None:
             self._differing = self._reference, control
+
+    def _run_control(self, expected: RunResult) -> tuple[JobRun, RunResult]:
+        """Return the control run, with a slower clock if the usual one changes the result."""
+        control, result = self._try([CONTROL])[0]
+        if result != expected and any(call.method == CLOCK for call in read_trace(control.folder)):
+            slow, found = self._try([experiments.SLOW_CONTROL])[0]
+            if found == expected or result.has_failed:
+                self._conditions = self._conditions._replace(tick_ns=experiments.SHORT_TICK_NS)
+                remove_tree(control.folder)
+                return slow, found
+            remove_tree(slow.folder)
+        return control, result
 
     def _find_cause(self, experiment: Experiment, run: JobRun, control: RunResult) -> JobRun:
         """Set the finding for an experiment whose result differs; return the run that shows it.
@@ -202,7 +243,7 @@ class JobChaos:
         runs = []
         for experiment in batch:
             folder = os.path.join(self._folder, experiment.name)
-            variation = Variation(folder, self._clock_ns)._replace(**experiment.changes)
+            variation = self._conditions._replace(folder=folder, **experiment.changes)
             runs.append(
                 JobRun(self._request._replace(workers=1), folder, experiment.faults, variation)
             )
@@ -249,10 +290,6 @@ def _changed_file(app: str, before: dict[str, Any], now: dict[str, Any]) -> str:
         except JobFailed:
             return f"the input {name}"
     return "the job or an input"
-
-
-def _outcome(is_equal: bool) -> str:
-    return "same result" if is_equal else "DIFFERENT result"
 
 
 def _describe_faults(run: JobRun) -> list[dict[str, Any]]:

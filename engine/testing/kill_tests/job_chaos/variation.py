@@ -38,6 +38,7 @@ from engine.testing.kill_tests.job_chaos.call_trace import (
     HAS_COMBINE,
     METHODS,
     RECORDS,
+    REDUCE_STATE,
     STATE,
     TraceWriter,
     subject_of,
@@ -61,6 +62,8 @@ class Variation(Record):
     """Folder of the run, for its trace."""
     clock_ns: int
     tick_ns: int = 1_000_003
+    """Time that passes with each reading of a clock."""
+    shift_ns: int = 0
     hash_seed: int = 0
     random_seed: int = 0
     change: str = ""
@@ -78,7 +81,8 @@ class VariedWorker:
         self, variation: Variation, step: int, config: JobConfig, page: memoryview
     ) -> None:
         trace = TraceWriter(os.path.join(variation.folder, "trace"), step)
-        VirtualClock(variation.clock_ns, variation.tick_ns, partial(trace.note, CLOCK)).install()
+        on_read = partial(trace.note, CLOCK)
+        VirtualClock(variation.clock_ns, variation.tick_ns, variation.shift_ns, on_read).install()
         random.seed(variation.random_seed)
         generator = random.getstate()
         executor = self.executor = make_executor(config, page)
@@ -116,14 +120,17 @@ class VariedWorker:
         variables = partial(variables_of, self._job, is_seeded=is_seeded)
         before = variables()
 
-        def compare() -> None:
+        def compare(kind: str = STATE, earlier: dict[str, str] = before) -> None:
             for name, text in variables().items():
-                if before.get(name) != text:
-                    trace.note(STATE, name)
+                if earlier.get(name) != text:
+                    trace.note(kind, name)
 
-        def call_and_compare(function: Callable[..., Any], *arguments: Any) -> Any:
+        def call_and_compare(name: str, function: Callable[..., Any], *arguments: Any) -> Any:
+            earlier = variables()
             report = function(*arguments)
             compare()
+            if name == "reduce":
+                compare(REDUCE_STATE, earlier)
             return report
 
         def compare_and_call(
@@ -137,7 +144,9 @@ class VariedWorker:
         for name in {*_own_methods(self._job)} & {"map", "reduce"}:
             vars(self._job)[name] = partial(compare_and_call, getattr(self._job, name), count(1))
         for name in ("commit", "reduce"):
-            vars(self.executor)[name] = partial(call_and_compare, getattr(self.executor, name))
+            vars(self.executor)[name] = partial(
+                call_and_compare, name, getattr(self.executor, name)
+            )
 
     def _restart_record_timeout(self) -> None:
         self.executor.page[progress.RECORD_STARTED_AT] = monotonic_ns()

@@ -29,17 +29,20 @@ _is_user_file = cache(is_user_file)
 class VirtualClock:
     """A clock that begins at `start_ns`, and advances with each reading and each `sleep`."""
 
-    def __init__(self, start_ns: int, tick_ns: int, on_read: Callable[[str], None]) -> None:
-        """`on_read` gets the place of each reading."""
-        self._now, self._tick, self._on_read = start_ns, tick_ns, on_read
+    def __init__(
+        self, start_ns: int, tick_ns: int, shift_ns: int, on_read: Callable[[str], None]
+    ) -> None:
+        """`shift_ns` moves the date, but no timer. `on_read` gets the place of each reading."""
+        self._now, self._tick, self._shift, self._on_read = start_ns, tick_ns, shift_ns, on_read
 
     def install(self) -> None:
         """Replace the functions of `time` and `datetime` that read a clock."""
         for name in _SECONDS:
-            self._replace(name, 0, lambda real: self._read() / 1e9)
-            self._replace(f"{name}_ns", 0, lambda real: self._read())
+            shift = 0 if name in _TIMERS else self._shift
+            self._replace(name, 0, lambda real, shift=shift: (self._read() + shift) / 10**9)
+            self._replace(f"{name}_ns", 0, lambda real, shift=shift: self._read() + shift)
         for name in ("localtime", "gmtime", "ctime"):
-            self._replace(name, 0, lambda real: real(self._read() / 1e9))
+            self._replace(name, 0, lambda real: real(self._date()))
         self._replace("asctime", 0, lambda real: real(self._local_time()))
         self._replace("strftime", 1, lambda real, text: real(text, self._local_time()))
         self._replace("sleep", 1, self._sleep)
@@ -55,8 +58,11 @@ class VirtualClock:
         self._now += self._tick
         return self._now
 
+    def _date(self) -> float:
+        return (self._read() + self._shift) / 10**9
+
     def _local_time(self) -> time.struct_time:
-        return time.localtime(self._read() / 1e9)
+        return time.localtime(self._date())
 
     def _sleep(self, real: Callable[[float], None], seconds: float) -> None:
         real(seconds)
@@ -75,7 +81,7 @@ class VirtualClock:
 
         def method(owner: type, *arguments: Any, **named: Any) -> Any:
             if _is_called_by_user(is_date=True):
-                return getattr(owner, constructor)(self._read() / 1e9, *arguments, **named)
+                return getattr(owner, constructor)(self._date(), *arguments, **named)
             return real(owner, *arguments, **named)
 
         gc.get_referents(vars(cls))[0][name] = classmethod(method)

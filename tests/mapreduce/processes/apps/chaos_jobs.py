@@ -8,11 +8,15 @@ import math
 import os
 import queue
 import random
+import sqlite3
+import tempfile
 import time
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import cache
+from pathlib import Path
+from typing import ClassVar
 
 from engine.mapreduce import Job, JoinJob, Pipeline
 
@@ -341,3 +345,87 @@ class Claims(Count):
         if not os.path.exists(path):
             os.mkdir(path)
             yield from super().map(document, line)
+
+
+class RunningMaximum(Count):
+    longest = 0
+
+    def reduce(self, word, counts):
+        self.longest = max(self.longest, len(word))
+        yield word, self.longest
+
+
+# --- elapsed time --------------------------------------------------------------------------------
+
+
+class Duration(Lines):
+    def value(self, line):
+        start = time.time()
+        return time.time() - start
+
+
+class TimeLimit(Lines):
+    """Correct: its limit is far above the time that it needs."""
+
+    options: ClassVar = {"steps": 0}
+
+    def value(self, line):
+        deadline = time.thread_time() + 2
+        for _ in range(self.settings["steps"]):
+            if time.thread_time() > deadline:
+                raise TimeoutError(line)
+        return len(line)
+
+
+# --- side files ----------------------------------------------------------------------------------
+
+
+def append(path, text):
+    with open(path, "a") as file:
+        print(text, file=file)
+
+
+class Invoices(Count):
+    """Writes twice through a file that stays open, one for each call, and files of new names."""
+
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.lines = open("side/lines.txt", "a", buffering=1)
+
+    def map(self, document, line):
+        print(time.time(), line, file=self.lines)
+        yield from super().map(document, line)
+
+    def reduce(self, word, counts):
+        append("side/invoices.txt", word)
+        append("side/job.log", word)
+        Path(f"side/mail-{uuid.uuid4()}").write_text(word)
+        yield word, sum(counts)
+
+
+class HarmlessFiles(Count):
+    """Has logs, caches, temporary files, a database, and a file for each key."""
+
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.logger = logging.Logger("job")
+        self.logger.addHandler(logging.FileHandler("side/messages.txt"))
+        own = Path(f"side/table-{os.getpid()}")
+        own.write_text("table")
+        self.table = own.read_text()
+        Path(tempfile.mkdtemp(dir="side"), "model").write_text("model")
+
+    def reduce(self, word, counts):
+        self.logger.warning(word)
+        append("side/progress.txt", word)
+        append("/dev/stderr", word)
+        with open("side/known.txt", "a+") as known:
+            known.seek(0)
+            if word not in known.read().split():
+                print(word, file=known)
+        with closing(sqlite3.connect(f"side/{os.getpid()}.db")) as database:
+            database.execute("create table if not exists words (word)")
+        part = Path(f"side/.{word}.{os.getpid()}")
+        part.write_text(str(sum(counts)))
+        part.replace(f"side/count-{word}")
+        yield word, sum(counts)

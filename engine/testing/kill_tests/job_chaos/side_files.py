@@ -1,0 +1,245 @@
+"""Side files: those that a job's own code writes beside its output.
+
+An audit hook in each process of a run notes the size of such a file before it is opened. After the
+run, the lines that were added are counted for each place in the code, since the names of the files
+may differ between runs.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from functools import cache, partial
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+from engine.mapreduce.units import plural
+from engine.record import Record
+
+JOURNAL = "side-files"
+APPEND, REPLACE, UPDATE, READ, TEMPORARY = "append", "replace", "update", "read", "temporary"
+LOG, CACHE, ALLOWED = "a log", "a cache", "allowed by --may-repeat"
+"""Reasons why repeated writes are harmless."""
+_PURPOSES = dict.fromkeys(("log", "logs", "logfile", "debug", "progress", "trace"), LOG) | {
+    "cache": CACHE
+}
+"""The same, by a word of the path."""
+_EVENTS = {
+    "open": (0, ""),
+    "os.rename": (1, REPLACE),
+    "sqlite3.connect": (0, UPDATE),
+    "tempfile.mkdtemp": (0, TEMPORARY),
+    "tempfile.mkstemp": (0, TEMPORARY),
+}
+"""Position of the path and kind of the access, by audit event."""
+PATHS_SHOWN = 3
+
+
+class Access(Record):
+    """A line of the journal."""
+
+    path: str
+    kind: str
+    place: str
+    by_logging: bool
+    before: list[int] | None
+    """Size and time of the last change; None for a new file."""
+
+
+class Written(Record):
+    """The effect of one place in the code on one file, in one run."""
+
+    path: str
+    kind: str
+    lines: int
+    """Lines that the file has gained; 0 if an existing file was replaced or updated."""
+    is_new: bool
+    purpose: str
+
+
+Writes = dict[str, list[Written]]
+"""The side files of a run, by place."""
+
+
+# --- in the processes of a run -------------------------------------------------------------------
+
+
+@cache  # a forked worker has the hook already
+def record_side_files(folder: str) -> None:
+    """Note the side files of this process in the folder of its run."""
+    noted: dict[str, set[tuple[str, str]]] = {}
+
+    def hook(event: str, arguments: tuple[Any, ...]) -> None:
+        if event not in _EVENTS:
+            return
+        position, kind = _EVENTS[event]
+        with suppress(OSError, TypeError, ValueError):  # a descriptor, or a path that will fail
+            path = os.path.abspath(os.fsdecode(arguments[position]))
+            kind = kind or _kind_of(arguments[2])
+            if kind == READ and path not in noted:
+                return
+            place, by_logging = _caller(sys._getframe(1))
+            if place and (kind, place) not in noted.setdefault(path, set()):
+                access = Access(os.path.realpath(path), kind, place, by_logging, _state(path))
+                with open(os.path.join(folder, JOURNAL), "ab", buffering=0) as journal:
+                    journal.write(b"\n" + json.dumps(access).encode())
+                noted[path].add((kind, place))
+
+    sys.addaudithook(hook)
+
+
+def _kind_of(flags: int) -> str:
+    if not flags & (os.O_WRONLY | os.O_RDWR):
+        return READ
+    if flags & (os.O_TRUNC | os.O_EXCL):
+        return REPLACE
+    return APPEND if flags & os.O_APPEND else UPDATE
+
+
+def _caller(frame: FrameType | None) -> tuple[str, bool]:
+    """Return the line of the job that makes this call, if any, and whether `logging` is between."""
+    by_logging = False
+    while frame is not None:
+        code = frame.f_code
+        if code.co_filename.startswith((ENGINE_FOLDER, "<frozen importlib")):
+            break
+        if is_user_file(code.co_filename):
+            name = os.path.basename(code.co_filename)
+            return f"{code.co_name} ({name}, line {frame.f_lineno})", by_logging
+        by_logging |= frame.f_globals.get("__package__") == "logging"
+        frame = frame.f_back
+    return "", False
+
+
+def _state(path: str) -> list[int] | None:
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return [status.st_size, status.st_mtime_ns]
+
+
+# --- after a run ---------------------------------------------------------------------------------
+
+
+def read_side_files(folder: str) -> Writes:
+    """Return the side files of the run in this folder. Call it before the next run begins."""
+    files: dict[str, list[Access]] = {}
+    with suppress(FileNotFoundError), open(os.path.join(folder, JOURNAL), "rb") as journal:
+        for line in journal:
+            with suppress(ValueError):  # a killed worker may have left half a line
+                access = Access(*json.loads(line))
+                files.setdefault(access.path, []).append(access)
+    temporary = {path for path, accesses in files.items() if accesses[0].kind == TEMPORARY}
+    temporary.add(os.path.realpath(folder))
+    transient = _transient_places(files)
+    # Places whose files the job reads again; a kill may come before the reading.
+    caching = {
+        accesses[0].place
+        for accesses in files.values()
+        if accesses[0].kind == REPLACE and any(one.kind == READ for one in accesses)
+    }
+    writes: Writes = {}
+    for path, accesses in files.items():
+        is_changed = os.path.isfile(path) and _state(path) != accesses[0].before
+        if is_changed and temporary.isdisjoint((path, *map(str, Path(path).parents))):
+            written = _written(path, accesses)
+            if accesses[0].place in caching:
+                written = written._replace(purpose=CACHE)
+            for place in sorted({one.place for one in accesses if one.kind != READ} - transient):
+                writes.setdefault(place, []).append(written)
+    return writes
+
+
+def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
+    """Return the places whose files are mostly gone, because the job renames or removes them.
+
+    A kill may leave such a file behind, and may prevent a noted file of any place.
+    """
+    balance: Counter[str] = Counter()
+    for path, accesses in files.items():
+        for place in {one.place for one in accesses if one.kind != APPEND}:
+            balance[place] += 1 if os.path.lexists(path) else -1
+    return {place for place, count in balance.items() if count < 0}
+
+
+def _written(path: str, accesses: list[Access]) -> Written:
+    before, kinds = accesses[0].before, {one.kind for one in accesses}
+    kind = UPDATE if UPDATE in kinds else REPLACE if REPLACE in kinds else APPEND
+    has_grown = kind == APPEND or before is None
+    lines = _count_lines(path, before[0] if before else 0) if has_grown else 0
+    words = re.findall("[a-z]+", os.path.relpath(path).lower())
+    purpose = next((_PURPOSES[word] for word in words[::-1] if word in _PURPOSES), "")
+    if any(one.by_logging for one in accesses):
+        purpose = LOG
+    return Written(path, kind, lines, before is None, purpose)
+
+
+def _count_lines(path: str, start: int) -> int:
+    count, block = 0, b"\n"
+    with suppress(OSError), open(path, "rb") as file:
+        file.seek(start)
+        for block in iter(partial(file.read, 1 << 20), b""):
+            count += block.count(b"\n")
+    return count + (not block.endswith(b"\n"))
+
+
+def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> list[dict[str, Any]]:
+    """Return an entry of the report for each place and purpose; the first run is undisturbed."""
+    groups: dict[tuple[str, str], dict[str, list[Written]]] = {}
+    for name, writes in runs.items():
+        for place, files in writes.items():
+            for one in files:
+                purpose = one.purpose or (ALLOWED if _matches(one.path, allowed) else "")
+                groups.setdefault((place, purpose), {run: [] for run in runs})[name].append(one)
+    return [_describe(*key, group) for key, group in groups.items()]
+
+
+def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[str, Any]:
+    lines = {name: sum(one.lines for one in files) for name, files in runs.items()}
+    first, *others = runs
+    repeated = [
+        one
+        for name in others
+        for one in runs[name]
+        if one.lines and one.kind != UPDATE and (not one.is_new or lines[name] > lines[first] > 0)
+    ]
+    files = repeated or [one for files in runs.values() for one in files]
+    paths = sorted({one.path.removeprefix(os.path.join(os.getcwd(), "")) for one in files})
+    names = paths[0] + (f" and {plural(len(paths) - 1, 'other file')}" if paths[1:] else "")
+    if repeated:
+        worst = max(others, key=lines.__getitem__)
+        text = (
+            f"{place} wrote twice to {names}{f' ({purpose})' if purpose else ''}: "
+            f"{plural(lines[first], 'line')} in the undisturbed run, "
+            f"then {lines[worst]:,} in {worst}"
+        )
+    elif any(one.kind != APPEND for one in files):
+        text = f"{place} wrote {names}, whose content is not compared"
+    else:
+        text = f"{place} appended to {names}, but nothing twice"
+    return {
+        "place": place,
+        "paths": paths[:PATHS_SHOWN],
+        "lines": lines,
+        "written_twice": bool(repeated),
+        "harmless": purpose or None,
+        "text": text,
+    }
+
+
+def _matches(path: str, patterns: Sequence[str]) -> bool:
+    """Return whether a file, or a folder above it, is one of these paths or globs."""
+    return any(
+        name == pattern or fnmatchcase(os.path.relpath(name), os.path.relpath(pattern))
+        for pattern in map(os.path.realpath, filter(None, patterns))
+        for name in (path, *map(str, Path(path).parents))
+    )
