@@ -33,11 +33,12 @@ examples:
 
 A history is JSON lines: {client, op, key, args, call, return, result, outcome};
 docs/instruments/verify.md describes it, and the models. The exit code is 0 if it is linearizable, 1
-if it is not, and 5 if the time or memory limit was reached without a verdict. If the check itself
-fails, the code is 70.
+if it is not, and 5 if it has no result to check, or the time or memory limit was reached. If the
+check itself fails, the code is 70.
 
 The traces are those of all members of one Raft group, one file each; their grammar is in
-`engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken.
+`engine/replica/event_trace.py`. The exit code is 0 if all safety rules hold, 1 if one is broken,
+and 5 if no entry was committed.
 """
 MODELS = ("register", "append", "versioned", "lock")
 STORE = "store"
@@ -105,7 +106,23 @@ def _check_history(flags: Namespace) -> int:
         results = check(operations, model, limits, explain=True)
     if flags.html and overall_verdict(results) == NOT_LINEARIZABLE:
         _draw(flags.html, flags.history, results, model)
-    return _print_result(flags, len(operations), results)
+    return _print_result(flags, len(operations), results, _missing_evidence(operations, model))
+
+
+def _missing_evidence(operations: Sequence[Operation], model: Model) -> str | None:
+    """Return why no service could have failed with this history, or None."""
+    from engine.verify.models import IGNORED, PUT_RESULT
+
+    def is_checked(operation: Operation) -> bool:
+        signature = getattr(model, "signatures", {}).get(operation.kind)
+        result = signature and signature.result
+        return result is not IGNORED and not (result is PUT_RESULT and operation.result == "maybe")
+
+    if not any(operation.completed for operation in operations):
+        return "No operation succeeded: check that the clients reached the service."
+    if not any(operation.completed and is_checked(operation) for operation in operations):
+        return "No operation returned a result that could be wrong: let the clients read too."
+    return None
 
 
 def _load_model(name: str) -> tuple[Model, HistoryReader]:
@@ -137,14 +154,20 @@ def _check_traces(files: Sequence[str], as_json: bool) -> int:
     names = ("events", "members", "lives", "elections", "entries")
     counts = {name: getattr(report, name) for name in names}
     violations = report.violations
-    code = VIOLATION_CODE if violations else 0
+    verdict, headline, code, reason = "ok", "all rules hold", 0, None
+    if violations:
+        verdict, headline, code = "violation", "a rule is broken", VIOLATION_CODE
+    elif not (report.entries and report.commit):
+        verdict, headline, code = "undecided", "undecided", UNDECIDED_CODE
+        reason = "No entry was written and committed: trace the group while it has a leader."
     if as_json:
         rows = [violation._asdict() for violation in violations]
-        verdict = "violation" if violations else "ok"
-        print_json({"verdict": verdict, **counts, "violations": rows, "error": None})
+        print_json(
+            {"verdict": verdict, **counts, "violations": rows, "reason": reason, "error": None}
+        )
         return code
     summary = ", ".join(f"{number} {name}" for name, number in counts.items())
-    print(f"{'a rule is broken' if violations else 'all rules hold'}: {summary}")
+    print(f"{headline}: {summary}" + (f"\n  {reason}" if reason else ""))
     for violation in violations[:VIOLATIONS_SHOWN_MAX]:
         place = f"{violation.file}, line {violation.line}"
         print(printable(f"  {violation.rule}: {violation.what} ({place})"))
@@ -167,11 +190,13 @@ def _read_operations(path: str, read: HistoryReader) -> list[Operation]:
         raise UsageError(f"{name} cannot be read: {error.strerror}.") from None
 
 
-def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult]) -> int:
+def _print_result(
+    flags: Namespace, operations: int, results: Sequence[KeyResult], reason: str | None
+) -> int:
     from engine.verify.linearizable import NOT_LINEARIZABLE, UNDECIDED, overall_verdict
     from engine.verify.visualization import summarize
 
-    verdict = overall_verdict(results)
+    verdict = UNDECIDED if reason else overall_verdict(results)
     html_path = (flags.html or None) if verdict == NOT_LINEARIZABLE else None
     illegal = [result for result in results if result.verdict == NOT_LINEARIZABLE]
     undecided = [result for result in results if result.verdict == UNDECIDED]
@@ -185,6 +210,7 @@ def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult
                 "keys": len(results),
                 "wrong": [{"key": result.key, "what": summarize(result)} for result in illegal],
                 "undecided": [{"key": result.key, "bound": result.bound} for result in undecided],
+                "reason": reason,
                 "tried": sum(result.tries for result in results),
                 "html": html_path,
                 "error": None,
@@ -196,6 +222,8 @@ def _print_result(flags: Namespace, operations: int, results: Sequence[KeyResult
             print(printable_lines(f"  {summarize(result)}"))
         if html_path is not None:
             print(f"visualization written to {html_path}")
+    elif reason:
+        print(f"undecided: {count}\n  {reason}")
     elif verdict == UNDECIDED:
         print(f"undecided: {count}, {len(undecided)} of the keys not checked completely")
         for result in undecided[:10]:

@@ -63,6 +63,8 @@ class TraceReport(Record):
     lives: int
     elections: int
     entries: int
+    commit: int = 0
+    """Last index that any member has committed."""
 
 
 def check_traces(paths: Iterable[str]) -> TraceReport:
@@ -84,6 +86,7 @@ def check_traces(paths: Iterable[str]) -> TraceReport:
         checker.lives,
         len(checker.leaders),
         len(checker.entries),
+        checker.max_commit,
     )
 
 

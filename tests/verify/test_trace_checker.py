@@ -608,6 +608,16 @@ def test_command_accepts_a_valid_trace(tmp_path: Path, call) -> None:
     assert (result["verdict"], result["violations"], result["lives"]) == ("ok", [], 4)
 
 
+@pytest.mark.parametrize("lines", [0, 1])
+def test_trace_without_a_commit_is_undecided(tmp_path: Path, call, lines: int) -> None:
+    paths = valid_trace().save(tmp_path)
+    for path in map(Path, paths):
+        path.write_text("".join(path.read_text().splitlines(keepends=True)[:lines]))
+    code, output, _ = call("--trace", *paths)
+    assert (code, "No entry was written and committed" in output) == (5, True)
+    assert json.loads(call("--json", "--trace", *paths)[1])["verdict"] == "undecided"
+
+
 def test_command_reports_violations(tmp_path: Path, call) -> None:
     trace = valid_trace()
     forgets_a_vote(trace)

@@ -49,6 +49,26 @@ def test_violation_exits_with_1_and_is_drawn(tmp_path: Path, call) -> None:
     assert "Not linearizable" in out.read_text()
 
 
+@pytest.mark.parametrize(
+    ("model", "changes", "reason"),
+    [
+        *((model, None, "No operation succeeded") for model in (*MODELS, "store")),
+        ("register", {"outcome": "fail"}, "No operation succeeded"),
+        ("register", {"outcome": "unknown", "return": None}, "No operation succeeded"),
+        ("register", {}, "let the clients read"),
+        ("append", {}, "let the clients read"),
+        ("versioned", {"args": ["a", 0], "result": "maybe"}, "let the clients read"),
+    ],
+)
+def test_history_that_cannot_fail_is_undecided(model, changes, reason, tmp_path, call) -> None:
+    put = json.loads(next(history_lines([Operation(1, "put", "x", "a", 0, 1)])))
+    (tmp_path / "h").write_text("" if changes is None else json.dumps(put | changes))
+    code, output, _ = call("h", "--model", model)
+    assert (code, output.split(":")[0], reason in output) == (5, "undecided", True)
+    result = json.loads(call("h", "--model", model, "--json")[1])
+    assert (result["verdict"], reason in result["reason"]) == ("undecided", True)
+
+
 def test_timeout_is_undecided(tmp_path: Path, call) -> None:
     path = saved(tmp_path, [*GOOD, *HARD])
     flags = ("--model", "register", "--timeout", "0.05")
@@ -142,7 +162,7 @@ def test_full_stdout_is_no_violation(tmp_path: Path) -> None:
     assert "cannot be written (No space left on device)" in ran[2]
 
 
-@pytest.mark.parametrize(("operations", "code"), [(GOOD, 0), (BAD, 1), ([], 0)])
+@pytest.mark.parametrize(("operations", "code"), [(GOOD, 0), (BAD, 1)])
 def test_json_output_is_one_object(
     operations: list[Operation], code: int, tmp_path: Path, call
 ) -> None:
