@@ -9,7 +9,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.errors import ConnectionFailed, EngineError
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine_cmd import health_flags
 from engine_cmd.flags import (
     Parser,
@@ -253,33 +253,44 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
 
 def hash_(argv: list[str]) -> int:
     """compare the data of all replicas"""
-    description = "Print a checksum over all keys for each replica; exit code 1 if they differ."
+    description = (
+        "Print a checksum over all keys for each replica; exit code 1 if they differ, 5 if no two\n"
+        "could be compared."
+    )
     parser = kv_parser("hash", description)
     group_flag(parser)
     flags = parse_flags(parser, argv)
     ask = partial(_group_hashes, timeout=flags.timeout)
     store = whole_sharded_store(flags)
-    report = merge_reports(report_parts(store, ask)) if store else ask(resolve_endpoints(flags))
-    return print_report(flags, report, EngineError)
+    parts = report_parts(store, ask) if store else {1: ask(resolve_endpoints(flags))}
+    is_undecided = all(part.json.get("compared") == 0 for part in parts.values() if part.error)
+    report = merge_reports(parts) if store else parts[1]
+    return print_report(flags, report, OutcomeUnknown if is_undecided else EngineError)
 
 
 def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
     """Return the checksums of the replicas of one group."""
-    from engine.kv.admin.backup import get_hashes
+    from engine.kv.admin.backup import comparable_hashes
 
-    hashes = get_hashes(endpoints, timeout=timeout)
+    hashes = comparable_hashes(endpoints, timeout)
     rows = {
         number: checksum and {"revision": checksum.revision, "hash": f"{checksum.crc:08x}"}
         for number, checksum in hashes.items()
     }
-    by_revision: dict[int, set[int]] = {}
+    by_revision: dict[int, list[int]] = {}
     for checksum in hashes.values():
         if checksum is not None:
-            by_revision.setdefault(checksum.revision, set()).add(checksum.crc)
+            by_revision.setdefault(checksum.revision, []).append(checksum.crc)
+    compared = sum(len(checksums) for checksums in by_revision.values() if checksums[1:])
     error = None
-    if any(len(checksums) > 1 for checksums in by_revision.values()):
+    if any(len(set(checksums)) > 1 for checksums in by_revision.values()):
         error = (
             "Replicas differ at the same revision: replace the one that differs from the others."
+        )
+    elif not by_revision or (not compared and len(hashes) > 1):
+        error = (
+            "Nothing was compared, since no two replicas answered at the same revision: repeat "
+            "this while they run and no client writes."
         )
     replicas = [
         {"id": id_, "reachable": row is not None, **(row or {})} for id_, row in rows.items()
@@ -288,7 +299,7 @@ def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
     for number, row in rows.items():
         description = f"{row['hash']} at revision {row['revision']}" if row else "no answer"
         lines.append(f"replica {number}: {description}")
-    return Report({"replicas": replicas}, lines, error)
+    return Report({"replicas": replicas, "compared": compared}, lines, error)
 
 
 VERBS = (up, down, status, quota, hash_, upgrade)

@@ -16,6 +16,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 from typing import Any
 
 import psutil
@@ -567,7 +568,26 @@ def test_admin_verbs_report_unreachable_endpoints(
     none = ("--cluster", gone, "--timeout", "0.2")
     cli.fails(4, "0 of 1 replicas reachable", "snapshot", str(tmp_path / "f"), *none)
     cli.fails(4, "No leader, so nothing was changed: 0 of 1", "member", "lead", *none)
-    assert cli("hash", *none) == (0, "replica 1: no answer\n", "")
+    assert cli("hash", *none)[:2] == (5, "replica 1: no answer\n")
+
+
+@pytest.mark.parametrize(
+    ("answers", "code", "compared"),
+    [
+        ([[(7, 1), None, None]], 5, 0),
+        ([[(7, 1), (6, 2), (5, 3)], [(9, 4), (8, 5), (7, 1)]], 5, 0),
+        ([[(7, 1), (6, 2), (5, 3)], [(7, 1), (7, 1), (6, 2)]], 0, 2),
+        ([[(7, 1), (6, 2), (5, 3)], [(7, 1), (7, 1), (7, 2)]], 1, 3),
+    ],
+)
+def test_hash_needs_two_replicas_at_one_revision(cli, monkeypatch, answers, code, compared) -> None:
+    rounds = (
+        {n: one and SimpleNamespace(revision=one[0], crc=one[1]) for n, one in enumerate(row, 1)}
+        for row in answers
+    )
+    monkeypatch.setattr("engine.kv.admin.backup.get_hashes", lambda *_, timeout: next(rounds))
+    ran = cli("hash", "--cluster", "ipc://unused", "--timeout", "never", "--json")
+    assert (ran.code, json.loads(ran.out)["compared"]) == (code, compared)
 
 
 def test_admin_verbs_work_over_tcp_with_keys(tmp_path: Path, cli: InProcess) -> None:

@@ -53,6 +53,8 @@ from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks, 
 from engine.waiting import wait_until
 
 ATTEMPTS = 5
+CATCH_UP_SECONDS = 60.0
+"""Longest wait for two replicas to reach the same revision."""
 
 
 class StoreAdminClient(AdminClient):
@@ -320,6 +322,24 @@ def get_hashes(
             return None
 
     return endpoints.ask_all(get_hash)
+
+
+def comparable_hashes(
+    endpoints: ClusterEndpoints, timeout: float | None
+) -> dict[int, messages.Hash | None]:
+    """Like `get_hashes`, but if all revisions differ, wait for a follower to catch up. Further
+    writes end the wait."""
+    hashes: dict[int, messages.Hash | None] = {}
+    newest = set()
+
+    def is_final() -> bool:
+        hashes.update(get_hashes(endpoints, timeout=timeout))
+        revisions = [one.revision for one in hashes.values() if one is not None]
+        newest.add(max(revisions, default=0))
+        return len(revisions) < 2 or len(set(revisions)) < len(revisions) or len(newest) > 1
+
+    wait_until(is_final, min(timeout or inf, CATCH_UP_SECONDS), poll=0.2)
+    return hashes
 
 
 def _wait_for_listener(endpoints: ClusterEndpoints, replica: AnyReplica, deadline: float) -> bool:
