@@ -279,6 +279,8 @@ def sync() -> Finding:
     import statistics
     import tempfile
 
+    if _filesystem_of(os.getcwd()) in VOLATILE:
+        return Finding(WARN, "a sync in memory reaches no disk", "run this in a folder on a disk")
     with tempfile.NamedTemporaryFile(prefix=".engine-doctor-", dir=os.getcwd()) as file:
         seconds = statistics.median(_sync_seconds(file.fileno()) for _ in range(SYNCS))
     found = f"a small append is on disk after {seconds * 1000:.2f} ms (median of {SYNCS})"

@@ -142,6 +142,8 @@ def verdict(store: dict[str, Any], job: dict[str, Any]) -> tuple[str, list[str]]
         return CRITICAL, [" ".join(losses), *store["losses"], *job["losses"][-1:], *problems]
     if store["leader"] is None:
         return WARNING, ["The store is unavailable; no loss was found.", *problems]
+    if not store["compared"]:
+        return WARNING, ["No write has been checked yet.", *problems]
     if problems:
         return WARNING, ["Nothing is lost.", *problems]
     return OK, ["Nothing is lost.", "All replicas are running, and the checks have found no loss."]

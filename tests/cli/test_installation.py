@@ -95,3 +95,8 @@ def test_no_advice_names_an_extra_of_engine() -> None:
     paths = [path for pattern in patterns for path in ROOT.glob(pattern)]
     assert len(paths) > 500
     assert not [path for path in paths if re.search(r"\bengine\[", path.read_text())]
+
+
+def test_doctor_does_not_pass_a_sync_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doctor, "_filesystem_of", lambda path: "tmpfs")
+    assert doctor.sync()[:2] == ("WARN", "a sync in memory reaches no disk")

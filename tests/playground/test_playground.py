@@ -20,9 +20,17 @@ from support import ci_or_full, engine, eventually, is_running
 
 from engine.errors import OutcomeUnknown
 from engine.playground.rounds import find_difference
+from engine.playground.server import verdict
 from engine.playground.writes import WriteLedger
 
 pytestmark = pytest.mark.processes
+
+
+def test_page_claims_nothing_before_a_write_is_checked():
+    store, job = {"problem": "", "lost": 0, "leader": 1}, {"problem": "", "losses": []}
+    assert verdict(store | {"compared": 0}, job)[1] == ["No write has been checked yet."]
+    assert verdict(store | {"compared": 1}, job)[1][0] == "Nothing is lost."
+
 
 # --- writes --------------------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from engine.raft.leader import Leader
 from engine.raft.membership import Membership
 from engine.storage.entries import NOOP, Entry
 from engine.testing.model_checker import node_state as one
-from engine.testing.model_checker.__main__ import BOUNDS, check_bounds
+from engine.testing.model_checker.__main__ import BOUNDS, check_bounds, main
 from engine.testing.model_checker.node_state import DurableState, NodeState, StepOptions
 from engine.testing.model_checker.search import Bounds, ModelChecker, logs_match
 from engine.testing.model_checker.symmetry import RENAMINGS
@@ -317,3 +317,9 @@ def test_command_prints_a_counterexample() -> None:
     assert process.code == 1, process.err
     assert process.out.splitlines()[-1] == "the leader of term 2 lacks committed entry 1"
     assert process.out.count("election timeout") == 2
+
+
+@pytest.mark.parametrize("argument", ["--states=0", "--with-bug=misspelled"])
+def test_search_for_nothing_has_no_verdict(argument: str) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main([argument])

@@ -30,7 +30,7 @@ from engine.kv.sharding import ShardedEndpoints, shard_of
 from engine.record import Record
 from engine.replica.client_messages import Status
 from engine.testing.chaos.checker import Checker
-from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
+from engine.testing.chaos.fault_plan import FAULT_KINDS, NO_FAULT, Fault, plan_to_json
 from engine.testing.chaos.generator import OPERATION_KINDS as OPERATIONS
 from engine.testing.chaos.generator import READS, stored_text
 from engine.testing.chaos.invariants import (
@@ -445,6 +445,11 @@ class ChaosRun:
         )
         if shortfalls:
             raise Undecided(f"There was too little traffic for a verdict: {'; '.join(shortfalls)}.")
+        self._check_faults()
+
+    def _check_faults(self) -> None:
+        if not self.nemesis.injected.keys() - {NO_FAULT}:
+            raise Undecided("No fault was injected.")
 
     def _check_after_run(self) -> None:
         if not self.shared.violations and not self.stopped:

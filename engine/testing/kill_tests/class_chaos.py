@@ -192,8 +192,7 @@ class ClassChaosRun(ChaosRun):
         if all(name in idle for name, kind in self.definition.methods.items() if kind != QUERY):
             raise Undecided(f"Every command has raised an exception: {advice}.")
         self.warnings += [f"no call of {name} has returned a result: {advice}" for name in idle]
-        if not self.nemesis.injected.keys() - {"quiet"}:
-            raise Undecided("No fault was injected.")
+        self._check_faults()
 
     def _check_history(self) -> None:
         """Check that one object gives all answers, in the order of their revisions."""

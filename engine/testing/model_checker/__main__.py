@@ -76,6 +76,8 @@ def main(arguments: list[str] | None = None) -> int:
     import argparse
     import time
 
+    from engine.testing.simulations.raft.mutants import MUTANTS, OLD_NAMES
+
     parser = argparse.ArgumentParser(
         prog="python -m engine.testing.model_checker",
         description="Visit all states of a three-node Raft cluster, breadth first.",
@@ -85,6 +87,10 @@ def main(arguments: list[str] | None = None) -> int:
     add("--bounds", choices=list(BOUNDS), default="power", help="bounds of the search")
     add("--with-bug", default="", metavar="NAME", help="known bug, as in `engine sim raft --help`")
     options = parser.parse_args(arguments)
+    if options.states < 1:
+        parser.error("--states must be 1 or more")
+    if options.with_bug not in ("", *MUTANTS, *OLD_NAMES):
+        parser.error(f"--with-bug {options.with_bug} is unknown: see `engine sim raft --help`")
     started = time.perf_counter()
     result = check_bounds(options.bounds, options.with_bug, options.states)
     rate = result.states / (time.perf_counter() - started)

@@ -203,6 +203,8 @@ class SimulationRunner:
             parser.error("--steps only applies to the replay of one seed")
         if options.steps is not None and options.steps < 0:
             parser.error("--steps must be 0 or more")
+        if options.seeds is not None and options.seeds < 1:
+            parser.error("--seeds must be 1 or more")
         return options
 
     def _run_seeds(self, seeds: Sequence[int], mutant: str | None, fault: str, json: bool) -> int:

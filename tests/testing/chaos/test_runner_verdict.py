@@ -37,6 +37,16 @@ def test_run_without_operations_is_undecided(run: ChaosRun) -> None:
     assert not run.shared.stop_event.is_set(), "it goes on"
 
 
+@pytest.mark.parametrize(
+    ("kinds", "verdict"), [([], "undecided"), (["quiet"], "undecided"), (["kill"], "ok")]
+)
+def test_run_needs_a_fault_to_pass(run: ChaosRun, kinds: list[str], verdict: str) -> None:
+    run.config = run.config._replace(fault_kind_count=len(kinds))
+    run.shared.acknowledged["put"], run.nemesis.injected = 1000, Counter(kinds)
+    run.shared.guard(run._check_traffic)
+    assert run.verdict == verdict
+
+
 def test_violation_overrides_undecided(run: ChaosRun) -> None:
     def violate() -> None:
         raise Violation("two lead")

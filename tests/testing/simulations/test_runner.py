@@ -106,6 +106,7 @@ def test_hunt_prints_json_and_uses_disjoint_seed_ranges(
         (["--steps", "5", "--seeds", "2"], "--steps only applies to the replay of one seed"),
         (["--steps", "5", "--hunt"], "--steps only applies to the replay of one seed"),
         (["--steps", "-1"], "--steps must be 0 or more"),
+        (["--seeds", "0"], "--seeds must be 1 or more"),
     ],
 )
 def test_contradictory_options_are_rejected(
