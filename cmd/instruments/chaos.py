@@ -37,6 +37,7 @@ examples:
   engine chaos -- python app.py
   engine chaos --restart --check 'python audit.py' -- python app.py
   engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
+  engine chaos --server -- python server.py --port {port} --dir {dir}
 
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,
 history.jsonl (engine verify DIR/history.jsonl --model store), and the replicas' stderr in
@@ -46,6 +47,9 @@ docs/instruments/chaos.md lists the guarantees.
 
 A CLASS runs on 3 replicas for 20 seconds by default, and without DIR only a failure leaves a
 folder; see docs/store/library.md.
+
+With --server, COMMAND starts a server that has GET and SET, at {port} and with its files in {dir}.
+It gets pauses, kills and power losses for at least 20 seconds; see docs/instruments/servers.md.
 """
 SHOWN_MAX = 10
 """Maximum number of violations, or reasons for an undecided run, that are printed."""
@@ -67,6 +71,10 @@ def _run(argv: list[str]) -> int:
     if argv[1:] and end == len(argv) and shutil.which(argv[0]):
         parser.error(f"put -- in front of a command: engine chaos -- {argv[0]} …")
     flags = parser.parse_args(argv[:end])
+    if flags.server:
+        from engine_cmd.instruments import chaos_server
+
+        return chaos_server.run(parser, flags, argv[end + 1 :])
     if (flags.name and end < len(argv)) or (flags.calls and not flags.name):
         parser.error("give either CLASS, which --calls needs, or -- COMMAND")
     if end < len(argv):
@@ -119,6 +127,7 @@ def _parser() -> Parser:
     help_text = "inject only these faults; those of shards imply --sharded"
     parser.option("--only", "KIND,…", help_text, default="")
     chaos_command.add_flags(parser)
+    parser.flag("--server", "test the server that COMMAND starts; it speaks Redis' protocol")
     parser.option("--plan", "FILE", "replay the faults of another run", default="")
     parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
     parser.flag("--i-am-testing", "required with --unsafe")

@@ -1,0 +1,107 @@
+"""The folder of a traced server: kills that are aimed at its file operations, and power losses."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from random import Random
+
+from engine.testing.chaos.power_loss.sectors import LossPlan
+from engine.testing.crash.folders import FolderWriter, is_within, read_tree
+from engine.testing.crash.recorder import Recorder
+from engine.testing.crash.replay import ALL_LOST, Replay
+from engine.testing.crash.tracer import Observation, StoppedCall, Tracer
+from engine.testing.crash.tree import State, Tree, differences
+from engine.testing.kill_tests.server_chaos.faults import (
+    AFTER_METADATA,
+    AFTER_WRITE,
+    BEFORE_SYNC,
+    IN_RECOVERY,
+    TORN_WRITE,
+)
+
+Aim = tuple[str, int]
+"""A moment, or "" for none, and the number of fitting operations to skip."""
+MOMENT_AFTER = {"write": AFTER_WRITE, "store into": AFTER_WRITE, "sync": "", "sync all of": ""}
+"""Moments by the verb of an operation; all others change metadata."""
+NAMES_REPORTED_MAX = 5
+TEAR_ATTEMPTS = 8
+
+
+class AimingRecorder(Recorder):
+    """Recorder that kills the server at an operation. `new_aim` must not block."""
+
+    def __init__(self, folder: str, tree: Tree, new_aim: Callable[[], Aim | None]) -> None:
+        super().__init__(folder, tree)
+        self._new_aim, self._tracer = new_aim, Tracer(self)
+        self._aim, self._killed_at = ("", 0), ""
+
+    def run(self, start: Callable[[], object], aim: Aim) -> tuple[int | None, str]:
+        """Run the server to its end; return its exit code, and where an aimed kill hit it."""
+        self._tracer, self._aim, self._killed_at = Tracer(self), aim, ""
+        return self._tracer.run(start), self._killed_at
+
+    def observe(self, call: StoppedCall) -> Observation:
+        self._aim = self._new_aim() or self._aim
+        if call.verb == "sync" and self._aim[0] == BEFORE_SYNC:
+            path = os.path.realpath(call.path())
+            if is_within(path, self.folder):
+                self._reach(f"before sync {os.path.relpath(path, self.folder)}")
+        first = len(self.operations)
+        yield from super().observe(call)
+        for operation in self.operations[first:][-1:]:
+            moment = MOMENT_AFTER.get(operation.verb, AFTER_METADATA)
+            if moment and self._aim[0] in (moment, IN_RECOVERY):
+                self._reach(f"after {operation._replace(steps=())}")  # without offsets
+
+    def _reach(self, place: str) -> None:
+        moment, skipped = self._aim
+        self._aim = moment, skipped - 1
+        if not skipped:
+            self._killed_at = place
+            self._tracer.kill()
+
+
+class RecordedDisk:
+    """A folder whose recording spans kills, so that unsynced data stays unsynced until a power
+    loss. Methods raise Undecided if the recording is incomplete."""
+
+    def __init__(self, folder: str, new_aim: Callable[[], Aim | None]) -> None:
+        self._folder, self._new_aim, self._writer = folder, new_aim, FolderWriter(folder)
+        self._empty = read_tree(folder).state()
+        self._reset(self._empty)
+
+    def lose_power(self, kind: str, seed: int) -> list[str]:
+        """Undo or tear the changes that are not synced; return names of the changed files."""
+        operations, rng = self.recorder.finish(), Random(seed)
+        replay = Replay(self._tree, operations)
+        replay.advance(len(operations))
+        if kind == TORN_WRITE:
+            plain = replay.state(), replay.lost_state()  # the other kinds leave these
+            torn = (_torn_state(replay, rng) for _ in range(TEAR_ATTEMPTS))
+            state = next((one for one in torn if one not in plain), plain[1])
+        else:  # a new name may reach the disk before its data
+            names = len(replay.unsynced_names)
+            state = replay.state(rng.choice((0, names, rng.randint(0, names))), lambda _: ALL_LOST)
+        self._reset(state)
+        return sorted(differences(replay.state(), state))[:NAMES_REPORTED_MAX]
+
+    def lose_disk(self) -> None:
+        """Remove all files."""
+        self._reset(self._empty)
+
+    def _reset(self, state: State) -> None:
+        self._writer.write(state)
+        self._tree = read_tree(self._folder)
+        self.recorder = AimingRecorder(self._folder, self._tree, self._new_aim)
+
+
+def _torn_state(replay: Replay, rng: Random) -> State:
+    """Return a torn state. Random sectors seldom give a record an intact header and a lost end,
+    which only a checksum detects, so half of the states end within the last write."""
+
+    def without_end(node: int) -> LossPlan:
+        sectors = replay.unsynced_data[node][-1].sectors()
+        return LossPlan(0, None, range(rng.choice(sectors[1:] or [sectors.start])))
+
+    return replay.state(0, without_end) if rng.random() < 0.5 else replay.torn_state(rng)

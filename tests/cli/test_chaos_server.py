@@ -1,0 +1,262 @@
+"""`engine chaos --server`: verdicts on Redis and on servers with planted bugs, and a run's end."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import psutil
+import pytest
+from raw_redis_client import require_program
+from support import (
+    WATCHDOG,
+    CommandResult,
+    engine,
+    engine_command,
+    eventually,
+    first_seed,
+    in_soak,
+    is_running,
+    status_after,
+)
+
+from engine.testing.kill_tests.server_chaos.faults import KINDS, FaultEvent
+from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
+from engine.testing.kill_tests.server_chaos.server import UserServer
+from engine_cmd import main as program
+
+pytestmark = pytest.mark.processes
+
+SERVER = sys.executable, "-S", str(Path(__file__).parents[1] / "testing/programs/resp_server.py")
+CHAOS = "chaos", "--server", f"--seed={first_seed()}", "--fault-seconds=0.1", "--patience=10"
+ONE_ROUND, UNTIL_FAILURE = "--seconds=1", "--seconds=86400"
+NOT_TORN = "--only=pause,kill,power-loss"
+
+
+@pytest.fixture(autouse=True)
+def in_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def chaos(*arguments: str) -> CommandResult:
+    return engine(*CHAOS, *arguments)
+
+
+def report_of(verdict: str, *arguments: str) -> dict[str, Any]:
+    ran = chaos("--json", *arguments)
+    report = json.loads(ran.out)
+    code = {"ok": 0, "failed": 1, "undecided": 5}[verdict]
+    assert (report.get("verdict"), ran.code) == (verdict, code), (report["error"], ran)
+    return report
+
+
+def redis(policy: str) -> list[str]:
+    options = "--bind 127.0.0.1 --port {port} --dir {dir} --appendonly yes --appendfsync"
+    return ["--", require_program("redis-server"), *options.split(), policy]
+
+
+# --- Redis ---------------------------------------------------------------------------------------
+
+
+def test_redis_with_always_passes_without_torn_writes() -> None:
+    report = report_of("ok", ONE_ROUND, NOT_TORN, "--dir=run", *redis("always"))
+    assert {fault["kind"] for fault in report["faults"]} == {"pause", "kill", "power-loss"}
+    assert any(fault["changed_files"] for fault in report["faults"])
+    checked = json.loads(engine("verify", "run/history.jsonl", "--model=register", "--json").out)
+    assert checked["verdict"] == "ok"
+    assert checked["operations"] == report["writes"] + report["reads"] + report["unknown"]
+    assert min(report["writes"], report["reads"]) > 200
+
+
+def test_redis_with_always_fails_after_a_torn_write() -> None:
+    report = report_of("failed", UNTIL_FAILURE, "--only=torn-write", *redis("always"))
+    assert re.search("did not start again|damaged value|lost write", report["error"])
+
+
+def test_redis_with_everysec_loses_writes_in_a_power_loss() -> None:
+    report = report_of("failed", UNTIL_FAILURE, "--only=power-loss", *redis("everysec"))
+    assert report["violations"][0]["kind"] == "lost write"
+
+
+# --- small servers -------------------------------------------------------------------------------
+
+
+def test_correct_server_passes_all_faults_and_leaves_nothing() -> None:
+    report = report_of("ok", ONE_ROUND, "--", *SERVER)
+    assert {fault["kind"] for fault in report["faults"]} == set(KINDS)
+    assert (report["dir"], report["error"], os.listdir()) == (None, None, [])
+
+
+@pytest.mark.parametrize(
+    ("variants", "kinds"),
+    [
+        ("no-sync daemon one-connection", "pause,kill"),
+        pytest.param("daemon", "power-loss", marks=in_soak),
+    ],
+)
+def test_unusual_server_passes(variants: str, kinds: str) -> None:
+    report_of("ok", ONE_ROUND, f"--only={kinds}", "--", *SERVER, *variants.split())
+
+
+@pytest.mark.parametrize(
+    ("bug", "kinds", "error"),
+    [
+        ("caches", "pause", "stale read: .* without a crash"),
+        ("exits", "kill", "the server exited with code 3 before any fault"),
+        ("no-flush", "kill", r"lost write: .* after fault \d+ \(kill under load\)"),
+        ("no-folder-sync", "power-loss", "lost write"),
+        ("recovers-in-place", "kill,power-loss", "lost write"),
+        ("no-checksum", "torn-write", "damaged value|lost write"),
+        ("compacts-in-place", "kill,power-loss", "lost write"),
+        pytest.param("renames-unsynced", "power-loss", "lost write", marks=in_soak),
+    ],
+)
+def test_planted_bug_is_found(bug: str, kinds: str, error: str) -> None:
+    report = report_of("failed", UNTIL_FAILURE, f"--only={kinds}", "--", *SERVER, bug)
+    assert re.match(error, report["error"])
+
+
+def test_lost_write_is_explained_and_saved() -> None:
+    ran = chaos(UNTIL_FAILURE, "--only=power-loss", "--", *SERVER, "no-sync")
+    lost = re.search(r'failed: lost write: SET (\S+) "(v\d+)" was .* \(power-loss', ran.out)
+    assert (ran.code, bool(lost)) == (1, True), ran
+    assert "likely cause: the server replies before the write is synced" in ran.out
+    (folder,) = Path().iterdir()
+    assert f"saved in {folder}: data, history.html, history.jsonl, server.log" in ran.out
+    assert all(word in (folder / "history.html").read_text() for word in lost.groups())
+    checked = engine("verify", folder / "history.jsonl", "--model=register")
+    assert (checked.code, lost[1] in checked.out) == (1, True)
+    again = engine(*shlex.split(ran.out.partition("repeat it: engine")[2]))
+    assert (again.code, "lost write" in again.out) == (1, True)
+
+
+def test_server_that_does_not_start_again_shows_its_log() -> None:
+    ran = chaos(UNTIL_FAILURE, "--only=torn-write", "--", *SERVER, "refuses-torn-end")
+    assert ran.code == 1
+    assert re.search(r"failed: the server did not start again after fault \d+ \(torn", ran.out)
+    assert "exited with code 1\nthe end of its log:\n  the log is damaged\nlikely" in ran.out
+    assert "--only pause,kill,power-loss leaves these out" in ran.out
+
+
+# --- no verdict ----------------------------------------------------------------------------------
+
+
+def test_data_outside_of_the_folder_is_undecided() -> None:
+    arguments = "--only=power-loss", "--", *SERVER, "elsewhere", "no-sync"
+    assert "pass it {dir}" in report_of("undecided", ONE_ROUND, *arguments)["error"]
+
+
+def test_change_that_was_not_recorded_is_undecided() -> None:
+    settings = ServerSettings(1, ["power-loss"], 0, 0, WATCHDOG)
+    with UserServer(SERVER, traced=True) as server:
+        test = ServerRun(server, settings, Event(), lambda _: Path(server.folder, "new").touch())
+        test.run()
+    assert (test.verdict, "differs from the recording" in test.reason) == ("undecided", True)
+
+
+def run_briefly(server: UserServer) -> ServerRun:
+    test = ServerRun(server, ServerSettings(1, ["kill"], 0, 0, 0.5), Event(), print)
+    test.run()
+    return test
+
+
+def test_server_that_refuses_all_writes_is_undecided() -> None:
+    with UserServer([*SERVER, "read-only"], traced=False) as server:
+        test = run_briefly(server)
+    assert (test.verdict, test.faults) == ("undecided", [])
+
+
+@pytest.mark.parametrize("command", [("sleep", "1000"), SERVER], ids=["waits", "exits"])
+def test_port_of_another_process_gets_no_connection(command: tuple[str, ...]) -> None:
+    with (
+        UserServer(command, traced=False) as server,
+        socket.create_server(("127.0.0.1", server.port)) as other,
+    ):
+        test = run_briefly(server)
+        assert not select.select([other], [], [], 0)[0]
+    assert (test.verdict, "engine did not start" in test.reason) == ("undecided", True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ([], "--server needs a command"),
+        (["redis-server"], "the server's command follows --"),
+        (["--replicas=3", "--", "true"], "--server takes no --replicas"),
+        (["--only=split", "--", "true"], "'split' is no fault for a server: use pause, kill,"),
+        (["--", "no-such-server"], "is not an executable file"),
+        (["--dir=..", "--", "true"], "is not empty"),
+    ],
+)
+def test_wrong_argument_gets_one_sentence(
+    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert program.run([*CHAOS, *arguments]) not in (0, 1, 5, 70)
+    (line,) = capsys.readouterr().err.splitlines()
+    assert message in line
+
+
+def test_faults_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert program.run([*CHAOS, "--list"]) == 0
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == list(KINDS)
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        (("sh", "-c", r"printf 'bad\033option'; exit 4"), r"bad\\x1boption\n.*exited with code 4"),
+        ((*SERVER, "no-resp"), "answered SET with b'OK"),
+    ],
+    ids=["exits", "no-resp"],
+)
+def test_command_that_never_serves_is_refused(command: tuple[str, ...], message: str) -> None:
+    ran = chaos("--", *command)
+    assert (ran.code, bool(re.search(message, ran.err)), os.listdir()) == (2, True, []), ran
+
+
+# --- processes -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("traced", [False, True])
+def test_pause_stops_the_server(traced: bool) -> None:
+    def on_fault(fault: FaultEvent) -> None:
+        (process,) = (
+            one
+            for one in psutil.Process().children(recursive=True)
+            if one.as_dict(["cmdline"])["cmdline"] == list(SERVER)
+        )
+        eventually(lambda: "stop" in process.status())
+
+    with UserServer(SERVER, traced=traced) as server:
+        test = ServerRun(server, ServerSettings(1, ["pause"], 0, 0, WATCHDOG), Event(), on_fault)
+        test.run()
+    assert (test.verdict, len(test.faults)) == ("ok", 2)
+
+
+@pytest.mark.parametrize("kinds", ["pause", "pause,power-loss"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["ctrl-c", "kill-9"])
+def test_signal_leaves_nothing_of_a_paused_daemon(number: int, kinds: str) -> None:
+    flags = UNTIL_FAILURE, f"--only={kinds}", "--fault-seconds=600"
+    command = engine_command(*CHAOS, *flags, "--", *SERVER, "daemon")
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as run:
+        try:
+            folder = Path(run.stderr.readline().partition(", in ")[2].strip())
+            assert "pause" in run.stderr.readline()
+            processes = psutil.Process(run.pid).children(recursive=True)
+            assert (len(processes) >= 3, folder.is_dir()) == (True, True)
+            run.send_signal(number)
+            assert run.wait(WATCHDOG) in (status_after(number), -number)
+        finally:
+            run.kill()
+    eventually(lambda: not any(map(is_running, processes)))
+    assert (folder.parent.exists(), os.listdir()) == (False, [])
