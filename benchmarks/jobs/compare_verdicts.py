@@ -12,6 +12,7 @@ import json
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 from harness.system_info import describe, environment
 from harness.targets import Target, target_lines, target_values
 from harness.workload import (
+    add_names,
     engine_command,
     make_parser,
     print_computer,
@@ -70,25 +72,32 @@ def write_jobs(work: Path) -> None:
     (work / "slower.py").write_text(JOB.format(seconds=SLOWDOWN * seconds / (FILES * LINES)))
 
 
-def comparisons(work: Path) -> Iterator[tuple[str, Any]]:
-    """Yield the name and the result of each comparison of one round."""
+def separate(work: Path) -> Iterator[tuple[str, Any]]:
     for version in ("same", "original", "slower"):
         measure(work, version)
     for version in ("same", "slower"):
         yield f"separate, {version}", bench(work, "compare", "original.json", f"{version}.json")
+
+
+def alternating(work: Path) -> Iterator[tuple[str, Any]]:
+    for version in ("same", "slower"):
         result = measure(work, version, "--against=original.py")
-        yield f"alternating, {version}", result["comparison"] | {"warnings": result["warnings"]}
+        yield f"alternating, {version}", result["comparison"]
+
+
+PARTS = {"separate": separate, "alternating": alternating}
 
 
 def main() -> int:
     parser = make_parser(__doc__, rounds=20)
+    add_names(parser, "--parts", PARTS)
     options = parser.parse_args()
     print_computer()
     results = defaultdict(list)
     with work_folder(options.folder, "verdicts") as work:
         write_jobs(work)
-        for turn in range(options.rounds):
-            for name, result in comparisons(work):
+        for turn, part in product(range(options.rounds), options.parts):
+            for name, result in PARTS[part](work):
                 print(f"round {turn + 1}, {name}: {result['verdict']}", flush=True)
                 results[name].append(result)
         machine = describe(work)

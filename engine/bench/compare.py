@@ -23,6 +23,8 @@ from engine.web.plots import format_number
 ERROR_RATE = 0.05
 """Probability of a false alarm, and that of passing a loss that just exceeds the threshold."""
 ROUNDS_PER_OUTLIER = 5
+FREE_CORES_RATIO = 1.15
+"""Difference in the load of other programs from which it may explain a verdict."""
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Parts of a machine's description whose difference deserves a warning."""
 
@@ -52,6 +54,8 @@ class Change(Record):
 class Comparison(Record):
     changes: list[Change]
     warnings: list[str]
+    doubt: str = ""
+    """Reason for which the changes decide nothing."""
 
     def count_of(self, verdict: str) -> int:
         return sum(change.verdict == verdict for change in self.changes)
@@ -59,6 +63,8 @@ class Comparison(Record):
     @property
     def verdict(self) -> str:
         """`worse`, `undecided` if a metric may be worse, or `ok`."""
+        if self.doubt:
+            return "undecided"
         if self.count_of("worse"):
             return "worse"
         return "undecided" if self.count_of("unknown") else "ok"
@@ -77,6 +83,8 @@ class Comparison(Record):
         counts = f"{worse} worse, {better} better, {same} no worse than the threshold"
         if self.verdict != "undecided":
             return f"{counts}, {unknown} undecided." if unknown else f"{counts}."
+        if self.doubt:
+            return f"undecided: {counts}, but {self.doubt}."
         losses = [one.loss_max for one in self.changes if one.verdict == "unknown"]
         if None in losses:
             return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
@@ -88,7 +96,12 @@ class Comparison(Record):
 
     def to_json(self) -> dict[str, Any]:
         changes = [change._asdict() for change in self.changes]
-        return {"verdict": self.verdict, "warnings": self.warnings, "changes": changes}
+        return {
+            "verdict": self.verdict,
+            "summary": self.summary(),
+            "warnings": self.warnings,
+            "changes": changes,
+        }
 
 
 def compare_reports(before: Report, after: Report, threshold: float) -> Comparison:
@@ -99,7 +112,21 @@ def compare_reports(before: Report, after: Report, threshold: float) -> Comparis
             "of the same benchmark."
         )
     changes = compare_cases(before.cases, after.cases, threshold, paired=False)
-    return Comparison(changes, _warnings(before, after))
+    comparison = Comparison(changes, _warnings(before, after))
+    return comparison._replace(doubt=_doubt(comparison.verdict, before, after))
+
+
+def _doubt(verdict: str, before: Report, after: Report) -> str:
+    """Return a clause if the load of other programs has changed in favour of the verdict."""
+    a, b = (report.machine.get("free_cores") for report in (before, after))
+    if not isinstance(a, float) or not isinstance(b, float):
+        return ""
+    if not {"worse": a > FREE_CORES_RATIO * b, "ok": b > FREE_CORES_RATIO * a}.get(verdict):
+        return ""
+    return (
+        f"other programs left {a:.2f} cores to A and {b:.2f} to B; measure both on an idle "
+        "machine, or in alternating rounds with `engine bench mr --against`"
+    )
 
 
 def compare_cases(

@@ -93,7 +93,7 @@ def make_report(
         kind="mr",
         title=f"{title}: {format_bytes(size)}, {plural(len(runs.rounds[counts[0]]), 'round')}",
         settings=settings | {"bytes": size},
-        machine=machine,
+        machine=machine | {"free_cores": _free_cores(runs)},
         cases=cases,
         findings=findings,
         warnings=_warnings(runs, machine, busy),
@@ -120,6 +120,12 @@ def add_comparison(
         details={**(report.details or {}), "comparison": {"against": name, **comparison.to_json()}},
     )
     return report, comparison.verdict
+
+
+def _free_cores(runs: JobRuns) -> float | None:
+    """Return the cores that other programs have left; None if the runs were too short to tell."""
+    used = [cores for run in runs.timed if (cores := run.measurement.foreign) is not None]
+    return (os.cpu_count() or 1) - median(used) if used else None
 
 
 # --- tables --------------------------------------------------------------------------------------

@@ -90,6 +90,7 @@ def test_word_count_of_a_generated_text_has_all_figures_and_plots(folder):
     assert min(samples(two, "cpu_seconds")) > 0
     assert min(samples(two, "memory_mb")) >= min(samples(two, "largest_mb")) > 10
     assert all(metric["spread"] is not None for metric in two["metrics"].values())
+    assert (result["machine"]["free_cores"] or 0) <= os.cpu_count()
     assert result["outputs_equal"]
     assert sum(part["share"] for part in result["parts"].values()) == pytest.approx(1)
     speed_up, tasks, _ = result["plots"]

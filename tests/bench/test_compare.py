@@ -93,6 +93,17 @@ def test_one_outlier_neither_hides_nor_feigns_a_loss(compare, outlier):
     assert compare(steady, disturbed)[0] == compare(disturbed, steady)[0] == 0
 
 
+@pytest.mark.parametrize(
+    ("speed", "free_cores", "code"), [(70, 1.0, 5), (70, 3.0, 1), (100, 3.0, 5), (100, 1.0, 0)]
+)
+def test_verdict_that_other_load_explains_is_undecided(compare, speed, free_cores, code):
+    before = report([100, 100])._replace(machine={"free_cores": 2.0})
+    found, out, _ = compare(
+        before, report([speed] * 2)._replace(machine={"free_cores": free_cores})
+    )
+    assert (found, "--against" in out) == (code, code == 5)
+
+
 def test_noise_that_could_hide_a_loss_is_named_with_advice(compare):
     code, out, _ = compare(report([100, 100, 100]), report([80, 100, 120]))
     assert (code, "may be 33.7% worse" in out, "more --rounds" in out) == (5, True, True)
