@@ -96,6 +96,15 @@ def test_loss_breaks_a_redis_connection(store, client, met, fault, value, in_tra
     assert met() == {"unknown_outcomes": 1, "broken_connections": 1}
 
 
+def test_call_to_all_shards_gets_one_fault(store, client, met) -> None:
+    store.drop_reply()
+    store.drop_reply()
+    for _ in range(2):
+        with pytest.raises(OutcomeUnknown):
+            client.delete_prefix("a")
+    assert met() == {"unknown_outcomes": 2}
+
+
 def test_cluster_clients_are_sent_to_the_proxy(store) -> None:
     with redis_client(store) as other:
         ports = {row[2][1] for row in other.execute_command("CLUSTER", "SLOTS")}
@@ -113,9 +122,9 @@ def test_clients_are_cut_off_until_heal(store, client) -> None:
     store.cut_off_clients()
     with Store(store.cluster, timeout=0.3) as hasty, pytest.raises(ConnectionFailed):
         hasty.get("key")
-    with redis.Redis.from_url(store.redis_url, socket_timeout=0.3) as other:
-        with pytest.raises(redis.TimeoutError):
-            other.set("other", "")
+    other = redis.Redis.from_url(store.redis_url, socket_timeout=0.3)
+    with other, pytest.raises(redis.TimeoutError):
+        other.set("other", "")
     store.heal()
     assert client.get("key") is None
 

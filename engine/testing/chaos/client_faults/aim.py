@@ -13,7 +13,7 @@ from math import inf
 from random import Random
 
 from engine.record import Record
-from engine.testing.chaos.client_faults.requests import GRANT, Request
+from engine.testing.chaos.client_faults.requests import GRANT, RENEW, Request
 
 LOST_REPLY, LOST_REQUEST, RESET = "lost-reply", "lost-request", "resets:clients"
 OUTAGE_AFTER, OUTAGE_BEFORE = "outage:after", "outage:before"
@@ -36,7 +36,7 @@ FREQUENCIES = {
     LOST_REQUEST: Frequency(2),
     RESET: Frequency(3),
     OUTAGE_AFTER: Frequency(0, run_max=1),
-    OUTAGE_BEFORE: Frequency(3, skipped=6, site_max=1, run_max=3),
+    OUTAGE_BEFORE: Frequency(3, skipped=4, site_max=1, run_max=3),
     END_WATCH: Frequency(2),
     LATE_WRITE: Frequency(1, site_max=3, run_max=6),
     PAUSE: Frequency(3, skipped=3, site_max=1, run_max=3),
@@ -82,12 +82,9 @@ class Aim:
             if kind in fitting and request.key.startswith(prefix):
                 self.armed.remove((kind, prefix))
                 return kind
-        if LATE_WRITE in self.kinds and not self._hits[LATE_WRITE]:
-            self._requests_since_lease += bool(
-                self._requests_since_lease or request.lease_use == GRANT
-            )
-            if 0 < self._requests_since_lease <= RESERVED_REQUESTS:
-                fitting = [kind for kind in fitting if kind in (LATE_WRITE, OUTAGE_AFTER, PAUSE)]
+        if self._is_reserved(request):
+            allowed = LATE_WRITE, OUTAGE_AFTER, *[PAUSE] * (request.lease_use == RENEW)
+            fitting = [kind for kind in fitting if kind in allowed]
         site = self._site_of(request)
         due = [kind for kind in fitting if kind in self.kinds and self._count_down(site, kind)]
         if site.was_just_hit or not due:  # the program's retry succeeds
@@ -100,6 +97,13 @@ class Aim:
         distance = GROWTH ** min(site.hits[kind], GROWTH_STEPS_MAX)
         site.to_skip[kind], site.was_just_hit = site.rng.randint(distance, 2 * distance), True
         return kind
+
+    def _is_reserved(self, request: Request) -> bool:
+        if LATE_WRITE not in self.kinds or self._hits[LATE_WRITE] or self._hits[PAUSE]:
+            return False
+        if self._requests_since_lease or request.lease_use == GRANT:
+            self._requests_since_lease += 1
+        return 0 < self._requests_since_lease <= RESERVED_REQUESTS
 
     def _site_of(self, request: Request) -> Site:
         name = request.site

@@ -41,7 +41,7 @@ class Injector:
         self._clients: set[Client] = set()
         self._processes: dict[Client, Any] = {}
         """Cache of `Program.process_of`."""
-        self._sessions: dict[bytes, Request] = {}
+        self._calls = native.Calls()
         self._now, self._seconds_max = 0.0, inf
         self._gives_up = True
         """False until a native client of a run has shown that it has a timeout."""
@@ -102,7 +102,7 @@ class Injector:
 
             client = RedisClient(peer)
         else:
-            client = native.NativeClient(peer, self._sessions)
+            client = native.NativeClient(peer, self._calls)
         self._clients.add(client)
         return client
 
@@ -130,13 +130,13 @@ class Injector:
             request.client, request.sent_at = client, self._now
         for request in new:
             if request.session:
-                if previous := self._sessions.get(request.session):
+                if previous := self._calls.sessions.get(request.session):
                     self._give_up(previous)  # a session has one write at a time
-                self._sessions[request.session] = request
+                self._calls.sessions[request.session] = request
         self.advance(self._now)
         if self._is_aiming():
             for request in new:
-                if self._choose(request, self._fitting(client, request)):
+                if not request.first_part and self._choose(request, self._fitting(client, request)):
                     self._inject(client, request)
                     break
         lost = [at for at, one in enumerate(requests) if one.fault == aim.LOST_REQUEST]
@@ -312,7 +312,7 @@ class Injector:
             return []
         self._clients.remove(client)
         self._processes.pop(client, None)
-        known = dict.fromkeys([*client.unanswered(), *self._sessions.values()])
+        known = dict.fromkeys([*client.unanswered(), *self._calls.sessions.values()])
         waiting = [one for one in known if one.client is client and not one.is_settled]
         # A native client has long repeated an old read, which is another `Request`.
         since = -inf if client.is_redis else self._now - RECENT_SECONDS
@@ -320,7 +320,9 @@ class Injector:
 
     def _give_up(self, request: Request) -> None:
         """Record that a client has stopped waiting, unless it has the answer."""
-        if not request.is_settled and request.is_write:
+        call = request.first_part or request
+        if request.is_write and not (request.is_settled or call.is_counted):
+            call.is_counted = True
             self._record(
                 request.cause or self._replica_fault or events.NO_FAULT, events.UNKNOWN_OUTCOME
             )

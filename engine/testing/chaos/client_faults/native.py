@@ -19,6 +19,7 @@ from engine.kv.messages import (
     WatchEvents,
     WrongShard,
 )
+from engine.kv.sharding import shard_in
 from engine.replica.client_messages import Rejected
 from engine.testing.chaos.client_faults.requests import (
     ATTACH,
@@ -35,14 +36,51 @@ from engine.wire import codec, envelope
 _KEYED = commands.operations_with("key") | commands.operations_with("start")
 _LEASE_POSITIONS = commands.operations_with("lease")
 _LEASE_USES = {commands.LEASE_KEEP_ALIVE: RENEW, commands.LEASE_REVOKE: RELEASE}
+_IN_ALL_SHARDS = {*_LEASE_USES, commands.DELETE_RANGE, commands.RANGE, commands.INFO}
+CALLS_MAX = 256
+
+
+class Calls:
+    """Recognises the calls of clients in their messages, on whichever connection."""
+
+    def __init__(self) -> None:
+        self.sessions: dict[bytes, Request] = {}
+        """Last write of each session."""
+        self._rejected: dict[tuple[str, bytes], Request] = {}
+        self._parts: dict[commands.Command, tuple[Request, set[int]]] = {}
+        """First part of recent calls that go to all shards, and the shards so far."""
+
+    def request(self, row: commands.Command, mode: int, number: int) -> Request:
+        """Return the request in a row of a frame: a new one, or the one that it repeats."""
+        session, sequence, command = (row[0], row[1], row[2:]) if mode == WRITE else (b"", 0, row)
+        last, request = self.sessions.get(session), _request(command)
+        if last and last.sequence == sequence:
+            return last
+        if not session and (rejected := self._rejected.pop((request.name, request.key), None)):
+            return rejected
+        request.session, request.sequence = session, int(sequence)
+        request.is_settled = last is not None and request.sequence < last.sequence
+        if command[0] in _IN_ALL_SHARDS or (request.lease_use == GRANT and command[2]):
+            self._join_parts(request, command, shard_in(number))
+        return request
+
+    def _join_parts(self, request: Request, command: commands.Command, shard: int) -> None:
+        first, shards = self._parts.pop(command, (request, {shard}))
+        if shard in shards:
+            self._parts[command] = request, {shard}
+        else:
+            request.first_part, self._parts[command] = first, (first, shards | {shard})
+        if len(self._parts) > CALLS_MAX:
+            del self._parts[next(iter(self._parts))]
+
+    def on_rejected(self, requests: list[Request]) -> None:
+        self._rejected |= {(one.name, one.key): one for one in requests if not one.session}
 
 
 class NativeClient(Client):
-    """`sessions` has the last write of each session, and is shared by all connections."""
-
-    def __init__(self, peer: int, sessions: dict[bytes, Request]) -> None:
+    def __init__(self, peer: int, calls: Calls) -> None:
         super().__init__(peer)
-        self._sessions = sessions
+        self._calls = calls
         self._frames: dict[int, list[Request]] = {}
         self._watches: dict[int, Request] = {}
 
@@ -54,27 +92,19 @@ class NativeClient(Client):
             else:
                 self._watches.pop(content.number, None)
         elif isinstance(content, ClientRequest | ClientRequests) and content.mode != EXECUTE:
-            parse = self._write if content.mode == WRITE else _request
             with suppress(ValueError, TypeError, LookupError):  # the store will refuse it
                 for number, *rows in _frames(content):
-                    self._frames[number] = [*map(parse, rows)]
+                    self._frames[number] = [
+                        self._calls.request(row, content.mode, number) for row in rows
+                    ]
                     found += self._frames[number]
         return found
-
-    def _write(self, row: commands.Command) -> Request:
-        last = self._sessions.get(row[0])
-        if last is not None and last.sequence == row[1]:
-            return last
-        request = _request(row[2:])
-        request.session, request.sequence = row[0], int(row[1])
-        request.is_settled = last is not None and request.sequence < last.sequence
-        return request
 
     def replies_in(self, message: Message) -> list[Reply]:
         content, found = _decode(message), []
         if isinstance(content, Rejected | WrongShard):
             for number in content.numbers:
-                self._frames.pop(number, None)
+                self._calls.on_rejected(self._frames.pop(number, []))
         elif isinstance(content, ClientResponse):
             for number, *answers in _frames(content):
                 requests = self._frames.pop(number, None) or [Request("", b"") for _ in answers]

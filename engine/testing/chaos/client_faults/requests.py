@@ -18,7 +18,7 @@ _FIRST_WORDS = re.compile(rb"[^0-9]*[/:]|[^0-9]*")
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """One call of a client; the native client's retransmissions of a write share it."""
+    """One call of a client; the native client's repetitions of a write share it."""
 
     name: str
     key: bytes
@@ -32,6 +32,8 @@ class Request:
     """ID of a native lease, or the key of a Redis lock."""
     lease_use: str = ""
     ttl: float = 0.0
+    first_part: Request | None = None
+    """Request to the first shard, if the call goes to all shards and this is another one."""
     client: Client | None = None
     """Connection that has carried it last, at `sent_at`."""
     sent_at: float = 0.0
@@ -42,6 +44,7 @@ class Request:
     answers_dropped: int = 0
     is_settled: bool = False
     """True once the client has the answer or has given up."""
+    is_counted: bool = False
 
     @property
     def site(self) -> tuple[str, bytes]:
