@@ -45,8 +45,10 @@ nav:
   - Instruments:
       - instruments/playground.md
       - instruments/measuring.md
+      - instruments/crash.md
       - instruments/kill-tests.md
       - instruments/job-tests.md
+      - instruments/servers.md
       - instruments/chaos.md
       - instruments/verify.md
   - Internals:

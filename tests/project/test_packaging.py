@@ -12,6 +12,7 @@ import shutil
 import sys
 import sysconfig
 import tarfile
+import tempfile
 import venv
 import zipfile
 from pathlib import Path
@@ -173,6 +174,31 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
         ran = run(["engine", "chaos", *flags, "--patience", "6"], **options)
         assert ran.code in (0, 5), ran  # a busy machine does too little for a verdict
         assert "power-loss" in ran.out
+
+
+def test_installed_crash_test_needs_no_root(built: Built) -> None:
+    """All is in a folder that another user can read, which those of the tests are not."""
+    python = os.path.realpath(sys.executable)
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder, zipfile.ZipFile(built.wheel) as wheel:
+        wheel.extractall(home := Path(folder))
+        for name in ("msgpack", "psutil"):
+            shutil.copytree(Path(sysconfig.get_path("platlib"), name), home / name)
+        options = {"cwd": home, "env": {"PATH": "/nowhere"}}
+        if os.geteuid() == 0:
+            if not all(one.stat().st_mode & 1 for one in Path(python).parents):
+                pytest.skip("only root can run this Python")
+            os.chown(home, 65534, 65534)
+            options |= {"user": 65534, "group": 65534, "extra_groups": []}
+        (home / "save.py").write_text(
+            "import os\nprint(1, file=open('t', 'w'))\nos.rename('t', 'data/f')"
+        )
+        crash = f"{python} -m engine crash --dir data --check 'test -s data/f' --html page.html"
+        script = f"/bin/mkdir data; echo 0 > data/f; {crash} -- {python} save.py"
+        ran = run(["/bin/sh", "-c", script], **options)
+        assert ran.code == 1, ran
+        assert ran.out.startswith("f was renamed before its data was synced\n  at      save.py:3")
+        assert (home / "data/f").read_text() == "0\n"
+        assert "Timeline" in (home / "page.html").read_text()
 
 
 def test_a_build_without_kernels_stops(tmp_path: Path) -> None:

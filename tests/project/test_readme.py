@@ -21,14 +21,15 @@ from support import QUICK_BUILD, engine, run
 SUBSTITUTES = {
     "sudo apt install": "! command -v dpkg || dpkg --status",
     "git clone …": "mv tree",
+    "engine crash": "! engine crash",
     "make test": "make --dry-run test",
     "engine playground": (
         "coproc { exec engine playground; }; pid=$!; grep -q http <&${COPROC[0]}; "
         "kill -INT $pid; wait $pid"
     ),
 }
-"""Beginnings of lines that need root, an address, this test itself or a user, and what runs
-instead."""
+"""Beginnings of lines that need root, an address, this test itself or a user, or that fail, and
+what runs instead."""
 SEPARATOR = "--- next block ---"
 MAKE_VARIABLES = "MAKE|MFLAGS|PYTHON|VIRTUAL_ENV|ENGINE_|TEXTS|OUT|WORKERS|MIRROR|RESUME"
 
@@ -41,7 +42,7 @@ def steps() -> list[tuple[str, list[str] | None]]:
             action = "printf %s {} > longest.py" if "class " in text else "python -c {}"
             found.append((action.format(shlex.quote(text)), None))
         elif text.startswith("$ "):
-            command, *shown = text[2:].splitlines()
+            command, *shown = text[2:].replace("\n$ ", "; ").splitlines()
             found.append((command, shown))
         elif text.startswith(("sudo ", "engine ")):
             found.append((text, None))

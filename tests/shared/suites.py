@@ -186,6 +186,12 @@ SUITES = {
     "faults": Suite(
         "power loss, failpoints, and the kill test of the store", "testing/", "labs", soak_slices=3
     ),
+    "crash": Suite(
+        "crash tests of the files of real programs and libraries",
+        "testing/crash/",
+        "jobs tool-pages",
+        soak_slices=2,
+    ),
     "labs": Suite(
         "the other labs, and the teaching services",
         "labs/",

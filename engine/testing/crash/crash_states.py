@@ -17,6 +17,7 @@ from engine.testing.simulator.inode import SECTOR
 NEWEST = 4
 """Unsynced files and names that get crashes of their own at a point, besides a random older one."""
 RANDOM_TEARS = 2
+CRASHES_PER_POINT_MAX = 52
 
 
 class Crash(Record):
@@ -69,7 +70,8 @@ class CrashStates:
         points, visited = self._points_by_priority()[: 2 * limit], 0
         while visited < len(points):
             # A replay only goes forward, so each round takes the points that will probably fit.
-            count = max(1, (limit - len(seen)) // (len(seen) // visited + 1 if visited else 16))
+            each = len(seen) // visited + 1 if visited else CRASHES_PER_POINT_MAX
+            count = max(1, (limit - len(seen)) // each)
             replay = Replay(self._tree, self.operations)
             for point in sorted(points[visited : visited + count]):
                 replay.advance(point)

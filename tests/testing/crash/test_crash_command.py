@@ -8,13 +8,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import (
-    WATCHDOG,
-    engine,
-    engine_command,
-    eventually,
-    is_running,
-)
+from support import WATCHDOG, engine, engine_command, eventually, is_running, run
 from testing.crash.crash_runs import (
     OLD_OR_NEW,
     RENAME,

@@ -4,10 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
-from testing.crash.crash_runs import (
-    SAFE_RENAME,
-    snapshot,
-)
+from testing.crash.crash_runs import SAFE_RENAME, snapshot
 
 from engine.errors import UsageError
 

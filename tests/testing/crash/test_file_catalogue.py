@@ -5,15 +5,8 @@ import sys
 
 import pytest
 from code_rules import ROOT
-from support import (
-    ci_or_full,
-    first_seed,
-    run,
-)
-from testing.crash.crash_runs import (
-    causes,
-    crash,
-)
+from support import ci_or_full, first_seed, run
+from testing.crash.crash_runs import causes, crash
 
 pytestmark = pytest.mark.processes
 

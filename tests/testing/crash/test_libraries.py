@@ -4,18 +4,8 @@ import shlex
 from pathlib import Path
 
 import pytest
-from support import (
-    ci_or_full,
-    engine_command,
-    import_or_skip,
-    run,
-)
-from testing.crash.crash_runs import (
-    causes,
-    crash,
-    python,
-    python_check,
-)
+from support import ci_or_full, engine_command, import_or_skip, run
+from testing.crash.crash_runs import causes, crash, python, python_check
 
 pytestmark = pytest.mark.processes
 

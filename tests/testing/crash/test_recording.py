@@ -7,18 +7,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from support import (
-    engine_command,
-    run,
-)
-from testing.crash.crash_runs import (
-    OLD_OR_NEW,
-    RENAME,
-    causes,
-    crash,
-    python,
-    reason,
-)
+from support import engine_command, run
+from testing.crash.crash_runs import OLD_OR_NEW, RENAME, causes, crash, python, reason
 
 from engine.testing.crash import system_calls
 
