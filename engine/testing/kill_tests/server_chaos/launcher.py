@@ -13,7 +13,6 @@ a response is [result, reason why there is no verdict]::
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import signal
@@ -26,7 +25,7 @@ from typing import NoReturn
 
 from engine.errors import EngineError
 from engine.runtime.child_setup import die_with_parent
-from engine.testing.chaos.keeper_process import PR_SET_CHILD_SUBREAPER
+from engine.testing.chaos.keeper_process import adopt_orphans
 from engine.testing.kill_tests.server_chaos.disk import Aim, RecordedDisk
 
 REQUEST_BYTES_MAX = 1024
@@ -50,7 +49,7 @@ def _run_untraced(start: Callable[[], NoReturn]) -> int:
     """Return the exit code of a child once all of its descendants have ended too."""
     if not (pid := os.fork()):
         start()
-    statuses = {}
+    statuses: dict[int, int] = {}
     with suppress(ChildProcessError):
         while True:
             statuses.update([os.wait()])
@@ -68,7 +67,7 @@ def _receive_aim(channel: socket.socket) -> Aim | None:
 def main() -> None:
     """Answer requests until the channel is closed."""
     folder, *command = sys.argv[1:]
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # a daemon stays a descendant
+    adopt_orphans()  # a daemon stays a descendant
     channel, start = socket.socket(fileno=0), partial(_execute, command, os.getpid())
     disk = RecordedDisk(folder, partial(_receive_aim, channel)) if folder else None
     while request := channel.recv(REQUEST_BYTES_MAX):
