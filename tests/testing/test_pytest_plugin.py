@@ -67,7 +67,7 @@ def test_documented_program_works(tmp_path: Path) -> None:
 def test_documented_bug_is_found(tmp_path: Path) -> None:
     program = EXAMPLES[2]
     (tmp_path / "count.py").write_text(program)
-    command = "--only", "pause:all", "--", sys.executable, "count.py"
+    command = "--only", "lost-reply", "--", sys.executable, "count.py"
     ran = engine("chaos", *command, cwd=tmp_path)
     assert ran.code == 1, ran
     assert re.search(r"\d+ appends have left \d+ marks", ran.err)
