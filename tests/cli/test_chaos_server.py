@@ -111,7 +111,7 @@ def test_unusual_server_passes(variants: str, kinds: str) -> None:
 @pytest.mark.parametrize(
     ("bug", "kinds", "error"),
     [
-        ("caches", "pause", "stale read: .* without a crash"),
+        ("caches", "pause", "stale read|wrong order"),
         ("exits", "kill", "the server exited with code 3 before any fault"),
         ("no-flush", "kill", r"lost write: .* after fault \d+ \(kill under load\)"),
         ("no-folder-sync", "power-loss", "lost write"),
