@@ -149,7 +149,7 @@ class Recorder(MountBorder):
             return
         if stats.st_size != len(self._tree.contents[node]):
             raise self._mismatch(f"{self._path(node)} has another size")
-        fd, printed = _open(path), self._printed()
+        fd, printed = os.open(path, os.O_RDONLY), self._printed()
         try:
             if verb == "map":
                 if node not in self._mapped:
@@ -344,13 +344,6 @@ class Recorder(MountBorder):
         if self.uses_async_io:
             reason = "the program uses io_uring or Linux's AIO, so switch that off for the test"
         return Undecided(f"the folder differs from the recording ({difference}): {reason}")
-
-
-def _open(path: str) -> int:
-    try:
-        return os.open(path, os.O_RDONLY)
-    except FileNotFoundError:
-        raise ProcessLookupError from None
 
 
 def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:

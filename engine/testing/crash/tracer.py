@@ -250,8 +250,7 @@ class Tracer:
         if event:
             self._finish(thread)  # its signal handler has returned, or must wait
         if event == EVENT_EXEC:  # the thread has taken the ID of its process
-            call_libc("ptrace", GET_MESSAGE, thread, 0, ctypes.byref(former := ctypes.c_long()))
-            self.threads -= {former.value} - {thread}
+            self.threads -= {_event_message(thread)} - {thread}
         if event and event != EVENT_SECCOMP:
             is_paused = event == EVENT_STOP and number != signal.SIGTRAP
             call_libc("ptrace", LISTEN if is_paused else CONTINUE, thread, 0, 0)
@@ -285,9 +284,12 @@ class Tracer:
         except (StopIteration, ProcessLookupError):
             self._observations.pop(thread, None)
         except OSError as error:
-            raise Undecided(
-                f"process {thread} or its files cannot be inspected ({error.strerror})"
-            ) from None
+            self._observations.pop(thread, None)
+            with suppress(ProcessLookupError):
+                _event_message(thread)  # fails if it was killed, which explains the error
+                raise Undecided(
+                    f"process {thread} or its files cannot be inspected ({error.strerror})"
+                ) from None
         else:
             self._observations[thread] = observation, wanted
             if wanted != EXECUTE_BESIDE_OTHERS:
@@ -296,6 +298,11 @@ class Tracer:
     def _finish(self, thread: int) -> None:
         while thread in self._observations:
             self._advance(thread, self._observations[thread][0], None)
+
+
+def _event_message(thread: int) -> int:
+    call_libc("ptrace", GET_MESSAGE, thread, 0, ctypes.byref(message := ctypes.c_long()))
+    return message.value
 
 
 def _read_if_ready(fd: int) -> bytes | None:
