@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from engine.kv import commands
-from engine.kv.messages import WRITE, ClientRequest, ClientResponse
+from engine.kv.messages import READ, WRITE, ClientRequest, ClientResponse
 from engine.testing.chaos.client_faults import aim
 from engine.testing.chaos.client_faults.events import ClientErrors, count_errors
 from engine.testing.chaos.client_faults.injector import Injector
@@ -65,6 +65,15 @@ def test_outage_ends_when_the_client_falls_silent() -> None:
     assert wire.injector.window
     wire.injector.advance(5)
     assert (wire.injector.window, wire.errors) == (None, ClientErrors(unknown_outcomes=1))
+
+
+def test_outage_of_a_read_waits_until_the_client_repeats_it() -> None:
+    wire, read = Wire(), ClientRequest(READ, commands.pack_frame(99, commands.get(b"key")))
+    wire.injector.arm(aim.OUTAGE_BEFORE, b"")
+    assert not wire.passes(REQUEST, read)
+    assert wire.write(5, 1) == "answered"  # the client had the answer of an earlier attempt
+    assert not any(wire.passes(REQUEST, read) for _ in range(3))
+    assert [wire.write(at, 2) for at in (15, 16)] == ["stopped", "answered"]
 
 
 def test_client_without_a_timeout_gets_no_unknown_outcome() -> None:

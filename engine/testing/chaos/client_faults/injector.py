@@ -177,7 +177,8 @@ class Injector:
             self._break(client, request.cause)
         elif kind in (aim.OUTAGE_AFTER, aim.OUTAGE_BEFORE):
             ends_at = now + max(windows.OUTAGE_SECONDS, self._seconds_max)
-            self.window = windows.Outage(request.cause, ends_at, request)
+            outage = windows.Outage if request.session or client.is_redis else windows.ReadOutage
+            self.window = outage(request.cause, ends_at, request)
         elif kind == aim.LATE_WRITE:
             self.window = windows.LateWrite(request, self._held_by(client), self._leases, now)
         elif kind == aim.PAUSE:

@@ -16,6 +16,7 @@ OUTAGE_SECONDS = 11.0
 """Longest outage by default: a little more than the default timeout of `Store`."""
 SILENCE_SECONDS = 4.0
 """A native client that still waits repeats its request within 3.2 s."""
+WAITING_ATTEMPTS = 4
 REDIS_RETRIES = 11
 """Number of refusals of a command that end an outage; redis-py retries 10 times."""
 TAKEOVER_SECONDS = 1.5
@@ -76,6 +77,27 @@ class Outage(Window):
         if self.target and self.target.session:
             return self.target.is_settled or self.target.sent_at >= self.ends_at
         return now >= self.ends_at or REDIS_RETRIES in self._refusals.values()
+
+
+class ReadOutage(Outage):
+    """An outage for a native request without a session. That may be a repetition whose answer the
+    client has just got, so only its site is cut off until a client is seen to wait there."""
+
+    def __init__(self, cause: str, ends_at: float, target: Request) -> None:
+        super().__init__(cause, ends_at)
+        self._site, self._seconds = target.site, ends_at - target.sent_at
+        self._attempts_left = WAITING_ATTEMPTS
+
+    def on_requests(self, client: Client, requests: Sequence[Request], now: float) -> int:
+        if self._attempts_left:
+            if all(one.site != self._site for one in requests):
+                return PASS
+            self._attempts_left, self.ends_at = self._attempts_left - 1, now + self._seconds
+        return DROP if requests else PASS
+
+    def on_replies(self, replies: Sequence[Reply], now: float) -> int:
+        is_spared = self._attempts_left and all(one.request.site != self._site for one in replies)
+        return PASS if is_spared else DROP
 
 
 class LeaseExpiry(Window):
