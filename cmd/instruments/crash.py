@@ -38,7 +38,7 @@ def _parser() -> Parser:
         "loss could leave after each operation.",
         epilog=EXAMPLES,
     )
-    parser.option("--dir", "DIR", "folder of the program's files; stays as it is", required=True)
+    parser.repeatable("--dir", "DIR", "folder of the program's files; unchanged", required=True)
     help_text = "shell command that must succeed in each state (default: run again, and compare)"
     parser.option("--check", "COMMAND", help_text)
     parser.repeatable("--ignore", "PATTERN", "without --check: files not to compare; repeatable")
@@ -93,11 +93,14 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
     from engine.testing.crash.folders import is_within
 
     require_program(command, "engine crash --dir data")
+    folder, *others = flags.dir
+    if others:
+        raise UsageError("Only one --dir is recorded: name a folder that contains them all.")
     if flags.check is not None and not flags.check.strip():
         raise UsageError("--check is empty: give a shell command, or leave the option out.")
     out = flags.out or ("." if flags.replay else "")
-    if out and is_within(os.path.realpath(out), os.path.realpath(flags.dir)):
-        raise UsageError(f"States cannot be left in {flags.dir}: give an --out outside of it.")
+    if out and is_within(os.path.realpath(out), os.path.realpath(folder)):
+        raise UsageError(f"States cannot be left in {folder}: give an --out outside of it.")
     if os.path.lexists(out) and not os.path.isdir(out):
         raise UsageError(f"--out {out} is a file: name a folder.")
     if flags.page is not None:
@@ -105,7 +108,7 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
 
         require_page_path(flags.page, HEAD, "a crash test", "name another file with --html")
     return CrashSettings(
-        flags.dir,
+        folder,
         command,
         flags.check and shell_command(flags.check),
         flags.only.split(","),

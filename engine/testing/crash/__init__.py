@@ -16,7 +16,7 @@ States are built from the recording, without I/O:
 And they are checked:
 
 * `folders`: reads a tree from a folder, and writes a state to one.
-* `isolation`: shows a copy at the path of the user's folder.
+* `isolation`: shows a copy at the path of the user's folder; `consumed_files` saves others.
 * `sandbox`: a process that runs programs on such a copy; `sandbox_pool` has one for each core.
 * `runner`: a whole test and its verdict, by its `settings`; `report` and `page` show it.
 * `fixture_aio`: the arguments of the pytest fixture, which may be coroutine functions.

@@ -66,30 +66,40 @@ class CrashStates:
     def distinct(self) -> Iterator[tuple[int, Crash, State]]:
         """Yield the states up to the limit with their numbers. Output counts only for a check."""
         self.numbers, self.digests, self.is_complete = {}, {}, False
-        seen, limit = dict[object, int](), self._settings.max_states
+        seen: dict[object, int] = {}
+        for crash, state in self._candidates():
+            key = digest(state), self._settings.check is not None and crash.printed
+            if (is_new := key not in seen) and len(seen) == self._settings.max_states:
+                return
+            number = self.numbers[crash] = seen.setdefault(key, len(seen) + 1)
+            if is_new:
+                self.digests[number] = key[0]
+                yield number, crash, state
+
+    def _candidates(self) -> Iterator[tuple[Crash, State]]:
+        """Yield crashes in rounds of as many points as will probably fit, since a replay only goes
+        forward. Kills are few, so if a sample may be needed, they get a wider round first."""
+        limit, only = self._settings.max_states, self._settings.only
         points, visited = self._points_by_priority()[: 2 * limit], 0
+        if len(points) * CRASHES_PER_POINT_MAX > limit:
+            yield from self._round(points[: limit // 3], [KILL])
+        kills, each = len(self.digests), CRASHES_PER_POINT_MAX
         while visited < len(points):
-            # A replay only goes forward, so each round takes the points that will probably fit.
-            each = len(seen) // visited + 1 if visited else CRASHES_PER_POINT_MAX
-            count = max(1, (limit - len(seen)) // each)
-            replay = Replay(self._tree, self.operations)
-            for point in sorted(points[visited : visited + count]):
-                replay.advance(point)
-                for crash, state in self._crashes(replay):
-                    key = digest(state), self._settings.check is not None and crash.printed
-                    if (is_new := key not in seen) and len(seen) == limit:
-                        return
-                    number = self.numbers[crash] = seen.setdefault(key, len(seen) + 1)
-                    if is_new:
-                        self.digests[number] = key[0]
-                        yield number, crash, state
+            count = max(2, (limit - len(self.digests)) // each)
+            yield from self._round(points[visited : visited + count], only)
             visited += count
+            each = (len(self.digests) - kills) // visited + 2
         self.is_complete = len(points) > len(self.operations)
 
-    def state_of(self, crash: Crash) -> State:
+    def _round(self, points: list[int], only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
         replay = Replay(self._tree, self.operations)
-        replay.advance(crash.point)
-        return next(state for one, state in self._crashes(replay) if one == crash)
+        for point in sorted(points):
+            replay.advance(point)
+            yield from self._crashes(replay, only)
+
+    def state_of(self, crash: Crash) -> State:
+        crashes = self._round([crash.point], self._settings.only)
+        return next(state for one, state in crashes if one == crash)
 
     def _points_by_priority(self) -> list[int]:
         """Return all points, so that a sample has those of each line, however rare it is."""
@@ -103,8 +113,8 @@ class CrashStates:
         turns = sorted((turn, i, p) for i, one in enumerate(queues) for turn, p in enumerate(one))
         return [*dict.fromkeys([0, self.last.point, *(point for *_, point in turns)])]
 
-    def _crashes(self, replay: Replay) -> Iterator[tuple[Crash, State]]:
-        point, only = replay.point, self._settings.only
+    def _crashes(self, replay: Replay, only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
+        point = replay.point
         rng, whole = Random(f"{self._settings.seed} {point}"), replay.state()
         for printed in dict.fromkeys(
             (self._printed[point - 1] if point else (0, 0), self._printed[point])

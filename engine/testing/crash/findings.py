@@ -23,7 +23,7 @@ CAUSES = {
     ),
     "removed-first": (
         "{path} was removed before its replacement was there",
-        "rename the new one over it, which is atomic; for a folder, rename a symbolic link",
+        "sync the new one beside it, and rename it over the old; for a folder, a symbolic link",
     ),
     "left-behind": (
         "{path} was left behind",
@@ -176,11 +176,15 @@ class Diagnosis:
         family = "data" if node else cause
         keys: list[object] = [(family, site_of(operation)), (family, pattern_of(path))]
         keys += [node] if node else []
+        keys += [] if operation.source.file else [(cause, operation.source.program)]
         group = next(filter(None, map(self._by_key.get, keys)), None)
         group = group or FailureGroup(cause, number, path, crash)
+        if cause == "removed-first":  # its cure covers the data of the replacement
+            self._by_key.setdefault(("data", pattern_of(path)), group)
         self._by_key |= dict.fromkeys(keys, group)
         return group
 
 
-def _simplicity(crash: Crash) -> tuple[bool, bool, bool, int]:
-    return crash.kind != KILL, not crash.lost_from, crash.kind == TORN, crash.point
+def _simplicity(crash: Crash) -> tuple[bool, bool, bool, int, int]:
+    lost_names = crash.point - crash.lost_from if crash.lost_from and not crash.node else 0
+    return crash.kind != KILL, not crash.lost_from, crash.kind == TORN, lost_names, crash.point

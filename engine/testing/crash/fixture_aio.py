@@ -7,8 +7,9 @@ import inspect
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TextIO
 
 from engine.errors import UsageError
 from engine.testing.crash.sandbox import descriptors_within
@@ -37,11 +38,12 @@ def settings_for(
         )
     return CrashSettings(
         os.fspath(folder),
-        _runnable(function, _call),
+        _runnable(function, partial(_run, (sys.stdout, sys.stderr))),
         None if check is None else _runnable(check, _check),
         only.split(",") if isinstance(only, str) else only,
         [ignore] if isinstance(ignore, str) else ignore,
         *(max_states, seed, workers, timeout),
+        check_needs_output=_takes_output(check),
     )
 
 
@@ -60,13 +62,27 @@ def _call(function: Any, *arguments: str) -> object:
     return asyncio.run(result) if inspect.iscoroutine(result) else result
 
 
-def _check(function: Any) -> None:
-    """Call a check, with the printed text if it needs an argument."""
-    arguments = []
+def _run(captured: Sequence[TextIO], function: Any) -> None:
+    """Call the function under test. A logger may hold the streams that pytest has captured."""
+    for fd, stream in enumerate(captured, 1):
+        with suppress(OSError):
+            os.dup2(fd, stream.fileno())
+    _call(function)
+
+
+def _takes_output(check: Any) -> bool:
     try:
-        inspect.signature(function).bind()
+        inspect.signature(check).bind()
     except TypeError:
-        arguments.append(sys.stdin.read())
-    result = _call(function, *arguments)
-    if type(result).__name__ in ("bool", "bool_") and not result:  # NumPy has its own
+        return callable(check)
+    return False
+
+
+def _check(function: Any) -> None:
+    result = _call(function, *[sys.stdin.read()] * _takes_output(function))
+    if result is None:
+        return
+    if (kind := type(result).__name__) not in ("bool", "bool_"):  # NumPy has its own
+        sys.exit(f"its result has the type {kind}: use assert, or return True or False")
+    if not result:
         sys.exit("it returned False")

@@ -11,12 +11,12 @@ import os
 import signal
 import stat
 from collections import Counter
-from contextlib import suppress
 
 from engine.storage.files import read_at
 from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
 from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
-from engine.testing.crash.folders import attributes_of, contents_of, inode_of, read_tree
+from engine.testing.crash.consumed_files import ConsumedFiles
+from engine.testing.crash.folders import attributes_of, contents_of, inode_of, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, real_name
 from engine.testing.crash.sources import PrintedOutput, Stacks
 from engine.testing.crash.system_calls import CALLS
@@ -34,7 +34,7 @@ from engine.testing.crash.tree import (
 )
 
 OPERATIONS_MAX = 200_000
-RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE = 6, 16, 4, 1
+RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE, RENAME_EXCHANGE = 6, 16, 4, 1, 2
 
 
 def _stat(path: str, *, follow: bool = True) -> os.stat_result | None:
@@ -60,9 +60,11 @@ class Recorder(MountBorder):
         copy: str = "",
         output: PrintedOutput | None = None,
         stacks: Stacks | None = None,
+        consumed: ConsumedFiles | None = None,
     ) -> None:
         super().__init__(folder, copy)
         self._tree, self._output, self._stacks = tree.copy(), output, stacks
+        self._consumed = consumed
         self.operations: list[FileOperation] = []
         self.written_outside: set[str] = set()
         self.uses_async_io = False
@@ -170,7 +172,7 @@ class Recorder(MountBorder):
             os.close(fd)
         self._commit("truncate" if verb == "open" else verb, node, printed)
         if syncs and (result or 0) > 0:
-            self._add((SYNC, node, None))
+            self._add((SYNC, node, (offset, result)))
             self._commit("sync", node, self._printed())
 
     def _resize(self, node: int, size: int) -> None:
@@ -208,8 +210,9 @@ class Recorder(MountBorder):
 
     def _sync(self, call: StoppedCall) -> Observation:
         inode = None
+        path, part = _mapped_part(call) if call.name == "msync" else (call.path(), None)
         if call.name != "sync":
-            if not (stats := _stat(_mapped_path(call) if call.name == "msync" else call.path())):
+            if not (stats := _stat(path)):
                 return
             if call.name != "syncfs":
                 inode = inode_of(stats)
@@ -223,7 +226,7 @@ class Recorder(MountBorder):
             self._unsynced.pop(inode, None)
             return
         node = self._nodes[inode] if inode else 0
-        self._add((SYNC, node, None))
+        self._add((SYNC, node, part))
         self._commit("sync" if node else "sync all of", node or ROOT, self._printed())
 
     # --- names -----------------------------------------------------------------------------------
@@ -232,12 +235,12 @@ class Recorder(MountBorder):
         paths = [real_name(path)]
         if verb in ("rename", "link"):
             paths.append(real_name(call.path("new_")))
-        if self.folder in paths and (
-            verb == "rename" or (verb == "remove" and not self._tree.entries[ROOT])
-        ):
+        if verb in ("rename", "remove") and self._ends_folder(paths, call.number("flags")):
             raise Undecided(
                 f"the program removes or replaces {self.folder} itself: test the folder above it"
             )
+        if self._consumed:
+            self._consumed.before(verb, paths)
         places = []
         for one in dict.fromkeys(paths):
             parent, name = os.path.split(one)
@@ -267,6 +270,13 @@ class Recorder(MountBorder):
             kind = MKDIR if bindings[0][3] else RMDIR
         self._add((kind, node, bindings))
         self._commit(verb, node, printed, *map(self._relative, paths))
+
+    def _ends_folder(self, paths: list[str], flags: int) -> bool:
+        """Return whether a rename or removal would take the folder's own name from it."""
+        if len(paths) == 2 and is_within(self.folder, paths[0]):
+            return True
+        can_replace = not flags and not self._tree.entries[ROOT] and os.path.isdir(paths[0])
+        return paths[-1] == self.folder and (can_replace or flags == RENAME_EXCHANGE)
 
     def _adopt(self, path: str, name: tuple[int, str]) -> int:
         """Return the node at a path, or 0. One that is new to the folder is added to the tree."""
@@ -355,15 +365,19 @@ def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:
     return position if offset < 0 else offset, bool(open_flags & os.O_DSYNC or flags & RWF_SYNCS)
 
 
-def _mapped_path(call: StoppedCall) -> str:
-    """Return the path of the file that `msync` waits for, or ""."""
+def _mapped_part(call: StoppedCall) -> tuple[str, tuple[int, int] | None]:
+    """Return the file that `msync` waits for, or "", and the offset and length in it."""
     if call.number("flags") & MS_SYNC:
-        with suppress(FileNotFoundError), open(f"{call.proc}/maps", "rb") as lines:
+        with open(f"{call.proc}/maps", "rb") as lines:
             for line in lines:
-                addresses, *_, path = line[:-1].split(maxsplit=5)
-                if call.number("address") < int(addresses.partition(b"-")[2], 16):
-                    return os.fsdecode(path)
-    return ""
+                addresses, _, offset, *_, path = line[:-1].split(maxsplit=5)
+                start, end = (int(one, 16) for one in addresses.split(b"-"))
+                if start <= (address := call.number("address")) < end:
+                    return os.fsdecode(path), (
+                        int(offset, 16) + address - start,
+                        call.number("length"),
+                    )
+    return "", None
 
 
 def _has_writers(fd: int) -> bool:

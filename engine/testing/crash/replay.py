@@ -7,7 +7,13 @@ from functools import partial
 from random import Random
 
 from engine.testing.chaos.power_loss.journal import CUT, DONE, SYNC, WRITE, Durability, JournalEntry
-from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan, RestoreTotals, restore
+from engine.testing.chaos.power_loss.sectors import (
+    PAGE_BYTES,
+    FileChange,
+    LossPlan,
+    RestoreTotals,
+    restore,
+)
 from engine.testing.crash.tree import (
     ATTRIBUTES,
     NEW,
@@ -43,7 +49,9 @@ class Replay:
         for operation in self._operations[self.point : point]:
             self.point += 1
             for step in operation.steps:
-                if step[0] not in (NEW, ATTRIBUTES):
+                if step[0] == SYNC and step[2]:
+                    self._sync_part(step[1], *step[2])
+                elif step[0] not in (NEW, ATTRIBUTES):
                     self._model.add(self._journal_entry(step))
                 self.tree.apply(step)
         model = self._model
@@ -56,6 +64,29 @@ class Replay:
             elif changes[0].kept:
                 changes[:] = [change for change in changes if not change.kept]
         self.unsynced_data = {node: changes for (node, _), changes in model.changes.items()}
+
+    def _sync_part(self, node: int, offset: int, length: int) -> None:
+        """Make the size and some pages durable. Each other dirty page remains as one write."""
+        inode = self._model.node(node)
+        changes = [change for change in self._model.changes.pop(inode, ()) if not change.kept]
+        synced = range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES))
+        size = len(self.tree.contents[node])
+        dirty = {
+            page * PAGE_BYTES: change.journal_offset
+            for change in changes
+            for page in change.sectors(PAGE_BYTES)
+            if not change.truncates and page not in synced and page * PAGE_BYTES < size
+        }
+        if dirty:
+            self.unsynced_data[node] = changes
+            durable = self.after_loss(node, LossPlan(0, None, range(0)))
+            for start in sorted(dirty, key=dirty.__getitem__):
+                old = durable[start : start + PAGE_BYTES]
+                change = FileChange(
+                    dirty[start], start, len(old), size, (len(self._old_data), len(old))
+                )
+                self._model.changes[inode].append(change)
+                self._old_data += old
 
     def _journal_entry(self, step: Step) -> JournalEntry:
         kind, node, detail = step

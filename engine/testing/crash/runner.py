@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from math import inf
 from typing import Any
 
-from engine.errors import UsageError
+from engine.errors import RefusedError, UsageError
 from engine.testing.crash.crash_states import Crash, CrashStates
 from engine.testing.crash.findings import Diagnosis, FailureGroup
 from engine.testing.crash.folders import FolderWriter, read_tree
@@ -16,7 +17,7 @@ from engine.testing.crash.isolation import refuse_if_set_aside
 from engine.testing.crash.report import CrashFinding, CrashReport, crash_text
 from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
 from engine.testing.crash.sandbox_pool import Request, SandboxPool
-from engine.testing.crash.settings import CrashSettings
+from engine.testing.crash.settings import KILL, KINDS, CrashSettings
 from engine.testing.crash.tracer import require_tracing
 from engine.testing.crash.tree import (
     FileOperation,
@@ -49,6 +50,9 @@ def run_crash_test(
                 test.replay()
             else:
                 test.run()
+        with suppress(OSError, RefusedError):
+            if changed := differences(tree.state(), read_tree(settings.folder).state()):
+                report.notes.append(f"the original of {min(changed)} has changed during the test")
     except Undecided as reason:
         report.verdict, report.summary = "undecided", str(reason)
     report.seconds = time.monotonic() - began
@@ -144,18 +148,21 @@ class _CrashTest:
             output = outcome.output if outcome.exit_code != 0 else ""
             report.findings.append(CrashFinding(group, problem, output, kept))
         if leftover := max(outcome.leftover for outcome in self._outcomes.values()):
-            report.notes.append(f"a crash can leave temporary files, such as {leftover}")
+            report.notes.append(f"a crash can leave files that no run removes, such as {leftover}")
         if not is_stable:
             report.notes.append(f"{self._subject} both failed and passed in one state")
         scope = (
             f"{counted(report.states, 'state')} of {counted(len(report.operations), 'operation')}"
         )
         if report.is_sample:
-            points = len({crash.point for crash in report.crashes} - {0})
+            kills = len({crash.point for crash in report.crashes} - {0})
+            losses = len({crash.point for crash in report.crashes if crash.kind != KILL})
             report.notes.append(
-                f"this is a sample, with the seed {self._settings.seed}: crashes were tried after "
-                f"{points:,} of the operations"
+                f"this is a sample, with the seed {self._settings.seed}: kills after {kills:,} "
+                f"operations, and power losses after {losses:,}"
             )
+        if skipped := [kind for kind in KINDS[1:] if kind not in self._settings.only]:
+            report.notes.append(f"not tried: {', '.join(skipped)}")
         if groups:
             report.verdict = "failed"
             report.summary = f"{counted(len(groups), 'finding')}, in {len(failed):,} of {scope}"
@@ -230,6 +237,10 @@ class _CrashTest:
             if all(map(self._settings.ignores, paths)):
                 raise Undecided("all files that the program changes are ignored: give a check")
             return
+        if self._settings.check_needs_output and not self._report.printed[0]:
+            raise Undecided("the check takes the printed text, but nothing was printed to stdout")
+        for path in self._final.keys() ^ self._tree.state().keys():  # a listing shows these
+            paths.add(path[: path.rfind("/") + 1])
         request = self._packed(self._final), self._report.printed, self._timeout, [*paths]
         if not self._pool.call("looks_at", *request):
             raise Undecided(

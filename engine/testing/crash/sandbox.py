@@ -21,6 +21,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.errors import EngineError
 from engine.record import Record
 from engine.testing.chaos.keeper_process import adopt_orphans, exit_after, kill_descendants
+from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
 from engine.testing.crash.python_site import sitecustomize
@@ -34,11 +35,12 @@ from engine.testing.crash.tracer import (
     Tracer,
     wait_for_children,
 )
-from engine.testing.crash.tree import BYTES_MAX, State, Tree, differences, digest
+from engine.testing.crash.tree import BYTES_MAX, State, Tree, Undecided, differences, digest
 
 GRACE_SECONDS = 10.0
 """Time for which the program's other processes may go on after its first one."""
 OUTPUT_BYTES = 4096
+CONSUMED = "/consumed"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
@@ -100,23 +102,21 @@ def descriptors_within(folder: str) -> dict[int, str]:
 
 
 class _LookObserver(MountBorder):
-    """Notices whether a program looks at one of some paths, or lists the folder of one."""
+    """Notices whether a program looks at one of some paths; one that ends in / must be opened."""
 
     verbs = MountBorder.verbs | {"open", "look"}
 
     def __init__(self, folder: str, copy: str, paths: Sequence[str]) -> None:
         super().__init__(folder, copy)
         self._paths = {f"{folder}/{path}" for path in paths}
-        self._folders = {os.path.dirname(path) for path in self._paths}
         self.has_looked = False
 
     def observe(self, call: StoppedCall) -> Observation:
         if not self.has_looked:
             path = real_name(call.path())
             paths = {path, os.path.realpath(path) if os.path.islink(path) else path}
-            self.has_looked = bool(
-                paths & self._paths or (call.verb == "open" and paths & self._folders)
-            )
+            paths |= {f"{path}/" for path in paths if call.verb == "open"}
+            self.has_looked = bool(paths & self._paths)
         if call.verb in MountBorder.verbs:
             yield from self.execute(call)
 
@@ -167,7 +167,8 @@ class Sandbox:
     def record(self, timeout: float) -> RecordedRun:
         self._enter(self._initial)
         output, stacks = PrintedOutput(), Stacks(self._own + "/stacks")
-        recorder = Recorder(self._folder, self._tree, self._copy, output, stacks)
+        consumed = ConsumedFiles(self._own + CONSUMED, self._folder)
+        recorder = Recorder(self._folder, self._tree, self._copy, output, stacks, consumed)
         tracer, began = Tracer(recorder, timeout, GRACE_SECONDS), time.monotonic()
         streams, variables = (self._stdin, *output.descriptors), self._variables | stacks.variables
         code = tracer.run(partial(_become, self._settings.program, variables, streams))
@@ -181,6 +182,15 @@ class Sandbox:
         if outside:
             more = f" and {len(outside) - 1:,} more" * (len(outside) > 1)
             notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
+        if missing := min(missing_files(self._own + CONSUMED), default=""):
+            notes.append(f"files that it took from outside the folder are put back: {missing}")
+            if not self._settings.check and code == 0:
+                raise Undecided(
+                    f"the program consumes a file outside the folder, which is put back as {missing}"
+                    ": test a folder that contains both"
+                )
+        if self._settings.check and stderr and not stdout:
+            notes.append("the program printed only to stderr, which is not on the check's stdin")
         if recorder.uses_async_io:
             notes.append("the program uses io_uring or Linux's AIO, whose syncs are not seen")
         operations = recorder.finish() if code == 0 else []

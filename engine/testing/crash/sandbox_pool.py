@@ -24,9 +24,10 @@ from engine.runtime.limits import usable_cores
 from engine.terminal import print_notice
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.keeper_process import Children, adopt_orphans, exit_after, keep
+from engine.testing.crash.consumed_files import put_back
 from engine.testing.crash.folders import FolderWriter, is_within
 from engine.testing.crash.isolation import aside_path
-from engine.testing.crash.sandbox import MessageChannel, Sandbox
+from engine.testing.crash.sandbox import CONSUMED, MessageChannel, Sandbox
 from engine.testing.crash.settings import CrashSettings
 from engine.testing.crash.tree import Tree, Undecided
 
@@ -43,6 +44,7 @@ class _SandboxChildren(Children):
 
     def run_sandbox(self, own: str, *streams: int) -> int:
         self._cleanup.callback(FolderWriter(own).write, {})  # it can remove read-only folders
+        self._cleanup.callback(put_back, own + CONSUMED)
         return self._run_function(lambda: self._create(own).serve(), streams)
 
     def set_aside(self, folder: str) -> None:

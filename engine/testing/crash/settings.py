@@ -31,6 +31,7 @@ class CrashSettings(Record):
     timeout: float = 0
     replay: int = 0
     out: str = ""
+    check_needs_output: bool = False
 
     def validated(self) -> CrashSettings:
         """Return the settings with the real path of the folder. Raises EngineError."""
@@ -48,9 +49,7 @@ class CrashSettings(Record):
         if self.ignore and self.check:
             raise UsageError("Files can be ignored only without a check: let the check skip them.")
         if self.max_states < 10:
-            raise UsageError(
-                f"{self.max_states} states are too few for a verdict: allow 10 or more."
-            )
+            raise UsageError("So few states give no verdict: allow 10 or more.")
         return self._replace(folder=folder)
 
     def ignores(self, path: str) -> bool:

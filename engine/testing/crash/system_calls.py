@@ -32,7 +32,7 @@ ftruncate         77  46  truncate  fd
 fallocate        285  47  allocate  fd flags
 ioctl             16  29  clone     fd request
 mmap               9 222  map       _ _ _ flags fd
-msync             26 227  sync      address _ flags
+msync             26 227  sync      address length flags
 fsync             74  82  sync      fd
 fdatasync         75  83  sync      fd
 sync             162  81  sync

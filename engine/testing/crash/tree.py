@@ -19,7 +19,8 @@ Step = tuple[int, int, Any]
 """A kind, a node (a file or a folder, whatever its names are), and for each kind:
 
 * NEW: the durable contents of a node that has no name yet: bytes, or nodes by name;
-* ATTRIBUTES: `Attributes`; WRITE: (offset, data); CUT: the size; SYNC: None, and node 0 for all;
+* ATTRIBUTES: `Attributes`; WRITE: (offset, data); CUT: the size;
+* SYNC: (offset, length), or None for the whole node; node 0 stands for all;
 * the journal's other kinds: `Binding`s, which change together.
 """
 Attributes = tuple[int, int, int, int]

@@ -50,6 +50,12 @@ def test_each_state_is_checked_once_and_a_check_may_destroy_it():
         ("for i in 1 2 3; do echo new > data/f; done", OLD_OR_NEW, "overwritten-in-place"),
         (f"for i in 1 2 3; do {RENAME}; done", OLD_OR_NEW, "renamed-before-sync"),
         (f"rm data/f; {SAFE_RENAME}", OLD_OR_NEW, "removed-first"),
+        ("rm data/f; echo new > data/f", OLD_OR_NEW, "removed-first"),
+        (
+            "for f in a b; do echo new > $f; mv $f data/; done",
+            "! grep -L . data/* | grep .",
+            "renamed-before-sync",
+        ),
         (f"echo new; {SAFE_RENAME}", 'grep "$(cat)" data/f', "reported-early"),
         ("test -e data/g || echo new > data/g", None, "incomplete-file"),
         ("echo a >> data/f; echo b >> data/f", None, "repeated-work"),
@@ -77,6 +83,7 @@ def test_two_causes_are_two_findings():
     [
         ("cat data/f; sync data/f", OLD_OR_NEW, "changed nothing"),
         (f"{RENAME}; exit 3", OLD_OR_NEW, "the program exited with code 3 without any crash"),
+        (RENAME, "ls data", "looked at no file"),
         (RENAME, "true", "looked at no file"),
         (RENAME, "test ! -e data/misspelt", "looked at no file"),
         (RENAME, "grep old data/f", "after a run without any crash"),
@@ -104,8 +111,33 @@ for folder in ("data", "."):
 print(os.getpid(), file=open("data/run.log", "a"))"""
     report = crash(python(program), None, "--ignore", "*.log", code=code)
     assert causes(report) == []
-    assert "a crash can leave temporary files" in report["notes"][0]
+    assert "a crash can leave files" in report["notes"][0]
     assert "are ignored" in reason(crash(RENAME, None, "--ignore", "*", code=code))
+
+
+@MODES
+@pytest.mark.parametrize(
+    "program", ["mv in/a data; echo more >> data/a", "mv in data/", "cp in/a data; rm -r in"]
+)
+def test_input_that_the_program_consumes_is_put_back(program, code):
+    Path("in").mkdir()
+    Path("in/a").write_text("precious")
+    report = crash(f"{program}; touch own; rm own", "ls data", code=code)
+    assert (causes(report), "put back" in report["notes"][0]) == ([], True)
+    assert "consumes" in reason(crash(program, code=code))
+    assert (sorted(os.listdir()), Path("in/a").read_text()) == (["data", "in"], "precious")
+
+
+def test_rotated_input_is_put_back_beside_its_successor():
+    Path("log").write_text("precious")
+    assert "log.saved" in crash("mv log data; touch log", "ls data")["notes"][0]
+    assert Path("log.saved").read_text() == "precious"
+
+
+def test_change_of_the_original_through_a_hard_link_is_reported():
+    os.link("data/f", "link")
+    ran = engine("crash", "--dir", "data", "--", "sh", "-c", "echo new | tee link data/f")
+    assert "the original of f has changed" in ran.out
 
 
 def test_second_run_reads_the_same_file_on_stdin():
@@ -199,8 +231,9 @@ def test_folder_may_be_the_working_directory_or_named_in_full(code, data):
 @pytest.mark.parametrize("phase", ["program", "check"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_signal_leaves_the_folder_and_nothing_else(number, phase, code, tmp_path):
+    Path("input").touch()
     hang = "rm data/f; setsid tail -f /dev/null & touch ready; wait"
-    program, check = (hang, "true") if phase == "program" else (RENAME, hang)
+    program, check = (f"mv input data; {hang}", "true") if phase == "program" else (RENAME, hang)
     command = engine_command(
         "crash", "--dir", "data", "--check", check, "--", "sh", "-c", program, code=code
     )
@@ -214,7 +247,7 @@ def test_signal_leaves_the_folder_and_nothing_else(number, phase, code, tmp_path
     assert test.returncode in (-number, 128 + number)
     eventually(lambda: not any(map(is_running, family)))
     assert snapshot() == before
-    assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "ready", "tmp"], [])
+    assert (sorted(os.listdir()), os.listdir("tmp")) == (["data", "input", "ready", "tmp"], [])
 
 
 def test_folder_that_a_killed_keeper_has_left_aside_is_named():
@@ -253,7 +286,8 @@ def test_names_and_output_cannot_control_the_terminal():
         ("--dir data/f -- true", "name the folder"),
         ("--dir data --check '' -- true", "--check is empty"),
         ("--dir data --only fire -- true", "choose from kill,"),
-        ("--dir data --max-states 2 -- true", "too few"),
+        ("--dir data --max-states 2 -- true", "10 or more"),
+        ("--dir data --dir . -- true", "Only one --dir"),
         ("--dir data --ignore x --check true -- true", "only without a check"),
         ("--dir data --html data/f -- true", "is not the page"),
         ("--dir data --out data/x -- true", "outside of it"),

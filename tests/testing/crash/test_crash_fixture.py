@@ -1,6 +1,7 @@
 """The pytest fixture `engine_crash`."""
 
 import re
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,27 @@ def test_coroutine_and_a_check_that_returns_a_truth_value(engine_crash, data):
     assert engine_crash(data, save).verdict == "ok"
     with pytest.raises(pytest.fail.Exception, match="its folder was not synced"):
         engine_crash(data, save, check)
+
+
+def test_stream_that_pytest_has_captured_counts_as_printed(engine_crash, data):
+    def save(stream=sys.stdout):
+        (data / "g").touch()
+        print("saved", file=stream, flush=True)
+
+    with pytest.raises(pytest.fail.Exception, match="printed saved"):
+        engine_crash(data, save, lambda printed: (data / "g").exists() or not printed)
+
+
+@pytest.mark.parametrize(
+    ("check", "words"),
+    [
+        (lambda: re.match("old|new", Path("data/f").read_text()), "type Match"),
+        (lambda printed: printed in Path("data/f").read_text(), "nothing was printed"),
+    ],
+)
+def test_check_that_could_not_fail_is_undecided(engine_crash, check, words):
+    with pytest.raises(pytest.fail.Exception, match=words):
+        engine_crash("data", "echo new > data/f", check)
 
 
 def test_commands_work_too(engine_crash):

@@ -68,6 +68,17 @@ def test_save_is_lost_only_without_its_sync(way, syncs):
     assert [cause.endswith("before-sync") for cause in found] == [True] * (not syncs)
 
 
+@pytest.mark.parametrize("offset", [0, 8192])
+@pytest.mark.parametrize(
+    "sync", ["mmap.mmap(fd, 0).flush({}, 1)", "os.pwritev(fd, [b'x'], {} + 9, os.RWF_DSYNC)"]
+)
+def test_sync_of_a_range_keeps_only_its_pages(sync, offset):
+    os.truncate("data/f", 9000)
+    program = python(AROUND.format(f"os.write(fd, b'new'); {sync.format(offset)}"))
+    report = crash([*program, True], "! grep saved || grep new data/f")
+    assert causes(report) == ["reported-before-sync"] * bool(offset)
+
+
 def compiled(source, *flags):
     Path("main.c").write_text(source)
     ran = run(["cc", "main.c", "-o", "main", *flags])
