@@ -1,4 +1,4 @@
-"""Kill tests of a user's code. docs/instruments/kill-tests.md is their manual.
+"""Kill tests of a user's code. docs/instruments has their manual.
 
 | under test | entry | modules |
 |---|---|---|
@@ -6,4 +6,5 @@
 | any program | `engine chaos -- COMMAND` | `program_run` |
 | a replicated class | `engine chaos CLASS` | `class_chaos`, `class_calls`, `class_replay` |
 | a job | `engine mr chaos` | `job_chaos` |
+| a server | `engine chaos --server` | `server_chaos` |
 """
