@@ -8,11 +8,10 @@ from collections.abc import Iterator, Sequence
 from random import Random
 
 from engine.record import Record
-from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan
+from engine.testing.chaos.power_loss.sectors import SECTOR_BYTES, FileChange, LossPlan
 from engine.testing.crash.replay import ALL_LOST, Replay
 from engine.testing.crash.settings import KILL, POWER_LOSS, TORN, CrashSettings
 from engine.testing.crash.tree import FileOperation, State, Tree, digest
-from engine.testing.simulator.inode import SECTOR
 
 NEWEST = 4
 """Unsynced files and names that get crashes of their own at a point, besides a random older one."""
@@ -174,8 +173,8 @@ def _file_losses(changes: Sequence[FileChange]) -> Iterator[tuple[str, str, Loss
     if len(sectors) > 1 and not last.truncates:
         middle = sectors[len(sectors) // 2]
         plan = LossPlan(0, None, range(middle))
-        if middle * SECTOR > last.old_size:
-            yield TORN, "ends in the middle of its last write", plan, middle * SECTOR
+        if middle * SECTOR_BYTES > last.old_size:
+            yield TORN, "ends in the middle of its last write", plan, middle * SECTOR_BYTES
         yield TORN, "has only the beginning of its last write", plan, None
         plan = LossPlan(0, None, range(sectors[1], sectors.stop))
         yield TORN, "has only the end of its last write", plan, None

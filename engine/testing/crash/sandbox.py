@@ -186,7 +186,7 @@ class Sandbox:
             notes.append(f"files that it took from outside the folder are put back: {missing}")
             if not self._settings.check and code == 0:
                 raise Undecided(
-                    f"the program consumes a file outside the folder, which is put back as {missing}"
+                    f"the program consumes a file outside the folder, put back as {missing}"
                     ": test a folder that contains both"
                 )
         if self._settings.check and stderr and not stdout:

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from random import Random
 
-from engine.testing.simulator.inode import SECTOR as SECTOR_BYTES
+from engine.testing.simulator.inode import SECTOR
 
-PAGE_BYTES = 4096
+SECTOR_BYTES, PAGE_BYTES = SECTOR, 4096
 ZEROS = bytes(1 << 16)
 
 WriteAt = Callable[[bytes, int], None]
