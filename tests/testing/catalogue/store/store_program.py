@@ -8,10 +8,10 @@ and runs with `--restart --check`.
 
 import os
 import sys
-import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from engine.errors import ConnectionFailed, OutcomeUnknown
+from engine.waiting import pause
 
 IS_FAULTY = sys.argv[1] == "faulty"
 NO_ANSWER = [ConnectionFailed, OutcomeUnknown]
@@ -31,7 +31,7 @@ def redis_client():
 
 
 def work(seconds=0.02):
-    threading.Event().wait(seconds)
+    pause(seconds)
 
 
 def retry(call, *arguments, **options):
