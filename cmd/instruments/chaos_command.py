@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
-import shutil
 from argparse import Namespace
 from collections import Counter
-from contextlib import suppress
 from math import inf
 from threading import Event
 from typing import TYPE_CHECKING
 
-from engine.errors import ConnectionFailed, NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import ConnectionFailed, OutcomeUnknown, UsageError
 from engine_cmd.flags import Parser, float_between, print_json, print_progress
+from engine_cmd.instruments.arguments import create_folder, require_program
 from engine_cmd.instruments.verdicts import (
     EXIT_CODES,
     CheckFailed,
@@ -114,8 +112,6 @@ def run(flags: Namespace, command: list[str]) -> int:
 
 def _check(flags: Namespace, command: list[str]) -> None:
     """Check the command line, and create the folder for logs. Raises EngineError."""
-    if not command:
-        raise UsageError("No command follows --: give one, as in `engine chaos -- python app.py`.")
     for name, is_given in (
         ("--plan", flags.plan),
         ("--unsafe", flags.unsafe or flags.i_am_testing),
@@ -128,30 +124,9 @@ def _check(flags: Namespace, command: list[str]) -> None:
         raise UsageError("--check is empty: give a command, as in --check 'python audit.py'.")
     if flags.replicas not in (0, *REPLICAS):
         raise UsageError(f"A run has 3, 5 or 7 replicas, not {flags.replicas}.")
-    if (path := shutil.which(command[0])) is None:
-        raise NotFoundError(
-            f"{command[0]!r} is not an executable file, nor a program in PATH: for a script, give "
-            "its interpreter first, as in `engine chaos -- python app.py`."
-        )
-    _check_interpreter(path)
+    require_program(command, "engine chaos")
     if flags.dir:
-        try:
-            os.makedirs(flags.dir, exist_ok=True)
-            if os.listdir(flags.dir):
-                raise RefusedError(f"{flags.dir} is not empty: name a new folder.")
-        except OSError as error:
-            raise UsageError(f"{flags.dir} cannot be created: {error.strerror}.") from None
-
-
-def _check_interpreter(path: str) -> None:
-    """Raise NotFoundError if a script lacks its interpreter; the kernel would blame the script."""
-    with suppress(OSError), open(path, "rb") as file:
-        line = re.match(rb"#![ \t]*([^ \t\n\0]+)", file.read(256))
-        if line and not os.path.exists(line[1]):
-            raise NotFoundError(
-                f"The interpreter {os.fsdecode(line[1])!r} does not exist: correct the first line "
-                f"of {path}."
-            )
+        create_folder(flags.dir)
 
 
 def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> tuple[str, str]:

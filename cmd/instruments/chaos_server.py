@@ -15,7 +15,7 @@ from threading import Event
 from time import monotonic_ns
 from typing import Any
 
-from engine.errors import RefusedError, UsageError
+from engine.errors import UsageError
 from engine.terminal import print_notice, printable
 from engine.testing.kill_tests.server_chaos.faults import (
     DISK_KINDS,
@@ -35,7 +35,7 @@ from engine.verify.history import history_lines
 from engine.verify.models import Register
 from engine.verify.visualization import render_page
 from engine_cmd.flags import Parser, print_json, print_progress
-from engine_cmd.instruments.arguments import require_program
+from engine_cmd.instruments.arguments import create_folder, require_program
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
 
 SECONDS, PAUSE_SECONDS, TIMEOUT_SECONDS = 20, 1, 30
@@ -75,7 +75,7 @@ def run(parser: Parser, flags: Namespace, command: list[str]) -> int:
     )
     require_program(command, "engine chaos --server")
     if flags.dir:
-        _create_folder(flags.dir)
+        create_folder(flags.dir)
     report = _test(command, settings, flags.dir)
     if flags.json:
         print_json(report)
@@ -85,15 +85,6 @@ def run(parser: Parser, flags: Namespace, command: list[str]) -> int:
         for line in _lines(report, shlex.join(words)):
             print(printable(line))
     return EXIT_CODES[report["verdict"]]
-
-
-def _create_folder(path: str) -> None:
-    try:
-        os.makedirs(path, exist_ok=True)
-        if os.listdir(path):
-            raise RefusedError(f"{path} is not empty: name a new folder.")
-    except OSError as error:
-        raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
 
 
 def _option(name: str) -> str:
