@@ -289,6 +289,7 @@ def test_files_that_are_written_twice_are_no_pass(texts, monkeypatch, hash_seed)
         assert any(name in text for text in report["undecided"])
         written = (texts.parent / name).read_text().count("\n")
         assert sum(found[name]["lines"].values()) == written
+    assert found["side/ledger.txt"]["written_twice"]
     (mail,) = (one for name, one in found.items() if "mail-" in name)
     assert sum(mail["lines"].values()) > 3 * 19
     assert mail["written_twice"] == (max(mail["lines"].values()) > mail["lines"]["undisturbed"])

@@ -60,7 +60,7 @@ class Written(Record):
     path: str
     kind: str
     lines: int
-    """Lines that the file has gained; 0 if an existing file was replaced or updated."""
+    """Lines that the file has gained; 0 if an existing file was replaced."""
     is_new: bool
     purpose: str
 
@@ -174,7 +174,7 @@ def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
 def _written(path: str, accesses: list[Access]) -> Written:
     before, kinds = accesses[0].before, {one.kind for one in accesses}
     kind = UPDATE if UPDATE in kinds else REPLACE if REPLACE in kinds else APPEND
-    has_grown = kind == APPEND or before is None
+    has_grown = kind != REPLACE or before is None
     lines = _count_lines(path, before[0] if before else 0) if has_grown else 0
     words = re.findall("[a-z]+", os.path.relpath(path).lower())
     purpose = next((_PURPOSES[word] for word in words[::-1] if word in _PURPOSES), "")
@@ -206,11 +206,15 @@ def describe_side_files(runs: Mapping[str, Writes], allowed: Sequence[str]) -> l
 def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[str, Any]:
     lines = {name: sum(one.lines for one in files) for name, files in runs.items()}
     first, *others = runs
+    # An update in place, as of a database, may grow a file once without repeating anything.
+    always_grows = all(any(one.lines and not one.is_new for one in runs[name]) for name in others)
     repeated = [
         one
         for name in others
         for one in runs[name]
-        if one.lines and one.kind != UPDATE and (not one.is_new or lines[name] > lines[first] > 0)
+        if one.lines
+        and (one.kind != UPDATE or always_grows)
+        and (not one.is_new or lines[name] > lines[first] > 0)
     ]
     files = repeated or [one for files in runs.values() for one in files]
     paths = sorted({one.path.removeprefix(os.path.join(os.getcwd(), "")) for one in files})
@@ -220,7 +224,7 @@ def _describe(place: str, purpose: str, runs: dict[str, list[Written]]) -> dict[
         text = (
             f"{place} wrote twice to {names}{f' ({purpose})' if purpose else ''}: "
             f"{plural(lines[first], 'line')} in the undisturbed run, "
-            f"then {lines[worst]:,} in {worst}"
+            f"and {lines[worst]:,} more in {worst}"
         )
     elif any(one.kind != APPEND for one in files):
         text = f"{place} wrote {names}, whose content is not compared"

@@ -399,6 +399,9 @@ class Invoices(Count):
     def reduce(self, word, counts):
         append("side/invoices.txt", word)
         append("side/job.log", word)
+        with open(os.open("side/ledger.txt", os.O_RDWR | os.O_CREAT), "r+") as ledger:
+            ledger.seek(0, os.SEEK_END)
+            print(word, file=ledger)
         Path(f"side/mail-{uuid.uuid4()}").write_text(word)
         yield word, sum(counts)
 
