@@ -145,7 +145,9 @@ def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> t
         return "failed", f"the check {_end(check_code)}, after the program had met {met}"
     subject = "the program" if check_code is None else "the program and its check"
     lacks, advice = "met no unknown outcome, broken connection or lost lease", "let it work longer"
-    if any(event.error and event.fault != NO_FAULT for event in program.events):
+    if any(one.is_hidden for one in program.events):
+        lacks += " that its client did not hide"
+    if any(one.error and one.fault != NO_FAULT and not one.is_hidden for one in program.events):
         if errors.kills or not set(kinds) & set(KILL_KINDS):
             return "ok", f"{subject} succeeded, after {met}"
         lacks = "was never killed"

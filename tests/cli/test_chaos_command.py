@@ -56,7 +56,9 @@ def chaos(*arguments: str) -> Iterator[subprocess.Popen[str]]:
         ("set_again", ["--only", "kill:all,lost-reply"], {"kill"}),
     ],
 )
-def test_correct_program_passes(method: str, flags: list[str], kinds: set[str], seed: int) -> None:
+def test_correct_program_succeeds(
+    method: str, flags: list[str], kinds: set[str], seed: int
+) -> None:
     flags = [*flags, "--seed", str(seed), "--fault-seconds", "0.3", "--json"]
     with chaos(*flags, "--", *COUNTER, method) as run:
         missing, lines = set(kinds), []
@@ -66,7 +68,10 @@ def test_correct_program_passes(method: str, flags: list[str], kinds: set[str], 
                 missing.discard(re.search(r" s  ([a-z-]+)", lines[-2])[1])
         out, err = run.communicate()  # the program ends with its stdin
     report = json.loads(out)
-    assert (run.returncode, report["verdict"], report["error"]) == (0, "ok", None), (lines, err)
+    if method == "set_again":
+        assert (run.returncode, report["verdict"], report["error"]) == (0, "ok", None), (lines, err)
+    else:  # a native client without a timeout hides all these faults
+        assert (run.returncode, "did not hide" in report["error"]) == (5, True), (lines, err)
     assert kinds == {one["kind"].partition(":")[0] for one in report["faults"] if one["requests"]}
     assert (report["seed"], report["program_exit_code"]) == (seed, 0)
 

@@ -60,6 +60,22 @@ def redis_client(store: TemporaryStore, **options) -> redis.Redis:
     return redis.Redis("127.0.0.1", port, retry=None, socket_timeout=WATCHDOG, **options)
 
 
+def test_prefix_fits_any_key_and_one_that_fits_none_warns() -> None:
+    with FixedLeaderStore(1, redis=True) as store:
+        for prefix in ("order/", "order/", "misspelt/"):
+            store.drop_reply(prefix)
+        with pytest.raises(OutcomeUnknown):
+            store.client(timeout=WATCHDOG).txn(
+                [], [commands.put(key, b"") for key in (b"a", b"order/1")]
+            )
+        with pytest.raises(redis.ConnectionError):
+            redis.Redis(
+                "127.0.0.1", store.redis_ports[1], retry=None, socket_timeout=WATCHDOG
+            ).pipeline().set("a", 1).set("order/1", 1).execute()
+        with pytest.warns(UserWarning, match="No request met the fault lost-reply"):
+            store.__exit__(None, None, None)
+
+
 @pytest.mark.parametrize(("fault", "value"), LOSSES)
 def test_loss_makes_one_outcome_unknown(store, client, met, fault, value) -> None:
     client.put("key", "a")

@@ -17,6 +17,7 @@ from random import Random
 from threading import RLock
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any
+from warnings import warn
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
@@ -95,7 +96,7 @@ class TemporaryStore(Closeable):
         self._sides: dict[int, int] = {}
         """Side of each replica that a partition has cut off; all others are on side 0."""
         self._events: list[str] = []
-        self._last_logs, self._has_proxy = "", proxy
+        self._last_logs, self._has_proxy, self._has_armed = "", proxy, False
         self._resources = ExitStack()
         self._close = weakref.finalize(self, _close_in_owner, self._resources, self._owner)
         try:
@@ -158,11 +159,19 @@ class TemporaryStore(Closeable):
     def __exit__(self, *error: object) -> None:
         """Close the store. Raises EngineError if a replica has crashed, which the others may have
         hidden, also if the block has raised another exception."""
-        self.close()
+        unused = []
+        try:
+            with suppress(EngineError), self._in_use():
+                if self._has_armed and not any(error):
+                    unused = self._processes.proxy.clients("armed_kinds")
+        finally:
+            self.close()
         if process_identity() == self._owner and (crashes := self._processes.crashes()):
             from engine.testing.chaos.process_cluster import report_crashes
 
             report_crashes(f"Replica {'; replica '.join(crashes)}", *error)
+        if unused:
+            warn(f"No request met the fault {unused[0]}: check its prefix.", stacklevel=2)
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:
@@ -257,7 +266,9 @@ class TemporaryStore(Closeable):
         if process_identity() == self._owner:
             with suppress(EngineError):  # there is no proxy, or it has ended
                 events, offset = self._processes.proxy.client_events(), time() - monotonic()
-                return [f"{_timestamp(at + offset)} {text}" for at, text, met in events if not met]
+                return [
+                    f"{_timestamp(at + offset)} {text}" for at, text, met, _ in events if not met
+                ]
         return []
 
     def client_errors(self) -> ClientErrors:
@@ -367,6 +378,7 @@ class TemporaryStore(Closeable):
                 self._check_program(pid)
                 self._processes.proxy.clients("follow_program", pid)
             self._processes.proxy.clients("arm", kind, key)
+            self._has_armed = True
 
     def _check_program(self, pid: int | None) -> None:
         import psutil

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import count
+from itertools import count, pairwise
 
 import pytest
 
@@ -74,6 +74,28 @@ def test_outage_of_a_read_waits_until_the_client_repeats_it() -> None:
     assert wire.write(5, 1) == "answered"  # the client had the answer of an earlier attempt
     assert not any(wire.passes(REQUEST, read) for _ in range(3))
     assert [wire.write(at, 2) for at in (15, 16)] == ["stopped", "answered"]
+    assert wire.errors.broken_connections == 1
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_single_write_that_is_retried_loses_a_reply(seed: int) -> None:
+    chooser = aim.Aim(seed)
+    chooser.kinds = kinds = [aim.LOST_REPLY, aim.LOST_REQUEST, aim.RESET]
+    faults = [*iter(lambda: chooser.choose(Request("INCR", b"total", True), kinds), "")]
+    assert faults[-1] == aim.LOST_REPLY
+
+
+def test_long_pipeline_gets_through_in_a_few_attempts() -> None:
+    injector = Injector(1, Program())
+    injector.draw_faults([aim.LOST_REPLY, aim.LOST_REQUEST, aim.RESET], 0)
+    passed = []
+    for _ in range(6):
+        client, before = injector.connect(1, is_redis=True), len(injector.events)
+        for number in range(1000):
+            command = b"*2\r\n$4\r\nINCR\r\n$3\r\n%03x\r\n" % number
+            injector.on_message(client, REQUEST, Message(command, 0))
+        passed.append(len(injector.events) == before)
+    assert (passed[0], any(passed)) == (False, True)
 
 
 def test_client_without_a_timeout_gets_no_unknown_outcome() -> None:
@@ -122,7 +144,8 @@ def drawn(seed: int, noise: int = 0) -> list[str]:
 def test_each_site_gets_each_fault_early_and_then_rarely() -> None:
     faults = drawn(1)
     assert faults == drawn(1, noise=3) != drawn(2)
-    assert (len(set(faults[:8:2]) - {""}), set(faults[1:8:2])) == (4, {""})
+    assert len(set(faults[:7]) - {""}) == 4
+    assert {pair for pair in pairwise(faults) if all(pair)} <= {(aim.LOST_REQUEST, aim.LOST_REPLY)}
     assert faults.count(aim.KILL_BEFORE) == 2
     assert 0 < sum(map(bool, faults[100:])) < 10
 

@@ -63,7 +63,7 @@ class Site:
 
 class Aim:
     """Draws faults of `kinds` from a seed. `armed` has single faults, each for the next request
-    that it fits and whose key has a prefix."""
+    that it fits and that has a key with a prefix."""
 
     def __init__(self, seed: int) -> None:
         self.kinds: Collection[str] = ()
@@ -72,6 +72,7 @@ class Aim:
         self._sites: dict[Hashable, Site] = {}
         self._hits: Counter[str] = Counter()
         self._requests_since_lease = 0
+        self._pipeline_hits = self._pipelines_to_spare = 0
 
     def has(self, kind: str) -> bool:
         return kind in self.kinds or any(kind == armed for armed, _ in self.armed)
@@ -79,21 +80,32 @@ class Aim:
     def choose(self, request: Request, fitting: Sequence[str]) -> str:
         """Return one of the faults that fit a request, or ""."""
         for kind, prefix in self.armed:
-            if kind in fitting and request.key.startswith(prefix):
+            if kind in fitting and any(
+                key.startswith(prefix) for key in request.keys or [request.key]
+            ):
                 self.armed.remove((kind, prefix))
                 return kind
+        if not request.is_pipelined:
+            self._pipelines_to_spare -= 1
+        elif self._pipelines_to_spare > 0:  # else a long pipeline would never get through
+            return ""
         if self._is_reserved(request):
             allowed = LATE_WRITE, OUTAGE_AFTER, *[PAUSE] * (request.lease_use == RENEW)
             fitting = [kind for kind in fitting if kind in allowed]
         site = self._site_of(request)
         due = [kind for kind in fitting if kind in self.kinds and self._count_down(site, kind)]
-        if site.was_just_hit or not due:  # the program's retry succeeds
+        if LOST_REPLY in due and site.hits[LOST_REQUEST] and not site.hits[LOST_REPLY]:
+            due = [LOST_REPLY]  # this retry may be the last request of its site
+        elif site.was_just_hit or not due:  # the program's retry succeeds
             site.was_just_hit = False
             return ""
         site.rng.shuffle(due)
         kind = min(due, key=lambda one: (site.hits[one], FREQUENCIES[one].rank))
         site.hits[kind] += 1
         self._hits[kind] += 1
+        if request.is_pipelined:
+            self._pipeline_hits += 1
+            self._pipelines_to_spare = self._pipeline_hits
         distance = GROWTH ** min(site.hits[kind], GROWTH_STEPS_MAX)
         site.to_skip[kind], site.was_just_hit = site.rng.randint(distance, 2 * distance), True
         return kind

@@ -14,7 +14,8 @@ class ClientErrors(Record):
     unknown_outcomes: int = 0
     """Writes that a client gave up without an answer."""
     broken_connections: int = 0
-    """Connections that broke while a request or a subscription waited on them."""
+    """Connections that broke while a request or a subscription waited on them, and outages
+    through which a native read waited."""
     lost_leases: int = 0
     """Leases that had ended when their holder used them, or that another client took over."""
     ended_watches: int = 0
@@ -32,6 +33,8 @@ class ClientEvent(Record):
     at: float
     fault: str
     error: str = ""
+    is_hidden: bool = False
+    """True for an error that a native client overcomes without an exception."""
 
 
 def count_errors(events: Iterable[ClientEvent]) -> ClientErrors:

@@ -58,6 +58,9 @@ class Injector:
         """Aim one fault at the next request that it fits."""
         self._aim.armed.append((kind, prefix))
 
+    def armed_kinds(self) -> list[str]:
+        return [kind for kind, _ in self._aim.armed]
+
     def follow_program(self, pid: int) -> None:
         self._program.follow(pid)
         self._processes.clear()
@@ -273,6 +276,8 @@ class Injector:
         if window is None:
             return
         self._program.resume()
+        if isinstance(window, windows.ReadOutage) and not window.attempts_left:
+            self._record(window.cause, events.BROKEN_CONNECTION)
         for lease in self._leases.by_id.values():
             if lease.expires_at <= self._now and not lease.owner.is_redis:
                 lease.cause = lease.cause or window.cause
@@ -301,7 +306,7 @@ class Injector:
         is_subscribed = client.is_subscribed and client in self._clients
         waiting = [*answered, *self._remove(client)]
         if waiting or is_subscribed:
-            self._record(cause, events.BROKEN_CONNECTION)
+            self._record(cause, events.BROKEN_CONNECTION, is_hidden=not client.is_redis)
         for request in waiting:
             request.cause = cause if client.is_redis else request.cause or cause
             if client.is_redis:
@@ -330,5 +335,5 @@ class Injector:
             self._gives_up |= bool(request.session)
         request.is_settled = True
 
-    def _record(self, fault: str, error: str = "") -> None:
-        self.events.append(events.ClientEvent(self._now, fault, error))
+    def _record(self, fault: str, error: str = "", *, is_hidden: bool = False) -> None:
+        self.events.append(events.ClientEvent(self._now, fault, error, is_hidden))

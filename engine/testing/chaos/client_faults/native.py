@@ -123,8 +123,8 @@ class NativeClient(Client):
 
 def _request(command: commands.Command) -> Request:
     operation, parts = commands.OPERATIONS[command[0]], commands.operations_in(command)
-    key = next((part[1] for part in parts if part[0] in _KEYED), b"")
-    request = Request(operation.name, b"" + key, operation.is_write)
+    keys = [b"" + part[1] for part in parts if part[0] in _KEYED]
+    request = Request(operation.name, keys[0] if keys else b"", operation.is_write, keys=keys)
     if operation.code == commands.LEASE_GRANT:
         request.lease_use = GRANT
     elif operation.code in _LEASE_USES:

@@ -48,9 +48,12 @@ class RedisClient(Client):
             if queued and name == b"exec":
                 first = max(queued, key=lambda one: one.is_write)
                 request = Request("EXEC", first.key, first.is_write, words=first.words)
+                request.keys = [key for one in queued for key in one.keys]
         elif request and self._queued is not None:
             self._queued.append(request)
             request = None
+        if request:
+            request.is_pipelined = any(self._waiting)
         self._waiting.append(request)
         return [request] if request else []
 
@@ -79,7 +82,7 @@ def _request(words: list[bytes]) -> Request | None:
         return None
     keys = words[1:2] if name == "publish" else command.keys(words)
     key = keys[0] if keys else b""
-    request = Request(name.upper(), key, is_write, words=tuple(words), lease=key)
+    request = Request(name.upper(), key, is_write, words=tuple(words), lease=key, keys=keys)
     if name == "set" and b"nx" in (options := [word.lower() for word in words[3:]]):
         request.ttl = max(map(_seconds, options, options[1:]), default=0.0)
         request.lease_use = GRANT if request.ttl else ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
 from engine.record import Record
@@ -45,6 +45,10 @@ class Request:
     is_settled: bool = False
     """True once the client has the answer or has given up."""
     is_counted: bool = False
+    keys: Sequence[bytes] = ()
+    """All its keys, of which `key` stands for the request."""
+    is_pipelined: bool = False
+    """True for a Redis command behind another one, which shares the fate of its connection."""
 
     @property
     def site(self) -> tuple[str, bytes]:

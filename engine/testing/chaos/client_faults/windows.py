@@ -86,17 +86,17 @@ class ReadOutage(Outage):
     def __init__(self, cause: str, ends_at: float, target: Request) -> None:
         super().__init__(cause, ends_at)
         self._site, self._seconds = target.site, ends_at - target.sent_at
-        self._attempts_left = WAITING_ATTEMPTS
+        self.attempts_left = WAITING_ATTEMPTS
 
     def on_requests(self, client: Client, requests: Sequence[Request], now: float) -> int:
-        if self._attempts_left:
+        if self.attempts_left:
             if all(one.site != self._site for one in requests):
                 return PASS
-            self._attempts_left, self.ends_at = self._attempts_left - 1, now + self._seconds
+            self.attempts_left, self.ends_at = self.attempts_left - 1, now + self._seconds
         return DROP if requests else PASS
 
     def on_replies(self, replies: Sequence[Reply], now: float) -> int:
-        is_spared = self._attempts_left and all(one.request.site != self._site for one in replies)
+        is_spared = self.attempts_left and all(one.request.site != self._site for one in replies)
         return PASS if is_spared else DROP
 
 
