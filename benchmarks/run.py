@@ -32,6 +32,7 @@ MODULES = {
     "counter": "store.replicated_counter",
     "log": "store.log",
     "checker": "checker.speed",
+    "crash": "checker.crash_states",
 }
 
 

@@ -1,1 +1,1 @@
-"""Benchmark of the linearizability checker, with its histories."""
+"""Benchmarks of the linearizability checker, with its histories, and of `engine crash`."""

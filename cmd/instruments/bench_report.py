@@ -6,7 +6,7 @@ import os
 from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
-from engine.errors import OutcomeUnknown, UsageError
+from engine.errors import OutcomeUnknown
 from engine.terminal import print_notice, printable, printable_lines
 from engine_cmd.flags import Parser, print_json
 
@@ -45,20 +45,11 @@ def _percent(text: str) -> float:
 def check_page_path(flags: Namespace) -> None:
     """Raise UsageError unless the page can be written. Call it before measuring."""
     from engine.bench.page import HEAD
-    from engine.web.job_report import is_replaceable
+    from engine_cmd.instruments.arguments import require_page_path
 
-    path, advice = flags.page, "name another file with --html, or give --no-html"
-    if flags.no_html:
-        return
-    folder = os.path.dirname(os.path.abspath(path))
-    if not path or path.endswith("/") or os.path.isdir(path):
-        raise UsageError(f"--html {path}: give the name of a file, such as bench.html.")
-    if not os.path.isdir(folder):
-        raise UsageError(f"--html {path}: there is no folder {folder}; make it first.")
-    if os.path.lexists(path) and not is_replaceable(path, HEAD):
-        raise UsageError(f"{path} exists and is not the page of a benchmark; {advice}.")
-    if not os.access(folder, os.W_OK | os.X_OK):
-        raise UsageError(f"The page {path} cannot be written in {folder}; {advice}.")
+    if not flags.no_html:
+        advice = "name another file with --html, or give --no-html"
+        require_page_path(flags.page, HEAD, "a benchmark", advice)
 
 
 def show_progress(text: str) -> None:

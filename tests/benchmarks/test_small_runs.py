@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from code_rules import ROOT
-from support import ci_or_full, import_or_skip, run
+from support import ci_or_full, import_or_skip, in_soak, run
 
 BENCHMARK = ROOT / "benchmarks/run.py"
 
@@ -103,3 +103,10 @@ def test_extraction_finds_the_counts_of_the_plain_text(tmp_path):
     ran = benchmark("extraction", tmp_path, "--rounds", "0", "--scale", "0.01")
     assert ran.code == 0, ran.err
     assert ran.out.count("| equal |") == 10
+
+
+@in_soak
+def test_crash_benchmark_checks_the_states_of_all_saves(tmp_path):
+    completed = benchmark("crash", tmp_path, "--rounds", "1")
+    assert completed.code == 0, completed.err
+    assert json.loads((tmp_path / "crash.json").read_text())["rounds"][0]["states"] > 100

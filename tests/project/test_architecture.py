@@ -167,7 +167,7 @@ TESTING_PARTS = {
     "crash": {"chaos"},
     "kill_tests": {"chaos", "crash"},
 }
-"""The parts of `engine.testing`, and the others that each may import. The last two are for users."""
+"""The parts of `engine.testing`, and the others that each may import."""
 
 
 def imports_between_testing_parts(files: dict[str, Source]) -> Iterator[str]:

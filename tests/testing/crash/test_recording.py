@@ -127,7 +127,7 @@ r, w = os.pipe()
 
 def work(name):
     for turn in range(100):
-        os.write(fd, b"line\\n")
+        os.write(fd, b"new\\n")
         os.write(own := os.open(name, os.O_WRONLY | os.O_CREAT), b"x" * 999)
         os.rename(name, "data/last")
         os.close(own)
@@ -150,7 +150,7 @@ for child in range(8):
 
 
 def test_threads_that_are_paused_and_killed_in_their_calls_are_recorded():
-    report = crash(python(BUSY), "! grep -Evx 'old|line' data/f", "--only=kill", "--max-states=20")
+    report = crash(python(BUSY), "! grep -Evx 'old|new' data/f", "--only=kill", "--max-states=20")
     assert causes(report) == []
     assert report["operations"] >= 8 * 20 * 4
 
