@@ -90,7 +90,7 @@ def check(data: bytes) -> None:
     text = edited(sample, data[1:]) if is_edited else data[1:]
     if model == "trace":
         with suppress(UsageError), patch.object(trace_rules, "START_ENTRIES_MAX", 1000):
-            assert run(text.split(NEXT_FILE, 2), "--trace") in (0, 1)
+            assert run(text.split(NEXT_FILE, 2), "--trace") in (0, 1, 5)
     else:
         check_history(text, model)
 
@@ -123,6 +123,10 @@ def check_history(text: bytes, name: str) -> None:
     if 0 < len(operations) <= OPERATIONS_MAX:
         code = run([text], "--timeout", "never", "--model", name)
         is_legal = all(search_orders(one, model) for one in group_by_key(operations).values())
+        if code == 5:  # undecided
+            assert is_legal
+            assert not any(one.completed and one.kind in ("read", "get") for one in operations)
+            return
         # Without a search, the store's model also finds revisions that no store can have had.
         assert code == (not is_legal) or (name, code) == ("store", 1)
 
