@@ -44,12 +44,13 @@ def new(argv: list[str]) -> int:
     )
     parser.option("--dir", "KEYS", required=True)
     flags = _parse(parser, argv)
+    from engine.storage.files import make_directories
     from engine.wire import keyring
 
     keyring.check_name(flags.name)
     folder = flags.dir
     try:
-        os.makedirs(folder, mode=0o700, exist_ok=True)
+        make_directories(folder, 0o700)
     except OSError as error:
         raise RefusedError(f"{folder} cannot be created: {error.strerror}.") from None
     keyring.check_key_folder(folder)

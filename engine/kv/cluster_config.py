@@ -45,7 +45,7 @@ from engine.errors import (
 )
 from engine.kv.socket_directory import SocketDirectory, create_socket_directory
 from engine.record import Record
-from engine.storage.files import DirectoryLock, write_atomically
+from engine.storage.files import DirectoryLock, make_directories, write_atomically
 from engine.storage.member_dir import create_member_dir, read_member_id
 from engine.waiting import Deadline
 
@@ -413,7 +413,7 @@ def lock_directory(folder: str) -> DirectoryLock:
 def create_directory(folder: str) -> None:
     """Create the folder of a cluster if it is missing. Raises UsageError."""
     try:
-        os.makedirs(folder, 0o700, exist_ok=True)
+        make_directories(folder, 0o700)
     except OSError as error:
         raise unusable_directory_error(folder, error) from None
 

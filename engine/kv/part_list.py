@@ -25,7 +25,7 @@ from contextlib import contextmanager
 from engine.bounded_input import cause, parse_json, read_limited
 from engine.errors import RefusedError, UsageError
 from engine.record import Record
-from engine.storage.files import sync_directory, write_atomically
+from engine.storage.files import make_directories, write_atomically
 
 FILE_BYTES_MAX = 1 << 24
 VERSION = 1
@@ -96,9 +96,7 @@ def edit_parts(folder: str, shards: int = 0) -> Iterator[dict[int, Part]]:
     number of shards of a new store. Raises RefusedError or UsageError."""
     path = part_list_path(folder)
     try:
-        if not os.path.isdir(os.path.dirname(path)):
-            os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-            sync_directory(folder)
+        make_directories(os.path.dirname(path), 0o700)
         lock = os.open(os.path.dirname(path), os.O_RDONLY | os.O_CLOEXEC)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX)

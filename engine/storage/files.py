@@ -46,6 +46,18 @@ def sync_directory(path: str) -> None:
         os.close(fd)
 
 
+def make_directories(path: str, mode: int = 0o777) -> None:
+    """Create a directory like `os.makedirs`, with names that survive power loss. Raises OSError."""
+    missing, parent = [], os.path.realpath(path)
+    while not os.path.lexists(parent):
+        missing.append(parent)
+        parent = os.path.dirname(parent)
+    os.makedirs(path, mode, exist_ok=True)
+    for created in missing:
+        if os.access(parent := os.path.dirname(created), os.R_OK):  # else it cannot be opened
+            sync_directory(parent)
+
+
 def _full_sync(fd: int, command: int) -> None:
     """Sync with F_FULLFSYNC, or with fsync on a file system that does not support it.
 

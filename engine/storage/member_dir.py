@@ -26,7 +26,13 @@ import os
 
 from engine.bounded_input import parse_json, read_limited
 from engine.errors import RefusedError, UsageError, unreadable_file
-from engine.storage.files import DirectoryLock, remove_tree, sync_directory, write_atomically
+from engine.storage.files import (
+    DirectoryLock,
+    make_directories,
+    remove_tree,
+    sync_directory,
+    write_atomically,
+)
 from engine.storage.filesystem import LocalDirectory
 
 ID_FILE_BYTES_MAX = 4096
@@ -126,7 +132,7 @@ def create_member_dir(path: str, member: int = 0) -> int:
     """
     path = os.path.abspath(path)
     try:
-        os.makedirs(path, 0o700, exist_ok=True)
+        make_directories(path, 0o700)
         if os.path.lexists(os.path.join(path, "member")):
             return read_member_id(path)
         names = set(os.listdir(path)) - {"lock", "log"}

@@ -32,7 +32,12 @@ from engine.runtime.server_loop import new_incarnation
 from engine.runtime.stderr_log import log_info, log_warning
 from engine.sansio import POLL_BYTES_MAX, POLL_FRAMES_MAX, SECOND, Nanos, Received, Send, peer
 from engine.storage.entries import HardState, SnapshotMarker
-from engine.storage.files import sync_directory, unlink_if_exists, write_atomically
+from engine.storage.files import (
+    make_directories,
+    sync_directory,
+    unlink_if_exists,
+    write_atomically,
+)
 from engine.storage.filesystem import Directory, LocalDirectory
 from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir, read_member_id
 from engine.storage.segments import WalConfig
@@ -105,7 +110,7 @@ def needs_first_start(config: ReplicaConfig, replica: HostReplica) -> bool:
             f"{replica.member}): if this replica replaces that one, move the old data away."
         )
     log = os.path.join(config.folder, "log")
-    os.makedirs(log, 0o700, exist_ok=True)
+    make_directories(log, 0o700)
     return os.path.exists(os.path.join(config.folder, MARKER)) or not os.listdir(log)
 
 

@@ -49,7 +49,7 @@ from engine.kv.hosts.keys import (
     update_allowed,
 )
 from engine.kv.store_parts import CONTROLLER
-from engine.storage.files import remove_tree, sync_directory, write_atomically
+from engine.storage.files import make_directories, remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
 
@@ -222,7 +222,7 @@ def _write_folder(
 ) -> None:
     keys = os.path.join(folder, KEYS)
     for path in (folder, keys):
-        os.makedirs(path, 0o700, exist_ok=True)
+        make_directories(path, 0o700)
     files = {keyring.ALLOWED: allowed.encode()}
     for name, (public, secret) in pairs.items():
         files[name + keyring.PUBLIC] = keyring.format_key("public", name, public)

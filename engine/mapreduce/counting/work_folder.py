@@ -21,6 +21,7 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory, make_temp
 from engine.static_typing import Self
 from engine.storage.files import (
     DirectoryLock,
+    make_directories,
     remove_tree,
     sync_directory,
     unlink_if_exists,
@@ -73,7 +74,7 @@ class WorkFolder:
         if self._result is None:
             return make_temporary_output(self._scratch)
         parent, name = os.path.split(self._result)
-        os.makedirs(parent, exist_ok=True)
+        make_directories(parent)
         return os.path.join(parent, f".{name}.engine-count")
 
     def _acquire(self) -> DirectoryLock:

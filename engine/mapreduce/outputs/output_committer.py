@@ -32,6 +32,7 @@ from engine.static_typing import TYPE_CHECKING, Any, BinaryIO, Callable, Contain
 from engine.storage.concurrent_sync import sync_together
 from engine.storage.files import (
     DirectoryLock,
+    make_directories,
     remove_tree,
     sync_directory,
     unlink_if_exists,
@@ -141,7 +142,8 @@ class OutputDirectory:
 
     def _create(self) -> None:
         self.created = not os.path.isdir(self.path)
-        _make_directory(os.path.dirname(self.path))
+        if not os.path.lexists(parent := os.path.dirname(self.path)):
+            make_directories(parent)
         os.makedirs(self.path, exist_ok=True)
         try:
             os.mkdir(self.job_path, 0o700)
@@ -384,14 +386,6 @@ def make_temporary_output(scratch: str | None) -> str:
 
     parent = scratch if scratch and os.path.isdir(scratch) else None
     return mkdtemp(prefix=RESULT_PREFIX, dir=parent)
-
-
-def _make_directory(path: str) -> None:
-    """Create a directory and its parents, durably, unless they exist."""
-    if not os.path.lexists(path):
-        _make_directory(os.path.dirname(path))
-        os.makedirs(path, exist_ok=True)
-        sync_together(_readable_parent(path))
 
 
 def _readable_parent(path: str) -> list[str]:

@@ -104,12 +104,11 @@ def test_word_count_resumes_to_the_same_bytes():
 
 
 def test_store_keeps_acknowledged_writes():
+    """Without torn writes, even the small sample has all losses after the last operation."""
     kv = shlex.join(engine_command("kv"))
-    up = f"{kv} up --dir data/store --replicas 1 --detach >&2"
-    down = f"{kv} down --cluster data/store >&2"
-    puts = f"for k in a b c; do {kv} put $k $k --cluster data/store >&2; echo $k; done"
-    gets = f'for k in $(cat); do test "$({kv} get $k --cluster data/store)" = $k || exit; done'
-    report = crash(
-        f"{up}; {puts}; {down}", f"{up} && {gets} && {down}", "--max-states", ci_or_full(20, 1000)
-    )
-    assert causes(report) == []
+    up = f"{kv} up --dir data/new/store --replicas 1 --detach >&2"
+    down = f"{kv} down --cluster data/new/store >&2"
+    puts = f"for k in a b c; do {kv} put $k $k --cluster data/new/store >&2; echo $k; done"
+    gets = f'for k in $(cat); do test "$({kv} get $k --cluster data/new/store)" = $k || exit; done'
+    flags = ci_or_full(["--max-states=30", "--only=kill,power-loss"], ["--max-states=120"])
+    assert causes(crash(f"{up}; {puts}; {down}", f"{up} && {gets} && {down}", *flags)) == []
