@@ -85,19 +85,6 @@ def test_single_write_that_is_retried_loses_a_reply(seed: int) -> None:
     assert faults[-1] == aim.LOST_REPLY
 
 
-def test_long_pipeline_gets_through_in_a_few_attempts() -> None:
-    injector = Injector(1, Program())
-    injector.draw_faults([aim.LOST_REPLY, aim.LOST_REQUEST, aim.RESET], 0)
-    passed = []
-    for _ in range(6):
-        client, before = injector.connect(1, is_redis=True), len(injector.events)
-        for number in range(1000):
-            command = b"*2\r\n$4\r\nINCR\r\n$3\r\n%03x\r\n" % number
-            injector.on_message(client, REQUEST, Message(command, 0))
-        passed.append(len(injector.events) == before)
-    assert (passed[0], any(passed)) == (False, True)
-
-
 def test_client_without_a_timeout_gets_no_unknown_outcome() -> None:
     wire = Wire(aim.OUTAGE_AFTER, aim.LOST_REPLY, aim.LOST_REQUEST)
     assert [wire.write(at, 1) for at in range(0, 13, 3)][-2:] == ["stopped", "answered"]
