@@ -41,7 +41,7 @@ class JobRun(Record):
     digests: dict[str, str]
     """SHA-256 of each output file, by its name."""
     has_result: bool
-    """Whether it has a row of output or a counter."""
+    """True if the run has a row of output or a counter."""
 
 
 class JobRuns(Record):

@@ -177,7 +177,7 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
 
 
 def test_installed_crash_test_needs_no_root(built: Built) -> None:
-    """All is in a folder that another user can read, which those of the tests are not."""
+    """The wheel is unpacked outside of pytest's folders, which another user cannot read."""
     python = os.path.realpath(sys.executable)
     with tempfile.TemporaryDirectory(dir="/tmp") as folder, zipfile.ZipFile(built.wheel) as wheel:
         wheel.extractall(home := Path(folder))

@@ -69,7 +69,7 @@ class CheckOutcome(Record):
     """The result of a check, or of another run of the program, in one state."""
 
     exit_code: int | None
-    """None after the timeout."""
+    """The exit code is None after a timeout."""
     output: str
     seconds: float
     difference: str = ""

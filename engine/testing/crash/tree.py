@@ -32,7 +32,7 @@ State = dict[str, tuple[int, Attributes, bytes]]
 
 
 class Undecided(OutcomeUnknown):
-    """There can be no verdict. The message is the reason, as a clause that follows a colon."""
+    """Error that prevents a verdict. Its message is the reason, as a clause after a colon."""
 
 
 class Source(Record):

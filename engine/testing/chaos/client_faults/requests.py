@@ -46,7 +46,7 @@ class Request:
     """True once the client has the answer or has given up."""
     is_counted: bool = False
     keys: Sequence[bytes] = ()
-    """All its keys, of which `key` stands for the request."""
+    """Keys that the request names; `key` is the one that reports show."""
     is_pipelined: bool = False
     """True for a Redis command behind another one, which shares the fate of its connection."""
 

@@ -79,7 +79,7 @@ class ServerRun:
         self.violations: list[WrongKey] = []
         self.log_end: list[str] = []
         self._has_answered = False
-        """Whether the server has answered since its last start."""
+        """True if the server has answered since its last start."""
 
     def run(self) -> None:
         """Set the verdict. Raises UsageError if the server does not work even without faults."""

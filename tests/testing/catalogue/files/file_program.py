@@ -1,4 +1,4 @@
-"""What the programs share. `PROGRAM STEP VERSION` calls the function STEP in the folder `data`:
+"""Helpers of the programs. `PROGRAM STEP VERSION` calls the function STEP in the folder `data`:
 `prepare`, `run` or `check`, of the version `faulty` or `corrected`."""
 
 import os
