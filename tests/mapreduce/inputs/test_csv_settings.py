@@ -246,6 +246,8 @@ def test_other_evident_headers(text, row):
         ("#,tags\na;b,x\nc;1,y\n", {"#": "a;b", "tags": "x"}),
         ("# x,y\n1,2\n", {"# x": "1", "y": "2"}),
         ("#id,name\nx,Ada\n1,Bob\n", {"#id": "x", "name": "Ada"}),
+        ("#id,name\n1,Ada\n#2,Bob\n", {"#id": "1", "name": "Ada"}),
+        ("% done,name\n1,Ada\n" * 2, {"% done": "1", "name": "Ada"}),
         ("name,unit\nsize,m\n1,2\n", {"name": "size", "unit": "m"}),
         ("a,b,\n1,2,x\n3,4,y\n", {"a": "1", "b": "2", "column_3": "x"}),
         ('text\n"a\n\nb, c\nd, e"\n', {"text": "a\n\nb, c\nd, e"}),
@@ -299,6 +301,7 @@ def test_message_names_the_setting(text, message):
         ("Account,1234,\n,,\nday,to,sum\n2026-01-02,Ada,1\n", "--csv-skip-lines 2 "),
         ("Sales, May 2026\n\nname,sum\na,1\n", "--csv-skip-lines 2 "),
         ("1,20.5\n2,20.6\n", "only numbers; if it is a row, name the columns with --csv-columns"),
+        ("# export\nx;y\n1;2 # or 3;4\n5;6\n", "--csv-comment '#' "),
         ("Name, first;Sum, EUR\nA, B;1,5\n", "semicolons fit too"),
     ],
 )
@@ -329,6 +332,24 @@ def test_header_below_comments_may_have_no_rows():
 )
 def test_table_that_only_resembles_one_with_a_title_keeps_its_rows(text):
     assert read(text)[0] == read(text, skip_lines=0)[0]
+
+
+@pytest.mark.parametrize("mark", ["#", "//", " #", "%", "--"])
+def test_comments_around_the_header_get_the_advice_that_reads_the_file(mark):
+    random = Random(mark)
+    texts = [" note", "note", " Monday, 3 May", " 20;7", ' a "quote', "", " a|b|c"]
+    for _ in range(12):
+        table = random.choice([TABLE, "name,city\nAda,Oslo\nBob,Lima\n", "amount\n1\n2\n"])
+        table, text = table.replace(",", random.choice(",;\t")), ""
+        for line in table.splitlines(keepends=True):
+            text += "".join(f"{mark}{one}\n" for one in random.sample(texts, random.randint(1, 3)))
+            text += line
+        try:
+            message = read(text)[1]
+        except JobFailed as error:
+            message = str(error)
+        assert f"--csv-comment '{mark}' " in message, text
+    assert read(text, comment=mark) == read(table)
 
 
 def test_comment_that_is_read_as_a_row_gets_a_warning():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import re
 
-from engine.mapreduce.inputs.records.csv_detection import COMMENT_MARKS
+from engine.mapreduce.inputs.records.csv_detection import comment_mark
 from engine.mapreduce.inputs.records.csv_settings import NO_QUOTE, setting_advice
 from engine.mapreduce.inputs.records.csv_syntax import Dialect
 
@@ -29,9 +29,8 @@ def explain_row(error: Exception, text: str, dialect: Dialect) -> str:
 
 def _suggest_setting(text: str, dialect: Dialect, has_wrong_quotes: bool) -> str:
     delimiter, quote = dialect.delimiter, dialect.quote
-    for mark in COMMENT_MARKS:
-        if text.startswith(mark) and not dialect.comment:
-            return f"if such lines are comments, use {setting_advice('comment', mark)}"
+    if (comment := comment_mark(text)) and not dialect.comment:
+        return f"if such lines are comments, use {setting_advice('comment', comment)}"
     escaped = [f"\\{mark}" for mark in (quote, delimiter) if mark and f"\\{mark}" in text]
     if escaped and not dialect.escape:
         return f"if {escaped[0]} is an escape, use " + setting_advice("escape", "\\")

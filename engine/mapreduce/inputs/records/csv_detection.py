@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from itertools import islice
+from itertools import filterfalse, islice
 
 from engine.mapreduce.inputs.records.csv_syntax import (
     BETWEEN_RECORDS,
@@ -16,10 +16,10 @@ from engine.record import Record
 DELIMITERS = "\t;,|"
 """Delimiters that are detected. Among equally good ones the first wins, since a file of semicolons
 may have decimal commas."""
-COMMENT_MARKS = ("#", "//")
-"""Beginnings of the lines above a header that are taken for comments."""
 _SAMPLE_ROWS = 20
 _TITLE_LINES_MAX = 30
+_comment = re.compile(" *(?:#|//)")
+"""Matches the beginning of the lines above a header that are taken for comments."""
 _number = re.compile(r"[-+(]?[$€£]?\.?\d[\d.,:/ +TZe-]*[%)]?")
 """Matches amounts, dates and times, which are rarely the names of columns."""
 
@@ -89,7 +89,12 @@ class LowerTable(Record):
 
 def is_comment(line: str) -> bool:
     """Return whether a line looks like a comment; a spreadsheet may have put it into quotes."""
-    return line.removeprefix('"').startswith(COMMENT_MARKS)
+    return bool(comment_mark(line.removeprefix('"')))
+
+
+def comment_mark(line: str) -> str:
+    """Return the mark of comments with which a line begins, with the spaces before it, or ""."""
+    return found[0] if (found := _comment.match(line)) else ""
 
 
 def find_table(sample: str, candidates: list[Dialect], rows: list[list[str]]) -> LowerTable | None:
@@ -140,13 +145,30 @@ def _ends_in_quotes(text: str, dialect: Dialect) -> bool:
     return bool(state_after(f"{text}\n".encode(), dialect, BETWEEN_RECORDS))
 
 
+def _table_at(
+    lines: list[str], number: int, candidates: list[Dialect]
+) -> tuple[str, Dialect, list[list[str]]]:
+    """Return the text, the dialect and the first rows of a table whose header is line `number`.
+
+    Comments are left out. A line such as `#1,Ada` is a row if it fits the header.
+    """
+    lines = lines[number:]
+    dialect = choose_dialect("\n".join(filterfalse(comment_mark, lines)), candidates, "")
+    width = len(_cells(lines[0], dialect))
+
+    def is_row(line: str) -> bool:
+        mark = comment_mark(line)
+        return not mark or (not line.startswith(f"{mark} ") and len(_cells(line, dialect)) == width)
+
+    text = "\n".join(filter(is_row, lines))
+    return text, dialect, _filled(sample_rows(text, dialect))
+
+
 def _below_comments(
     lines: list[str], used: list[int], number: int, candidates: list[Dialect]
 ) -> LowerTable | None:
     """Return the table whose header is line `number`, which follows comments, or the last one."""
-    text = "\n".join(lines[number:])
-    dialect = choose_dialect(text, candidates, "")
-    rows = _filled(sample_rows(text, dialect))
+    text, dialect, rows = _table_at(lines, number, candidates)
     above = [one for one in used if one < number]
     if not rows or not above or (len(rows) > 1 and not _is_table(rows)):
         return None
@@ -173,9 +195,7 @@ def _below_titles(
         return None
     if not (candidates := [one for one in candidates if one.delimiter in lines[number]]):
         return None
-    text = "\n".join(lines[number:])
-    dialect = choose_dialect(text, candidates, "")
-    rows = _filled(sample_rows(text, dialect))
+    _, dialect, rows = _table_at(lines, number, candidates)
     above = [_cells(lines[one], dialect) for one in others if one < number]
     if not rows or not _is_table(rows) or _count(rows[0]) <= max([1, *map(_count, above)]):
         return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
+from itertools import dropwhile
 from typing import IO, Any
 
 from engine.errors import JobFailed
@@ -12,6 +13,7 @@ from engine.mapreduce.inputs.records.csv_advice import explain_row
 from engine.mapreduce.inputs.records.csv_detection import (
     DELIMITERS,
     choose_dialect,
+    comment_mark,
     filled_width,
     find_table,
     is_comment,
@@ -37,6 +39,7 @@ _COMMENT_BYTES_MAX = 1 << 20
 """Comments above a header that the sample may have beyond its size."""
 _marks = re.compile(rb"(?:\xef\xbb\xbf)*")
 _separator_line = re.compile(rb'"?sep=([^"\r\n])"?\1*\r?\n', re.IGNORECASE)
+_possible_comment = re.compile(r"( *(?:#|//|--|%))\1*( ?)")
 _job_output = re.compile(r"mr-out-\d+\.csv(\.\w+)?$")
 
 
@@ -56,8 +59,8 @@ class Layout(Record):
     """A job has written the file, so empty rows and rows that equal the header are records."""
     may_lack_quoting: bool = False
     """Neither a setting nor the first rows show that quotes are more than plain text."""
-    has_comments: bool = False
-    """Comments were detected above the header, so there may be more below it."""
+    comment_mark: str = ""
+    """Beginning of the comments that were detected above the header; more may be below it."""
     malformed_header: bytes = b""
     remark: str = ""
     """Warning about a doubtful header or delimiter, or ""."""
@@ -83,7 +86,7 @@ class _LayoutReader:
             settings = CsvSettings(quote='"', skip_lines=0)
         self.settings = settings
         self.start = self.lines_above = 0
-        self.remark, self.has_comments = "", False
+        self.remark = self.comment_mark = ""
         declared = self._skip_preamble()
         quote = "" if settings.quote == NO_QUOTE else settings.quote or '"'
         free = [mark for mark in declared + DELIMITERS if mark not in (quote, settings.escape)]
@@ -116,7 +119,7 @@ class _LayoutReader:
                 self.remark = self._doubt(header, dialect, sample) or self.remark
         names = _column_names(header if self.verbatim else [name.strip() for name in header])
         required, end = filled_width(header) or len(header), self.start + len(data)
-        doubts = (may_lack_quoting, self.has_comments, b"" if is_utf8(data) else data, self.remark)
+        doubts = (may_lack_quoting, self.comment_mark, b"" if is_utf8(data) else data, self.remark)
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
     def _skip_preamble(self) -> str:
@@ -147,7 +150,7 @@ class _LayoutReader:
         self.file.seek(self.start)
         while self.file.tell() - self.start < _COMMENT_BYTES_MAX:
             position = self.file.tell()
-            if not read_line(self.path, self.file).startswith(b"#"):
+            if not read_line(self.path, self.file).startswith((b"#", b"//")):
                 break
         self.file.seek(self.start)
         data = self.file.read(position - self.start + SAMPLE_BYTES)
@@ -161,14 +164,15 @@ class _LayoutReader:
         """
         rows = sample_rows(sample, dialect)
         table = find_table(sample, self.candidates, rows)
-        if not table and not (rows and filled_width(rows[0]) == 1):
+        comment = _mark_of_first_line(sample, rows)
+        if not table and not comment and not (rows and filled_width(rows[0]) == 1):
             return dialect, sample
         first = repr(sample.partition("\n")[0].rstrip())[:100]
         advice = setting_advice("skip_lines", self.lines_above + table.line if table else "N")
         if table and table.is_certain and not _may_be_one_column(rows):
             *above, header = sample.split("\n")[: table.line + 1]
             mark = table.dialect.delimiter
-            self.has_comments = any(line.startswith("#") for line in above)
+            self.comment_mark = next(filter(None, map(comment_mark, reversed(above))), "")
             are_comments = all(map(is_comment, filter(str.strip, above)))
             if not are_comments or above[0].count(mark) == header.count(mark):
                 self.remark = (
@@ -179,6 +183,8 @@ class _LayoutReader:
             self.file.seek(self.start)
             self.start += sum(len(read_line(self.path, self.file)) for _ in above)
             return table.dialect, self._read_sample()
+        if comment:
+            advice = setting_advice("comment", comment)
         if filled_width(rows[0]) == 1:
             is_padded = len(rows[0]) > 2 and any(all(row[1:3]) for row in rows if len(row) > 2)
             if is_padded or (table and len(rows[0]) == 1 and _are_most_wider(rows)):
@@ -187,7 +193,7 @@ class _LayoutReader:
                     f"header of the rows below; leave out the lines above the header with "
                     f"{advice}, or read one column with --csv-delimiter tab."
                 )
-        if table:
+        if table or comment:
             self.remark = (
                 f"{first} was taken for the header; if it is a title or a comment, use {advice}, "
                 "and otherwise --csv-skip-lines 0"
@@ -229,6 +235,21 @@ class _LayoutReader:
                 "if it is a row, name the columns with --csv-columns (in a job: csv_columns)"
             )
         return ""
+
+
+def _mark_of_first_line(sample: str, rows: list[list[str]]) -> str:
+    """Return the mark of a first line that seems to be a comment, unlike `#id,name`; or ""."""
+    if not (found := _possible_comment.match(sample)):
+        return ""
+    first, *lines = filter(str.strip, sample.split("\n"))
+    mark, is_spaced, is_narrow = found[1], bool(found[2]), len(rows[0]) == 1
+    below = list(dropwhile(lambda line: line.startswith(mark), lines))
+    if any(line.startswith(mark) and (is_narrow or line != first) for line in below):
+        return mark if is_spaced or is_narrow else ""
+    has_columns = any(one in line for line in below[:1] for one in DELIMITERS)
+    # Such a line may be the header, which the setting would leave out too.
+    has_unspaced = any(line.startswith(mark) and not line.startswith(found[0]) for line in lines)
+    return mark if is_spaced and is_narrow and has_columns and not has_unspaced else ""
 
 
 def _may_be_one_column(rows: list[list[str]]) -> bool:

@@ -163,12 +163,14 @@ class CsvReader(FieldReader):
 
             header = block._replace(data=layout.malformed_header)
             note(describe_malformed(header, self.reading.encoding))
-        if layout.has_comments and b"#" in data and (position := (b"\n" + data).find(b"\n#")) >= 0:
+        mark = (comment := layout.comment_mark).encode()
+        if mark and mark in data and (position := (b"\n" + data).find(b"\n" + mark)) >= 0:
             detail = (
-                f"the line at {self.place(block, position)} begins with # like the comments above "
-                f"the header, but was read as data; to leave it out, use "
+                f"the line at {self.place(block, position)} begins with {comment} like the "
+                "comments above the header, but was read as data; to leave it out, use "
+                f"{setting_advice('comment', comment)}"
             )
-            note(InputNote(CSV_COMMENT, path, 1, detail=detail + setting_advice("comment", "#")))
+            note(InputNote(CSV_COMMENT, path, 1, detail=detail))
 
     def _note_merged_rows(self, block: Block, rows: int) -> None:
         """Add a note if a stray quote may have merged some of the lines of a block."""
