@@ -28,6 +28,7 @@ from __future__ import annotations
 import sys
 
 from engine.mapreduce.job import Job, Loop, Pipeline
+from engine.mapreduce.job import hook as hook
 from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ __all__ = [
     "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
     "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
 ]  # fmt: skip
-"""`count` is public too, but `import *` must not replace a program's own function of that name."""
+"""`count` and `hook` are public too, but `import *` must not replace a program's own functions."""
 
 _MODULES = {
     "JoinJob": ".join",

@@ -11,7 +11,21 @@ from __future__ import annotations
 import os
 import sys
 
-from engine.static_typing import Any, Callable, ClassVar, Iterable, Iterator, Mapping, Sequence
+from engine.static_typing import (
+    TYPE_CHECKING,
+    Any,
+    Callable,
+    ClassVar,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+
+if TYPE_CHECKING:
+    from typing import TypeVar
+
+    Method = TypeVar("Method")
 
 Pair = tuple[Any, Any]
 MapFunction = Callable[[str, Any], Iterable[Pair]]
@@ -30,6 +44,7 @@ BATCH_TYPES = {
     "date": "date32", "datetime": "timestamp[us]",
 }  # fmt: skip
 """The names of Python's types in `Job.batch_columns`, and those of Arrow's."""
+HOOKS = ("setup", "start_split", "end_split", "teardown")
 
 
 class _InputAttribute:
@@ -213,6 +228,17 @@ class Aggregation:
     """Base class of what can stand for `combine` and `reduce`: `engine.mapreduce.aggregations`."""
 
 
+def hook(method: Method) -> Method:
+    """Mark `setup`, `start_split`, `end_split` or `teardown` of a job, so that workers call it.
+
+    A worker calls `setup` before its first task and `teardown` after its last. The other two
+    surround the records of a split, and `end_split` may yield what `map` does. None takes
+    arguments. A method that overrides a marked one needs no mark.
+    """
+    vars(getattr(method, "__func__", method))["_engine_hook"] = True
+    return method
+
+
 def _earlier_steps(job: Job) -> Any:
     if job._engine_earlier is None:
         raise ValueError("counters_of and result_of need a Pipeline with this job as a step")
@@ -233,6 +259,24 @@ def has_method(job: Job | type[Job], name: str) -> bool:
     """Return whether a job has replaced a method of `Job`."""
     found = getattr(job, name)
     return found is not None and getattr(found, "__func__", found) is not getattr(Job, name)
+
+
+def is_marked(member: object) -> bool:
+    """Return whether a member of a class has the mark of `hook`."""
+    function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
+    return callable(function) and "_engine_hook" in getattr(function, "__dict__", ())
+
+
+def hooks_of(cls: type[Job]) -> list[str]:
+    """Return the names of a job's hooks. A subclass removes one by setting it to None."""
+    names = (name for name in HOOKS if getattr(cls, name, None) is not None)
+    return [name for name in names if any(is_marked(vars(base).get(name)) for base in cls.__mro__)]
+
+
+def depends_on_splits(job: Job) -> bool:
+    """Return whether the output of a job may depend on where its input is cut."""
+    has_split_hooks = not {"start_split", "end_split"}.isdisjoint(hooks_of(type(job)))
+    return has_split_hooks or is_map_only(job) or takes_batches(job)
 
 
 def is_join(cls: type[Job]) -> bool:

@@ -145,6 +145,12 @@ def _type_name(key: Any) -> str:
 # --- interface for the engine --------------------------------------------------------------------
 
 
+def with_side(job: JoinJob, pairs: Iterable[Pair]) -> Iterable[Pair]:
+    """Return further pairs of the current document as `map` would have yielded them."""
+    is_left = _side_of(job, job.input_path)[0]
+    return ((key, (is_left, value)) for key, value in pairs)
+
+
 def set_sides(job: Job, text: str) -> None:
     """Give a join the `Sides` that the planner has found, as JSON."""
     sides = Sides(*json.loads(text))

@@ -3,7 +3,7 @@
 A worker sends `Join` and gets one `JobConfig`. From then on it receives `Map`, `Decode`, `Commit`,
 `Reduce` and `Stop`, and sends `Scanned`, `Decoded`, `Committed`, `Reduced` and `Failed`. A worker
 that runs user code does not respond to messages. Its progress page shows its position, and it is
-killed to cancel its task.
+killed to cancel its task. Only a job with the hook `teardown` uses `TearDown` and `TornDown`.
 
 *Reading and committing are separate.* A split is the unit of reading. A worker adds splits to one
 table (one `Scanned` each) and commits them as one run (`Committed` has all attempts since the last
@@ -150,7 +150,18 @@ class Failed(Record):
     """A traceback, or ""."""
 
 
-Report = Scanned | Decoded | Committed | Reduced | Failed
+TEARDOWN = "teardown"
+"""Reason of the `Failed` that answers a `TearDown`."""
+
+
+@register_message(22)
+class TornDown(Record):
+    """The job's `teardown` has returned, or was not due because `setup` had failed."""
+
+    last_attempt: int
+
+
+Report = Scanned | Decoded | Committed | Reduced | Failed | TornDown
 
 
 # --- to a worker ---------------------------------------------------------------------------------
@@ -301,7 +312,15 @@ class Stop(Record):
     outcome: str
 
 
-Task = Map | Decode | Commit | Reduce
+@register_message(38)
+class TearDown(Record):
+    """Call the job's `teardown`. If a lost output brings another task, `setup` runs again."""
+
+    last_attempt: int
+    """The last attempt that was sent before; the answer repeats it."""
+
+
+Task = Map | Decode | Commit | Reduce | TearDown
 ToWorker = JobConfig | Task | Stop
 
 

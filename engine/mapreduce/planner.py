@@ -27,7 +27,13 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
 from engine.mapreduce.inputs.listing import check_outside_output, find_inputs, selection_for
 from engine.mapreduce.inputs.splits import Cutter, Splits
-from engine.mapreduce.job import is_join, is_map_only, shipped_paths, split_bytes_of, takes_batches
+from engine.mapreduce.job import (
+    depends_on_splits,
+    is_join,
+    is_map_only,
+    shipped_paths,
+    split_bytes_of,
+)
 from engine.mapreduce.loading.job_loader import (
     JOB_PREFIX,
     absolute_job_name,
@@ -192,7 +198,7 @@ def make_plan(
                 options = (("words", "letters"), *options)  # the only rule at that time
     job = _create_checked_job(cls, app, options, request)
     planned_workers = workers
-    if is_map_only(job) or takes_batches(job):  # the output depends on their splits
+    if depends_on_splits(job):
         planned_workers = max(FIXED_WORKERS, request.reducers)
     extra = dict(_job_fingerprint(job, request, seeded, state))
     extra["queries"] = _checksum(ascii(inputs.queries).encode())

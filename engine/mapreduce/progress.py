@@ -39,9 +39,22 @@ KEY = 11
 PAGE_WORDS = 16
 
 IDLE, READING, MAPPING, COMMITTING, REDUCING, COMBINING, PARTITIONING = range(7)
+SETTING_UP, STARTING_SPLIT, ENDING_SPLIT, TEARING_DOWN = range(7, 11)
 
 TIMED_METHODS = {COMBINING: "combine", PARTITIONING: "partition"}
 """Phases that are one call of a method of the job; they are shown only with `JobConfig.timed`."""
+TIMED_HOOKS = {STARTING_SPLIT: "start_split", ENDING_SPLIT: "end_split"}
+HOOK_PHASES = {SETTING_UP: "setup", **TIMED_HOOKS, TEARING_DOWN: "teardown"}
+
+
+def shows_record(page: Sequence[int]) -> bool:
+    """Return whether a page shows a record or a key in the job's own code."""
+    return page[PHASE] in (MAPPING, REDUCING) and page[RECORD] > 0
+
+
+def is_timed(page: Sequence[int]) -> bool:
+    """Return whether `--record-timeout` applies to the call that a page shows."""
+    return shows_record(page) or page[PHASE] in TIMED_METHODS or page[PHASE] in TIMED_HOOKS
 
 
 def show_member(page: memoryview, name: str) -> None:

@@ -13,7 +13,7 @@ from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, skip_warnings
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
-from engine.mapreduce.job import has_method, is_join, is_map_only
+from engine.mapreduce.job import has_method, hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
@@ -328,6 +328,7 @@ def _run_scheduler(environment: JobEnvironment, workers: int, lease: int) -> Job
         skip_bad=request.skip_bad,
         streams=plan.streams,
         check_inputs=check_inputs,
+        has_teardown="teardown" in hooks_of(type(plan.job)),
     )
     scheduler = Scheduler(plan.recovered, scheduler_config)
     return run_to_end(scheduler, environment)

@@ -49,7 +49,8 @@ class InlineEnvironment(JobEnvironment):
             try:
                 self._task_runner.run_task(message)
             except AttemptFailed as error:
-                self.user_error = error.__cause__
+                if error.reason != "run":  # the job fails with the first of the other errors
+                    self.user_error = self.user_error or error.__cause__
                 self._task_runner.report_failure(message, error)
 
     def _drop_worker(self) -> None:

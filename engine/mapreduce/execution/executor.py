@@ -21,6 +21,7 @@ from time import monotonic_ns
 from engine.errors import JobFailed
 from engine.mapreduce import progress
 from engine.mapreduce.execution.attempt_failed import AttemptFailed as AttemptFailed
+from engine.mapreduce.execution.debuggers import DebuggerStarted, explain_debugger
 from engine.mapreduce.execution.input_report import InputReport
 from engine.mapreduce.execution.shuffle_reader import DamagedRun, ShuffleReader
 from engine.mapreduce.inputs import chunk_files
@@ -95,10 +96,17 @@ class Executor:
         self._last_task = -2
         self._first_task = 0
 
+    def set_up(self) -> None:
+        """Call the job's `setup` unless that was done, as each task does. Raises AttemptFailed."""
+
+    def tear_down(self) -> None:
+        """Call the job's `teardown` if it is due. Raises AttemptFailed."""
+
     # --- map ---
 
     def scan(self, task: Map) -> Scanned:
         """Add a split to the table. Raises AttemptFailed if it cannot be read or mapped."""
+        self.set_up()
         started_at = monotonic_ns()
         self._update_progress(task.attempt, _reading_phase(task), task.task)
         with self._wrap_errors(task.path):
@@ -209,6 +217,7 @@ class Executor:
 
     def reduce(self, task: Reduce) -> Reduced:
         """Merge a partition of all runs into a new file. Raises AttemptFailed for damaged runs."""
+        self.set_up()
         self._update_progress(task.attempt, progress.REDUCING, task.partition)
         name = f"part-{task.partition}-{task.attempt}-{os.getpid()}"
         path = os.path.join(self.config.parts_path, name)
@@ -321,6 +330,8 @@ class Executor:
         """Convert errors of files, memory and runs to AttemptFailed; others pass through."""
         try:
             yield
+        except DebuggerStarted as error:
+            raise AttemptFailed("user", explain_debugger(error)) from error
         except DamagedRun as error:
             raise AttemptFailed("run", str(error), error.number) from error
         except JobFailed as error:

@@ -11,6 +11,7 @@ from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop, merge_to_se
 from engine.mapreduce import progress
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, MergedPart, Segments
 from engine.mapreduce.execution.field_text import field_values
+from engine.mapreduce.execution.hook_runner import HookRunner
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
 from engine.mapreduce.execution.partition_reducer import PartitionReducer
 from engine.mapreduce.inputs.blocks import Block
@@ -60,7 +61,26 @@ class PythonExecutor(Executor):
         self._first_record = self._next_record = 0
         """Numbers in their split of the first record of this block, and of the next one."""
         self._aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
+        self._hooks = HookRunner(job, page)
+        self._split_document: tuple[int, str] | None = None
+        """Number of the file and path of the document for which `start_split` was called."""
         self._clear_table()
+
+    def set_up(self) -> None:
+        """Call the job's `setup`; see `Executor.set_up`."""
+        with self._exit_forked_copies():
+            self._hooks.set_up()
+
+    def tear_down(self) -> None:
+        """Call the job's `teardown`; see `Executor.tear_down`."""
+        with self._exit_forked_copies():
+            self._hooks.tear_down()
+
+    def abandon(self) -> None:
+        """Drop all uncommitted splits, and what the job has collected of the current one."""
+        self._split_document = None
+        self._hooks.abandon_split()
+        super().abandon()
 
     def _clear_table(self) -> None:
         config = self.config
@@ -83,7 +103,33 @@ class PythonExecutor(Executor):
 
     def _read_split(self, task: Map) -> Scanned:
         self._next_record = 0
-        return super()._read_split(task)
+        report = super()._read_split(task)
+        self._end_split()
+        return report
+
+    def _start_split(self, block: Block) -> None:
+        """Call the hooks between two documents: to a job, a split never has records of several."""
+        document = self._input.file_number, block.document.path
+        if document != self._split_document:
+            self._end_split()
+            self._split_document = document
+            bind_input(self.job, *block.document[:3])
+            self._hooks.start_split(block.document.path)
+
+    def _end_split(self) -> None:
+        if self._split_document is None:
+            return
+        self._split_document = None
+        once, done = [None], 0
+        while not done:
+            with self._hooks.running("end_split"):
+                done = self._loop.feed(lambda *_: self._final_pairs(), "", once)
+            if self._loop.full:
+                self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
+                self._make_room()
+
+    def _final_pairs(self) -> Iterable[Pair]:
+        return self._hooks.final_pairs()
 
     def _read_block(self, task: Map, block: Block) -> None:
         reader = self.documents.reader(block.document.format)
@@ -102,6 +148,9 @@ class PythonExecutor(Executor):
 
     def _begin_block(self, task: Map, block: Block, records: int, memory: int) -> None:
         """Number the records of a block, leave memory to them, and show their document."""
+        # How many empty splits follow the end of a stream depends on the timing.
+        if records and self._hooks.has_split_hooks:
+            self._start_split(block)
         self._first_record = max(self._next_record, self._input.file_number * RECORDS_PER_FILE)
         self._next_record = self._first_record + records
         self._table.reserve(memory)
@@ -178,7 +227,6 @@ class PythonExecutor(Executor):
             return False
         self._combine(combine)
         return True
-        self._first_task = self.page[progress.TASK]
 
     def _combine(self, function: Callable[[Any, list[Any]], Iterable[Any]]) -> None:
         try:

@@ -11,13 +11,20 @@ from collections.abc import Callable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.mapreduce import messages, progress
 from engine.mapreduce.apps.text_job import TextJob
+from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
-from engine.mapreduce.job import Job, is_map_only, takes_batches
+from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
     1 << phase
-    for phase in (progress.MAPPING, progress.COMMITTING, progress.REDUCING, *progress.TIMED_METHODS)
+    for phase in (
+        progress.MAPPING,
+        progress.COMMITTING,
+        progress.REDUCING,
+        *progress.TIMED_METHODS,
+        *progress.HOOK_PHASES,
+    )
 )
 """Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
 is not among them, since it updates the page itself; if it does not, the disk hangs."""
@@ -31,8 +38,9 @@ class TaskRunner:
 
     def run(self, receive: Callable[[], object]) -> None:
         """Run tasks until `Stop` arrives."""
-        while not isinstance(task := receive(), messages.Stop):
-            self.handle(task)
+        with debuggers_refused():
+            while not isinstance(task := receive(), messages.Stop):
+                self.handle(task)
 
     def handle(self, task: object) -> None:
         """Run one task and report its result or its error."""
@@ -66,6 +74,9 @@ class TaskRunner:
             self._commit()
         elif isinstance(task, messages.Reduce):
             self.send(executor.reduce(task))
+        elif isinstance(task, messages.TearDown):
+            executor.tear_down()
+            self.send(messages.TornDown(task.last_attempt))
         else:
             raise ConnectionFailed(f"The coordinator sent {type(task).__name__}: other version?")
 
@@ -129,7 +140,7 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         from engine.mapreduce.execution.ordered_executor import OrderedExecutor
 
         return OrderedExecutor(config, job, page)
-    if isinstance(job, TextJob):
+    if isinstance(job, TextJob) and not hooks_of(type(job)):
         from engine.mapreduce.execution.text_executors import make_text_executor
 
         return make_text_executor(config, job, page)

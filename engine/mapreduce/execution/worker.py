@@ -11,9 +11,10 @@ import gc
 import os
 from typing import Any
 
-from engine.errors import ConnectionFailed, EngineError
+from engine.errors import ConnectionFailed, EngineError, JobFailed
 from engine.kernels.process import set_title
 from engine.mapreduce import messages, progress
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.runtime.interpreter import has_exited
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.termination import flush_streams
@@ -97,6 +98,11 @@ def _serve(dialer: Dialer, timeout: float | None) -> None:
     except ConnectionFailed:
         if not _received_stop(dialer):
             raise
+    finally:
+        try:
+            executor.tear_down()  # of a joined worker that its coordinator has given up or left
+        except AttemptFailed as error:
+            raise JobFailed(error.text) from error
 
 
 def _received_stop(dialer: Dialer) -> bool:

@@ -125,8 +125,8 @@ def explain_error(job: Job, method: str, subject: str, error: BaseException, lin
     `line` is used if the error has no frame of the job; 0 stands for the method's first line.
     """
     path, number = _error_location(job, method, error, line)
-    where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}, for {subject}"
-    return f"{where}: {describe_cause(method, error)}"
+    where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}"
+    return f"{where}{f', for {subject}' * bool(subject)}: {describe_cause(method, error)}"
 
 
 def describe_cause(method: str, error: BaseException) -> str:
@@ -153,7 +153,7 @@ def describe_cause(method: str, error: BaseException) -> str:
     if _user_frames(error):
         return f"{type(error).__name__}: {text}" if text else type(error).__name__
     if f"{method}() " in text:  # wrong number of parameters
-        return f"{text}; write `{METHOD_SIGNATURES[method]}`"
+        return f"{text}; write `{METHOD_SIGNATURES.get(method, f'def {method}(self)')}`"
     return text
 
 

@@ -14,7 +14,7 @@ from _thread import get_ident
 from engine.errors import EngineError, JobFailed, NotFoundError, UsageError
 from engine.mapreduce.apps.text_job import NO, YES, TextJob, text_option
 from engine.mapreduce.inputs.input_files import INPUT_OPTIONS, Selection, selection_of
-from engine.mapreduce.job import Job, Loop, Pipeline
+from engine.mapreduce.job import Job, Loop, Pipeline, hooks_of
 from engine.mapreduce.loading.step_classes import (
     INPUT_ATTRIBUTES,
     STEP_MARK,
@@ -162,7 +162,7 @@ def is_native(cls: type[Job]) -> bool:
         own = vars(base)
         if "reduce" in own or any(callable(own[name]) for name in own.keys() - {"__init__"}):
             return False
-    return bool(cls.native)
+    return bool(cls.native) and not hooks_of(cls)
 
 
 def preload(app: str) -> None:

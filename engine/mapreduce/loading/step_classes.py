@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from engine.errors import UsageError
-from engine.mapreduce.job import TABLE_SETTINGS, Job, Loop, Pipeline, is_join
+from engine.mapreduce.job import TABLE_SETTINGS, Job, Loop, Pipeline, has_method, hooks_of, is_join
 from engine.record import Record
 from engine.static_typing import Any, Sequence
 
@@ -72,6 +72,11 @@ def _steps_of(pipeline: type[Pipeline], app: str) -> list[type[Job]]:
             f"{app}: steps must be a list of Job classes, such as [First, Second], "
             f"not {pipeline.steps!r:.80}."
         )
+    if hooks := hooks_of(pipeline):
+        raise UsageError(
+            f"{app}: {pipeline.__name__} has the hook {hooks[0]}, but only its steps run in "
+            "workers; move it to a step."
+        )
     return valid
 
 
@@ -103,6 +108,8 @@ def _make_copy(pipeline: type[Pipeline], written: tuple[type[Job], ...]) -> type
         raise UsageError(f"{pipeline.__name__} ends with a loop; set total_order in its last step.")
     same = ("map", "map_batch", "combine", "partition", "secondary_sort", "total_order", "native")
     attributes |= {name: getattr(Job, name) for name in same}
+    needed = ("setup", "teardown") if has_method(last, "line") else ()
+    attributes |= {name: None for name in hooks_of(last) if name not in needed}
 
     def initialize(job: Any, **settings: Any) -> None:
         last.__init__(job, **settings)

@@ -65,6 +65,10 @@ class WorkerState:
         """The last attempt for which it has to decode a stream from the beginning."""
         self.last_attempt = 0
         """The last attempt that was sent to it."""
+        self.teardown_after = 0
+        """Its `last_attempt` when it was last sent a `TearDown`."""
+        self.owes_teardown = False
+        """Set until it has answered that message."""
         self.commit_requested = False
         """Set when it got a `Commit`, until it gets a new task."""
         self.has_revoked_splits = False
@@ -93,13 +97,12 @@ class WorkerState:
     @property
     def in_user_code(self) -> bool:
         """Return whether its progress page shows a record in the job's own code."""
-        in_job = self.position[progress.PHASE] in (progress.MAPPING, progress.REDUCING)
-        return in_job and self.position[progress.RECORD] > 0
+        return progress.shows_record(self.position)
 
     @property
     def is_timed(self) -> bool:
         """Return whether `record_timeout` applies to what its progress page shows."""
-        return self.in_user_code or self.position[progress.PHASE] in progress.TIMED_METHODS
+        return progress.is_timed(self.position)
 
     def on_progress(self, now: Nanos, position: tuple[int, ...]) -> None:
         """Store a changed progress page.
@@ -234,6 +237,7 @@ class AttemptTable:
 
     def revoke(self, worker: WorkerState) -> None:
         """End all uncommitted attempts of a worker, and free their tasks."""
+        worker.owes_teardown = False
         worker.has_revoked_splits = worker.has_revoked_splits or worker.busy
         for number in worker.in_flight + worker.uncommitted:
             self.fail(worker, number, "lost")

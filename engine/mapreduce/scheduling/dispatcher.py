@@ -67,7 +67,8 @@ class Dispatcher:
         self.router.begin_step(usable)
         if self.slack and not all(worker.in_flight for worker in usable):
             self._slack_share /= 2
-        self._assign_free_tasks(usable, can_reduce)
+        if now >= self._pool.failures.paused_until:
+            self._assign_free_tasks(usable, can_reduce)
         split_time = self._scanned_at[-1] - self._scanned_at[0] if self._scanned_at else 0
         self.slack = self._slack(usable, split_time)
         waiting = [worker for worker in usable if not worker.in_flight]
@@ -84,7 +85,9 @@ class Dispatcher:
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `dispatch` has something to do without an event."""
-        return earliest(self.stragglers.probe_at, self._commit_at)
+        paused_until = self._pool.failures.paused_until
+        resume_at = paused_until if paused_until > self._now else None
+        return earliest(self.stragglers.probe_at, self._commit_at, resume_at)
 
     def on_scanned(self, now: Nanos, report: messages.Scanned) -> None:
         """Update the speed of the job with a split that a worker has read, and end its stream."""

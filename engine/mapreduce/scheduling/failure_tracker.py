@@ -5,13 +5,24 @@ is retried, up to `DEATHS_MAX` times. If a crash (such as SIGSEGV) happens `CRAS
 the same record, that record is the cause. The same is true of an exit (`os._exit`, or `exit` in a C
 library) that happens `EXITS_MAX` times in a row at the same record. A record is one of `map`, or a
 key of `reduce`.
+
+A record that takes all memory gets its workers killed by SIGKILL. But a slow record is also where
+random kills land, and the signal does not show its sender. So such a record is skipped only when
+its task would otherwise fail, and only after a control experiment: no task starts for twice the
+time that `KILLS_BEFORE_PAUSE` kills have taken. Random kills go on meanwhile and hit an idle
+worker; those for memory stop, and come back with the record.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import pairwise
 
+from engine.mapreduce import progress
 from engine.mapreduce.scheduling.attempts import REDUCE
+from engine.record import Record
+from engine.sansio import Nanos
 
 DEATHS_MAX = 20
 """Deaths of workers with the same task before the job fails. Of consecutive exits at one record,
@@ -24,6 +35,8 @@ EXITS_MAX = 15
 """Consecutive exits at one record before it counts as bad. A job may exit at random: the crashing
 application of MIT's labs does so in every third call, whatever the record, and must finish all the
 same. The chance of fifteen in a row is one in 14 million; of four it would be one in 81."""
+KILLS_BEFORE_PAUSE = 12
+"""Kills at one record before the control experiment; they measure how often kills come."""
 BAD_FILES_MAX = 5
 """Limit of missing or damaged accepted files per task, during the life of one coordinator. A disk
 that loses more would not keep the output either. Files lost in a power failure do not count, since
@@ -34,10 +47,47 @@ SPAWN_FAILURES_MAX = 5
 
 # SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGALRM, SIGTERM: sent from outside the process.
 _EXTERNAL_SIGNALS = frozenset({1, 2, 9, 13, 14, 15})
+_SIGKILL = 9
 _SIGNAL_NAMES = {4: "SIGILL", 5: "SIGTRAP", 6: "SIGABRT", 7: "SIGBUS", 8: "SIGFPE", 11: "SIGSEGV"}
 
 TaskKey = tuple[str, int]
 """(kind, split or partition)"""
+
+
+class TrackedTask(Record):
+    """The task that a worker had when it died."""
+
+    kind: str
+    item: int
+    describe: Callable[[int | None], str]
+    """(one of its records, or None for the whole task) -> text for messages"""
+
+
+class _Kills:
+    """The kills of workers at one record."""
+
+    def __init__(self) -> None:
+        self.times: list[Nanos] = []
+        self.pause_ends_at: Nanos | None = None
+        """End of its control experiment; None if there was none, or a kill has refuted it."""
+
+    def duration(self) -> Nanos:
+        """Return the time that the kills have taken, without long waits of the task in a queue."""
+        gaps = sorted(later - earlier for earlier, later in pairwise(self.times))
+        return sum(min(gap, 4 * gaps[len(gaps) // 2]) for gap in gaps)
+
+
+def describe_partition(partition: int, record: int | None) -> str:
+    """Return a partition, or one of its keys by its number, for messages."""
+    what = f"partition {partition} of the output"
+    return what if record is None else f"record {record} of {what}"
+
+
+def _describe_record(task: TrackedTask, page: Sequence[int]) -> str:
+    if task.kind == REDUCE and (key := progress.key_text(page)):
+        return f"key {key} of {task.describe(None)}"
+    member = "" if task.kind == REDUCE else progress.member_text(page)
+    return task.describe(page[progress.RECORD] - 1) + member
 
 
 def is_crash(code: int) -> bool:
@@ -59,7 +109,7 @@ def describe_exit(code: int) -> str:
 
 class FailureTracker:
     """Counts deaths and bad files by task, and crashes and exits by record; has the records to
-    skip."""
+    skip. The methods `on_…` return the sentence with which the job fails, or "" for a retry."""
 
     def __init__(self, skip_bad: int) -> None:
         self._skip_bad = skip_bad
@@ -69,6 +119,95 @@ class FailureTracker:
         self._exits: dict[TaskKey, tuple[int, int]] = {}
         """(record of the last exit, number of consecutive exits there)"""
         self._skipped_records: dict[TaskKey, tuple[int, ...]] = {}
+        self._kills: dict[TaskKey, dict[int, _Kills]] = {}
+        self._hook_exits: Counter[str] = Counter()
+        self.paused_until: Nanos = 0
+        """Time before which workers must run, but get no task."""
+
+    def on_exit(self, task: TrackedTask, page: Sequence[int], code: int, now: Nanos) -> str:
+        """Handle the end of a worker's process, whose last progress page is `page`."""
+        how, record = describe_exit(code), page[progress.RECORD] - 1
+        if page[progress.PHASE] in progress.HOOK_PHASES:
+            return self._on_exit_in_hook(task, page[progress.PHASE], code)
+        if not progress.shows_record(page):
+            if was_killed(code):
+                self.record_idle_kill(now)
+        elif code == -_SIGKILL:
+            return self._on_kill(task, page, now)
+        elif is_crash(code):
+            if self.record_crash(task.kind, task.item, record):
+                return self._skip(task, page, f"ended {CRASHES_MAX} workers by {how}")
+        elif not was_killed(code):
+            exits = self.record_exit(task.kind, task.item, record)
+            if exits >= EXITS_MAX:
+                return self._skip(task, page, f"ended {EXITS_MAX} workers in a row with {how}")
+            if exits > 1:
+                return ""
+        return self.on_death(task, how)
+
+    def on_timeout(self, task: TrackedTask, page: Sequence[int], seconds: float) -> str:
+        """Handle a call that has exceeded the record timeout; see `progress.is_timed`."""
+        reason, phase = f"took longer than --record-timeout {seconds:g}", page[progress.PHASE]
+        if method := progress.TIMED_METHODS.get(phase):
+            subject = f"a key, after {task.describe(None)} was read"
+        elif method := progress.TIMED_HOOKS.get(phase):
+            subject = task.describe(None)
+        else:
+            return self._skip(task, page, reason)
+        return f"{method} {reason} for {subject}; correct the method, or raise the timeout"
+
+    def on_death(self, task: TrackedTask, how: str) -> str:
+        """Handle a death that no record is known to have caused."""
+        if not self.record_death(task.kind, task.item):
+            return ""
+        return (
+            f"{DEATHS_MAX + 1} workers died with {task.describe(None)} assigned (the last: {how})"
+        )
+
+    def _on_exit_in_hook(self, task: TrackedTask, phase: int, code: int) -> str:
+        name, how = progress.HOOK_PHASES[phase], describe_exit(code)
+        if was_killed(code):
+            text = self.on_death(task, f"{how} in {name}")
+            return text and f"{text}; if memory ran out, use fewer --workers"
+        what = f"{name} for {task.describe(None)}" if phase in progress.TIMED_HOOKS else name
+        self._hook_exits[what] += 1
+        if self._hook_exits[what] < CRASHES_MAX:
+            return ""
+        return f"{what} ended {CRASHES_MAX} workers (the last: {how}); correct the method"
+
+    def _on_kill(self, task: TrackedTask, page: Sequence[int], now: Nanos) -> str:
+        of_task = self._kills.setdefault((task.kind, task.item), {})
+        kills = of_task.setdefault(page[progress.RECORD] - 1, _Kills())
+        kills.times.append(now)
+        failure = self.on_death(task, describe_exit(-_SIGKILL))
+        if len(kills.times) < KILLS_BEFORE_PAUSE:
+            return failure
+        can_skip = self.skipped_count < self._skip_bad
+        if not failure:
+            if can_skip and kills.pause_ends_at is None:
+                kills.pause_ends_at = now + 2 * kills.duration()
+                self.paused_until = max(self.paused_until, kills.pause_ends_at)
+            return ""
+        reason = f"had {len(kills.times)} workers killed by signal 9"
+        if not can_skip or (kills.pause_ends_at is not None and kills.pause_ends_at <= now):
+            return self._skip(task, page, f"{reason}, as happens when memory runs out")
+        return (
+            f"{_describe_record(task, page)} {reason}, but is not skipped, since other workers "
+            "died too; check the free memory, and what else kills processes"
+        )
+
+    def record_idle_kill(self, now: Nanos) -> None:
+        """End the control experiments that are running, since no record has caused this kill."""
+        self.paused_until = 0
+        for kills in (kills for of_task in self._kills.values() for kills in of_task.values()):
+            if kills.pause_ends_at is not None and now < kills.pause_ends_at:
+                kills.pause_ends_at = None
+
+    def _skip(self, task: TrackedTask, page: Sequence[int], reason: str) -> str:
+        if self.skip_record(task.kind, task.item, page[progress.RECORD] - 1):
+            return ""
+        advice = f"--skip-bad {self.skipped_count + 1} would skip it"
+        return f"{_describe_record(task, page)} {reason}; {advice}"
 
     @property
     def skipped_count(self) -> int:
@@ -131,6 +270,6 @@ class FailureTracker:
 
     def reset_keys(self) -> None:
         """Forget crashes and skips of keys, since a rewritten run may change their numbers."""
-        for counts in (self._crashes, self._exits, self._skipped_records):
+        for counts in (self._crashes, self._exits, self._kills, self._skipped_records):
             for task in [task for task in counts if task[0] == REDUCE]:
                 del counts[task]

@@ -18,6 +18,8 @@ Phases of a job
    outputs stay.
 3. *Publish.* `Publishing` is journaled in the same group as the last output, so it always follows
    all of them. Once it is synced, the environment renames the outputs and writes the manifest.
+   If the job has a `teardown`, `Publishing` waits until the workers have run it. A job that fails
+   waits for that too, but for one `lease` at most.
 4. *Done.* When `Published` is synced, workers receive `Stop`, and the scratch directory is
    deleted. They stop only now, because a lost output must be reduced again.
 
@@ -136,6 +138,8 @@ class Scheduler:
         self._dropped_runs: list[tuple[int, str]] = []
         self._publish_job = 0
         self._inputs_checked = False
+        self._fail_at: Nanos | None = None
+        """Time at which a job that has failed stops waiting for `teardown`."""
 
     def step(self, now: Nanos, events: Sequence[Event]) -> None:
         """Handle events, then assign tasks. Does nothing once the job has ended."""
@@ -146,13 +150,18 @@ class Scheduler:
         if self.outcome is not None:
             return
         self.pool.drop_timed_out(now)
-        self._advance_phase()
-        if self.job_state.reduce_done:
-            return  # All outputs exist, so failures of workers no longer matter.
-        if self.job_state.map_done and not self._inputs_checked:
-            self._check_inputs()
+        if self._fail_at is None:
+            if self.job_state.reduce_done and not self._tear_down():
+                return
+            self._advance_phase()
+            if self.job_state.reduce_done:
+                return  # All outputs exist, so failures of workers no longer matter.
+            if self.job_state.map_done and not self._inputs_checked:
+                self._check_inputs()
         if self._outbox.failure is not None:
-            self._fail(*self._outbox.failure)
+            self._fail_at = self._fail_at or now + self.config.lease
+            if self.pool.tear_down(now) or now >= self._fail_at:
+                self._fail(*self._outbox.failure)
             return
         self.pool.start_missing(now)
         if self._is_synced(self._resume_ticket):  # see `JobResumed`
@@ -161,7 +170,7 @@ class Scheduler:
     def ready(self) -> Ready:
         """Return the messages, journal records and I/O jobs to carry out: `engine.sansio.Ready`."""
         dispatch_at = None if self.job_state.reduce_done else self._dispatcher.deadline()
-        wake_at = sansio.earliest(self.pool.deadline(), dispatch_at)
+        wake_at = sansio.earliest(self.pool.deadline(), self._fail_at or dispatch_at)
         return self._outbox.take_ready(None if self.outcome else wake_at)
 
     def urgency(self) -> Urgency:
@@ -205,7 +214,7 @@ class Scheduler:
             case sansio.Synced(ticket):
                 self._synced_ticket = max(self._synced_ticket, ticket)
             case sansio.ProcessExited(node, code):
-                self.pool.on_exit(node, code)
+                self.pool.on_exit(self._now, node, code)
             case sansio.LinkChanged(link, up):
                 self.pool.on_link_change(link, up)
             case sansio.LoopStalled(delay):
@@ -237,6 +246,8 @@ class Scheduler:
             self._dispatcher.on_decoded(worker, message)
         elif worker is not None and isinstance(message, messages.Failed):
             self._on_failed(worker, message)
+        elif worker is not None and isinstance(message, messages.TornDown):
+            self.pool.on_torn_down(worker, message.last_attempt)
 
     def _on_scanned(self, worker: WorkerState, message: messages.Scanned) -> None:
         number = message.attempt
@@ -323,6 +334,9 @@ class Scheduler:
 
     def _on_failed(self, worker: WorkerState, message: messages.Failed) -> None:
         """Handle a failed attempt. Attempt 0 is an error of the worker, such as a failed import."""
+        if message.reason == messages.TEARDOWN:
+            self.pool.on_teardown_failed(worker, message.text, message.detail)
+            return
         attempt = self.attempts.current.get(message.attempt)
         if attempt is not None and attempt.node == worker.node:
             superseded = attempt.number in self.attempts.superseded
@@ -367,6 +381,13 @@ class Scheduler:
             self.config.check_inputs(self.job_state.notes())
         except JobFailed as error:
             self._outbox.fail(str(error))
+
+    def _tear_down(self) -> bool:
+        """Return whether `teardown` has ended well in all workers; fail the job if it has not."""
+        has_ended = self.pool.tear_down(self._now)
+        if has_ended and self.pool.teardown_failure is not None:
+            self._fail(*self.pool.teardown_failure)
+        return has_ended and self.outcome is None
 
     def _advance_phase(self) -> None:
         """Delete dropped runs, and start publishing or end the job when it is time."""
@@ -424,7 +445,7 @@ class Scheduler:
             counters=counters,
             samples=tuple(self._samples),
             job_counters=self.job_state.job_counters(),
-            warnings=self._comparison.warnings(),
+            warnings=self._comparison.warnings() + self.pool.warnings(),
             notes=self.job_state.notes(),
         )
         for worker in self.pool.workers.values():

@@ -32,6 +32,8 @@ class SchedulerConfig(Record):
     """Time between two probes for stragglers; see `engine.mapreduce.scheduling.stragglers`."""
     check_inputs: Callable[[Sequence[InputNote]], None] = lambda notes: None
     """Gets the notes of all runs before the first reduce task; raises JobFailed to end the job."""
+    has_teardown: bool = False
+    """The job does not end before the workers have answered a `TearDown`."""
 
     def describe_split(self, task: int, record: int | None = None) -> str:
         """Return a split, or a record of it, for messages to the user."""

@@ -9,17 +9,17 @@ runs.
 
 from __future__ import annotations
 
-from engine.mapreduce.messages import Kill, Spawn
-from engine.mapreduce.progress import ATTEMPT, PHASE, RECORD, TIMED_METHODS, key_text, member_text
+from functools import partial
+
+from engine.mapreduce.messages import Kill, Spawn, TearDown
+from engine.mapreduce.progress import ATTEMPT, HOOK_PHASES, PHASE, TEARING_DOWN
 from engine.mapreduce.scheduling.attempts import MAP, Attempt, AttemptTable, WorkerState
 from engine.mapreduce.scheduling.failure_tracker import (
-    CRASHES_MAX,
-    DEATHS_MAX,
-    EXITS_MAX,
     SPAWN_FAILURES_MAX,
     FailureTracker,
+    TrackedTask,
     describe_exit,
-    is_crash,
+    describe_partition,
     was_killed,
 )
 from engine.mapreduce.scheduling.outbox import Outbox
@@ -40,6 +40,9 @@ class WorkerPool:
         self.workers: dict[int, WorkerState] = {}
         self.deaths = 0
         self.failures = FailureTracker(config.skip_bad)
+        self.teardown_failure: tuple[str, str] | None = None
+        """(sentence, traceback) of the first `teardown` that has failed."""
+        self._unanswered_teardowns = 0
         self._config = config
         self._attempts = attempts
         self._outbox = outbox
@@ -135,12 +138,17 @@ class WorkerPool:
             self.workers[node].dead = True
             self._on_spawn_failed(error)
 
-    def on_exit(self, node: int, code: int) -> None:
+    def on_exit(self, now: Nanos, node: int, code: int) -> None:
         worker = self.workers.get(node)
         if worker is None or worker.dead:
             return
         worker.dead = True
         self.deaths += 1
+        if worker.position[PHASE] == TEARING_DOWN and not was_killed(code):
+            text = f"teardown ended its worker with {describe_exit(code)}; correct the method"
+            self.on_teardown_failed(worker, text)
+        if was_killed(code) and not worker.busy:
+            self.failures.record_idle_kill(now)
         if worker.link is None:
             if was_killed(code):  # from outside: no start failure, but limited as well
                 self._count_death(None, describe_exit(code))
@@ -155,29 +163,12 @@ class WorkerPool:
                 if number < attempt.number:
                     before = self._attempts.current[number]
                     self.failures.reset_exits(before.kind, before.item)
-        in_record = self._names_attempt(worker, attempt)
+        in_job = self._names_attempt(worker, attempt) or worker.position[PHASE] in HOOK_PHASES
         self._attempts.revoke(worker)
-        if attempt is None or was_killed(code) or not in_record:
+        if attempt is None or not in_job:
             self._count_death(attempt, describe_exit(code))
         else:
-            self._on_exit_in_user_code(worker, attempt, code)
-
-    def _on_exit_in_user_code(self, worker: WorkerState, attempt: Attempt, code: int) -> None:
-        """Count a crash or an exit inside the job's own code against the current record."""
-        record = worker.position[RECORD] - 1
-        if is_crash(code):
-            if self.failures.record_crash(attempt.kind, attempt.item, record):
-                reason = f"ended {CRASHES_MAX} workers by {describe_exit(code)}"
-                self._skip_or_fail(worker, attempt, reason)
-                return
-        else:
-            exits = self.failures.record_exit(attempt.kind, attempt.item, record)
-            if exits >= EXITS_MAX:
-                reason = f"ended {EXITS_MAX} workers in a row with {describe_exit(code)}"
-                self._skip_or_fail(worker, attempt, reason)
-            if exits > 1:
-                return
-        self._count_death(attempt, describe_exit(code))
+            self._fail_if(self.failures.on_exit(self._task(attempt), worker.position, code, now))
 
     def _on_spawn_failed(self, reason: str) -> None:
         self._failed_starts += 1
@@ -186,6 +177,38 @@ class WorkerPool:
                 f"{self._failed_starts} worker processes in a row ended before they could start "
                 f"(the last: {reason}); see their messages above"
             )
+
+    # --- teardown --------------------------------------------------------------------------------
+
+    def tear_down(self, now: Nanos) -> bool:
+        """Send `TearDown` to the workers that have had tasks; return whether no answer is due."""
+        if not self._config.has_teardown:
+            return True
+        for worker in self.usable():
+            if worker.teardown_after != worker.last_attempt:
+                worker.teardown_after, worker.owes_teardown = worker.last_attempt, True
+                worker.last_progress_at = now
+                self._unanswered_teardowns += 1
+                self._outbox.send(worker, TearDown(worker.last_attempt))
+        return not any(worker.owes_teardown for worker in self.usable())
+
+    def on_torn_down(self, worker: WorkerState, last_attempt: int) -> None:
+        if worker.owes_teardown and last_attempt == worker.teardown_after:
+            worker.owes_teardown = False
+            self._unanswered_teardowns -= 1
+
+    def on_teardown_failed(self, worker: WorkerState, text: str, detail: str = "") -> None:
+        worker.owes_teardown = False
+        self.teardown_failure = self.teardown_failure or (text, detail)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return one sentence if workers were lost while the job waited for their `teardown`."""
+        if not self._unanswered_teardowns:
+            return ()
+        return (
+            f"teardown did not finish in {self._unanswered_teardowns} of the workers, which were "
+            "killed, suspended or disconnected; the output is complete, but check what it does.",
+        )
 
     # --- timeouts ---------------------------------------------------------------------------------
 
@@ -258,7 +281,7 @@ class WorkerPool:
             return None
         if worker.link is None:
             return worker.started_at + JOIN_TIMEOUT
-        if not worker.busy:
+        if not worker.busy and not worker.owes_teardown:
             return None
         limit = worker.last_progress_at + self._config.lease
         if self._config.record_timeout is not None and worker.is_timed:
@@ -273,7 +296,6 @@ class WorkerPool:
         attempt = self._attempts.current_attempt(worker)
         in_record = self._names_attempt(worker, attempt)
         is_live = attempt is not None and attempt.number not in self._attempts.superseded
-        method = TIMED_METHODS.get(worker.position[PHASE])
         self._attempts.revoke(worker)
         worker.dead, worker.unreachable = worker.supervised, not worker.supervised
         worker.unreachable_since = now
@@ -281,14 +303,9 @@ class WorkerPool:
             self.deaths += 1
         if worker.supervised or hung:
             self._outbox.start(Kill(worker.node))
-        reason = f"took longer than --record-timeout {(timeout or 0) / SECOND:g}"
-        if hung and attempt is not None and in_record:
-            self._skip_or_fail(worker, attempt, reason)
-        elif hung and attempt is not None and is_live and method:
-            self._outbox.fail(
-                f"{method} {reason} for a key, after {self._describe_task(attempt)} was read; "
-                "correct the method, or raise the timeout"
-            )
+        if hung and attempt is not None and (in_record or (is_live and not worker.in_user_code)):
+            seconds = (timeout or 0) / SECOND
+            self._fail_if(self.failures.on_timeout(self._task(attempt), worker.position, seconds))
         elif worker.supervised:
             self._count_death(attempt, "killed because it made no progress")
 
@@ -305,28 +322,15 @@ class WorkerPool:
 
     def _count_death(self, attempt: Attempt | None, reason: str) -> None:
         """Count a death against the current task, or against idle workers."""
-        kind, item = (attempt.kind, attempt.item) if attempt is not None else ("idle", 0)
-        if self.failures.record_death(kind, item):
-            what = self._describe_task(attempt) if attempt is not None else "no task"
-            text = f"{DEATHS_MAX + 1} workers died with {what} assigned"
-            self._outbox.fail(f"{text} (the last: {reason})")
+        task = (
+            TrackedTask("idle", 0, lambda _: "no task") if attempt is None else self._task(attempt)
+        )
+        self._fail_if(self.failures.on_death(task, reason))
 
-    def _skip_or_fail(self, worker: WorkerState, attempt: Attempt, reason: str) -> None:
-        """Skip the current record from now on, or fail the job if the limit is reached."""
-        record = worker.position[RECORD] - 1
-        if self.failures.skip_record(attempt.kind, attempt.item, record):
-            return
-        key = key_text(worker.position)
-        if attempt.kind == MAP:
-            what = self._config.describe_split(attempt.item, record) + member_text(worker.position)
-        else:
-            what = (
-                f"{f'key {key}' if key else f'record {record}'} of {self._describe_task(attempt)}"
-            )
-        advice = f"--skip-bad {self.failures.skipped_count + 1} would skip it"
-        self._outbox.fail(f"{what} {reason}; {advice}")
+    def _fail_if(self, text: str) -> None:
+        if text:
+            self._outbox.fail(text)
 
-    def _describe_task(self, attempt: Attempt) -> str:
-        if attempt.kind == MAP:
-            return self._config.describe_split(attempt.item)
-        return f"partition {attempt.item} of the output"
+    def _task(self, attempt: Attempt) -> TrackedTask:
+        describe = self._config.describe_split if attempt.kind == MAP else describe_partition
+        return TrackedTask(attempt.kind, attempt.item, partial(describe, attempt.item))

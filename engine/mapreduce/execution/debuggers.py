@@ -1,0 +1,49 @@
+"""Fails a task that starts a debugger in a worker process, which has no terminal of its own."""
+
+from __future__ import annotations
+
+import builtins
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from engine.static_typing import Any, NoReturn
+
+
+class DebuggerStarted(BaseException):
+    """The job has started a debugger. Neither its handlers nor `--skip-bad` catch this."""
+
+
+@contextmanager
+def debuggers_refused() -> Iterator[None]:
+    """Make `breakpoint()` and the prompt of pdb raise DebuggerStarted. Remote debuggers work."""
+    read_line, on_breakpoint = builtins.input, sys.breakpointhook
+
+    def read_unless_debugging(prompt: object = "") -> str:
+        caller = sys._getframe(1).f_locals.get("self")
+        if isinstance(caller, getattr(sys.modules.get("bdb"), "Bdb", ())):
+            _refuse()
+        return read_line(prompt)
+
+    vars(builtins)["input"] = read_unless_debugging
+    if on_breakpoint is sys.__breakpointhook__ and not os.environ.get("PYTHONBREAKPOINT"):
+        sys.breakpointhook = _refuse
+    try:
+        yield
+    finally:
+        builtins.input, sys.breakpointhook = read_line, on_breakpoint
+
+
+def _refuse(*arguments: Any, **keywords: Any) -> NoReturn:
+    raise DebuggerStarted
+
+
+def explain_debugger(error: DebuggerStarted) -> str:
+    """Return the sentence with which the job fails."""
+    from engine.mapreduce.loading.job_errors import user_location
+
+    return (
+        f"{user_location(error) or 'the job'} starts a debugger, which cannot be used in a worker; "
+        'run the job with --on inline, or on="inline"'
+    )

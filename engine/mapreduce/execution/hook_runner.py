@@ -1,0 +1,122 @@
+"""Calls the hooks of a job in one worker: `setup`, `start_split`, `end_split` and `teardown`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from time import monotonic_ns
+
+from engine.mapreduce import progress
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.execution.debuggers import DebuggerStarted, explain_debugger
+from engine.mapreduce.job import (
+    Job,
+    Pair,
+    hooks_of,
+    is_join,
+    job_counters,
+    restore_counters,
+    takes_batches,
+)
+from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
+from engine.mapreduce.messages import TEARDOWN
+from engine.static_typing import Any
+
+_PHASES = {name: phase for phase, name in progress.HOOK_PHASES.items()}
+
+
+class HookRunner:
+    """Calls those hooks that a job has, in pairs. Their exceptions become AttemptFailed."""
+
+    def __init__(self, job: Job, page: memoryview | None = None) -> None:
+        self._job, self._names = job, hooks_of(type(job))
+        self._page = page or memoryview(bytearray(8 * progress.PAGE_WORDS)).cast("Q")
+        self.has_split_hooks = "start_split" in self._names or "end_split" in self._names
+        self._is_set_up = False
+        self._split = ""
+        """The split that has started and not ended, as messages name it."""
+        self._failure: AttemptFailed | None = None
+        """The error after which the state of the job is unknown, so that no task may use it."""
+
+    def set_up(self) -> None:
+        """Call `setup` unless that was done. Its counters are dropped, since workers vary."""
+        if self._failure is not None:
+            raise self._failure
+        if self._is_set_up:
+            return
+        counters = job_counters(self._job).copy()
+        try:
+            with self.running("setup"):
+                self._call("setup")
+        except AttemptFailed as error:
+            self._failure = error
+            raise
+        restore_counters(self._job, counters)
+        self._is_set_up = True
+
+    def tear_down(self) -> None:
+        """Call `teardown` if `set_up` has succeeded."""
+        if self._is_set_up:
+            self._is_set_up = False
+            counters = job_counters(self._job).copy()
+            with self.running("teardown"):
+                self._call("teardown")
+            restore_counters(self._job, counters)
+
+    def start_split(self, path: str) -> None:
+        """Call `start_split` for records of the document at `path`, which `bind_input` has set."""
+        self._split = f"a split of {path}"
+        with self.running("start_split"):
+            self._call("start_split")
+
+    def end_split(self) -> Iterator[Any]:
+        """Yield the items of `end_split` as they are. The caller is `running` that hook."""
+        if (items := self._call("end_split")) is not None:
+            if isinstance(items, tuple | dict | str) or not isinstance(items, Iterable):
+                raise TypeError(f"it returned {items!r:.80}; write `yield key, value` instead")
+            yield from items
+        self._split = ""
+
+    def final_pairs(self) -> Iterable[Pair]:
+        """Return the items of `end_split` in the form of the pairs of `bind_input`."""
+        job: Any = self._job
+        if takes_batches(job):
+            from engine.mapreduce.columns import pairs_of_columns
+
+            return pairs_of_columns(self.end_split())
+        if is_join(type(job)):
+            from engine.mapreduce.join import with_side
+
+            return with_side(job, self.end_split())
+        return self.end_split()
+
+    def abandon_split(self) -> None:
+        """End a split that has failed and drop its pairs, since `end_split` may reset the job."""
+        if self._split and self._failure is None:
+            try:
+                with self.running("end_split"):
+                    deque(self.end_split(), 0)
+            except AttemptFailed as error:
+                self._failure = error
+
+    @contextmanager
+    def running(self, name: str) -> Iterator[None]:
+        """Show a hook on the progress page, and explain its exception."""
+        page, subject = self._page, self._split if name.endswith("_split") else ""
+        reason = TEARDOWN if name == "teardown" else "user"
+        before = page[progress.PHASE]
+        page[progress.RECORD], page[progress.RECORD_STARTED_AT] = 0, monotonic_ns()
+        page[progress.PHASE] = _PHASES[name]
+        try:
+            yield
+        except DebuggerStarted as error:
+            raise AttemptFailed(reason, explain_debugger(error)) from error
+        except JOB_EXCEPTIONS as error:
+            text = explain_error(self._job, name, subject, error)
+            raise AttemptFailed(reason, text, 0, user_traceback(error)) from error
+        finally:
+            page[progress.PHASE] = before
+
+    def _call(self, name: str) -> Any:
+        return getattr(self._job, name)() if name in self._names else None
