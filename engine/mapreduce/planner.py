@@ -33,6 +33,7 @@ from engine.mapreduce.job import (
     is_map_only,
     shipped_paths,
     split_bytes_of,
+    takes_batches,
 )
 from engine.mapreduce.loading.job_loader import (
     JOB_PREFIX,
@@ -416,6 +417,7 @@ def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[
 def _must_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -> bool:
     """Return whether committed runs may differ from those that the job would write now."""
     is_read_differently = text_option(job, "field") or text_option(job, "strip_gutenberg")
+    is_read_differently = is_read_differently or takes_batches(job)
     if is_read_differently and journaled.get("engine", "").startswith("0.3."):
         return True
     if job.native:

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from typing import Any
 
 from engine.mapreduce import progress
+from engine.mapreduce.columns import pairs_of_columns
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.ordered_executor import OrderedExecutor
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.arrow_batches import BatchReader
-from engine.mapreduce.job import Job
+from engine.mapreduce.job import Job, MapFunction, Pair
 from engine.mapreduce.loading.job_errors import describe_cause, explain_error, user_traceback
-from engine.mapreduce.messages import JobConfig, Map
+from engine.mapreduce.messages import JobConfig, Map, Scanned
+from engine.mapreduce.outputs.output_notes import NANOSECONDS, notes_of
+from engine.mapreduce.outputs.parquet_values import ON_CUT
 
 ARROW_FACTOR = 4
 """Memory of a batch and of what the job makes of it, relative to its block."""
@@ -28,6 +31,23 @@ class BatchExecutor(PythonExecutor):
         self._batches = BatchReader(type(job).__name__, job.batch_columns)
         self._halves: list[tuple[Any, Sequence[int]]] = []
         """Batches that are left of the block, the next one last, with their records' indexes."""
+
+    def _read_split(self, task: Map) -> Scanned:
+        token = ON_CUT.set(self._note_cut)
+        try:
+            return super()._read_split(task)
+        finally:
+            ON_CUT.reset(token)
+
+    def _note_cut(self, kind: Any) -> None:
+        notes_of(self.job)[f"{NANOSECONDS}{kind} that {type(self.job).__name__} yields"] = 1
+
+    def _bind(self, block: Block) -> tuple[MapFunction, str]:
+        _, document = super()._bind(block)
+        return lambda name, batch: self._pairs_of(self.job.map_batch(name, batch)), document
+
+    def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
+        return pairs_of_columns(yielded)
 
     def _read_block(self, task: Map, block: Block) -> None:
         if task.skip:
@@ -44,7 +64,8 @@ class BatchExecutor(PythonExecutor):
         skipped = self._report.skipped
         batch, indexes = self._batches.read(reader, block, on_unreadable)
         count = len(indexes) + self._report.skipped - skipped
-        self._begin_block(task, block, count, ARROW_FACTOR * len(block.data))
+        size = len(block.data) if isinstance(block.data, bytes) else block.data.nbytes
+        self._begin_block(task, block, count, ARROW_FACTOR * size)
         self._records += count
         self._halves = [(batch, indexes)] if indexes else []
         while self._halves:

@@ -234,7 +234,7 @@ class Executor:
                     keys, total, size, digest = self._write_part(segments, path, task)
                 # No key is in progress from here on, so --record-timeout does not apply.
                 self._update_progress(task.attempt, progress.REDUCING, task.partition)
-                size, digest = self.output_format.convert(self.job, path) or (size, digest)
+                size, digest = self._convert(path) or (size, digest)
             own = tuple(self._job_counters.items())
         except BaseException:
             unlink_if_exists(path)
@@ -253,6 +253,9 @@ class Executor:
                 return self._merge_partition(segments, out, task)
         finally:
             os.close(out)
+
+    def _convert(self, path: str) -> tuple[int, int] | None:
+        return self.output_format.convert(self.job, path)
 
     def _merge_arguments(self, task: Reduce) -> dict[str, Any]:
         """Return the arguments that all merges of this reduce have in common."""

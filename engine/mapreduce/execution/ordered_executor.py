@@ -10,6 +10,7 @@ these, the pieces have pairs, and the task of the file makes the rows.
 
 from __future__ import annotations
 
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Any
 
@@ -41,9 +42,12 @@ class OrderedExecutor(PythonExecutor):
         form = self.output_format
         self._has_pairs = form.name not in ("text", "pairs") and bool(self.job.output_columns)
         row = pair_encoder() if self._has_pairs else form.row_function(self.job)
-        is_default = getattr(row, "__func__", None) is Job.line
-        self._loop = self._rows = MapLoop(None if is_default else row, form.row_type)
+        self._loop = self._rows = self._make_loop(row)
         self._table = GroupTable(self.config.partitions, self.config.memory, "integer")
+
+    def _make_loop(self, row: RowFunction) -> MapLoop:
+        is_default = getattr(row, "__func__", None) is Job.line
+        return MapLoop(None if is_default else row, self.output_format.row_type)
 
     def _read_split(self, task: Map) -> Scanned:
         report = super()._read_split(task)
@@ -52,15 +56,26 @@ class OrderedExecutor(PythonExecutor):
 
     def _make_room(self) -> None:
         if rows := self._rows.take():
-            data, task = join_rows(rows), self.page[progress.TASK]
-            size = len(data) if self._has_pairs else PIECE_BYTES
-            for start in range(0, len(data), size):
-                self._table.add(task, (0 if start else len(rows), data[start : start + size]))
+            self._add_pieces(rows)
         if self._table.full:
             super()._make_room()
 
+    def _add_pieces(self, rows: list[Any]) -> None:
+        data, task = join_rows(rows), self.page[progress.TASK]
+        size = len(data) if self._has_pairs else PIECE_BYTES
+        for start in range(0, len(data), size):
+            self._table.add(task, (0 if start else len(rows), data[start : start + size]))
+
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
         writer = RowWriter(out)
+        with closing(self._pieces(segments, task)) as pieces:
+            for count, data, *_ in pieces:
+                writer.write(data, count)
+        return writer.lines, writer.lines, writer.size, writer.digest
+
+    def _pieces(self, segments: list[SegmentRange], task: Reduce) -> Generator[Any, None, None]:
+        """Yield the pieces of a partition, with rows in place of pairs."""
+        self._skipped_keys = []
         if self._has_pairs:
             load_layout(self.job, self.config.parts_path)
         row = self.output_format.row_function(self.job)
@@ -68,18 +83,16 @@ class OrderedExecutor(PythonExecutor):
             "page": None
         }  # no code of the job runs
         with closing(GroupReader(segments, codec="integer", **arguments)) as reader:
-            for count, data in (piece for _, pieces in reader for piece in pieces):
-                if self._has_pairs:
-                    self._add_rows(writer.rows, row, data)
-                    writer.flush()
-                else:
-                    writer.write(data, count)
-        return writer.lines, writer.lines, writer.size, writer.digest
+            for piece in (piece for _, pieces in reader for piece in pieces):
+                if not self._has_pairs or len(piece) > 2:  # see `table_executor`
+                    yield piece
+                elif rows := list(self._rows_of(row, piece[1])):
+                    yield len(rows), join_rows(rows)
 
-    def _add_rows(self, rows: list[Any], row: RowFunction, pairs: bytes) -> None:
+    def _rows_of(self, row: RowFunction, pairs: bytes) -> Iterator[Any]:
         for pair in decode_pairs(pairs):
             try:
-                rows.append(row(*pair))
+                yield row(*pair)
             except (TypeError, ValueError) as error:
                 subject = f"the pair {pair!r:.200}"
                 if len(self._skipped_keys) >= self.config.skip_bad:

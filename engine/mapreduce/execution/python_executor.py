@@ -180,7 +180,7 @@ class PythonExecutor(Executor):
     def _map_records(
         self, task: Map, block: Block, records: list[Any], start: int, end: int
     ) -> None:
-        function, document = bind_input(self.job, *block.document[:3])
+        function, document = self._bind(block)
         atomic = self.config.skip_bad > 0
         if atomic:
             function = self._saving_counters(function)
@@ -196,6 +196,9 @@ class PythonExecutor(Executor):
                 done = bad + 1
             if self._loop.full:
                 self._make_room()
+
+    def _bind(self, block: Block) -> tuple[MapFunction, str]:
+        return bind_input(self.job, *block.document[:3])
 
     def _feed(self, function: MapFunction, document: str, records: list[Any]) -> None:
         """Add the pairs of a function that cannot fail."""

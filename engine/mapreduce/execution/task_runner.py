@@ -14,6 +14,7 @@ from engine.mapreduce.apps.text_job import TextJob
 from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
+from engine.mapreduce.outputs.output_formats import OutputFormat
 
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
@@ -133,6 +134,10 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
 
         return StreamExecutor(config, job, page)
     if takes_batches(job):
+        if is_map_only(job) and OutputFormat(*config.output_format).has_layout:
+            from engine.mapreduce.execution.table_executor import TableExecutor
+
+            return TableExecutor(config, job, page)
         from engine.mapreduce.execution.batch_executor import BatchExecutor, OrderedBatchExecutor
 
         return (OrderedBatchExecutor if is_map_only(job) else BatchExecutor)(config, job, page)

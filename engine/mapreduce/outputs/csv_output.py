@@ -25,6 +25,8 @@ from engine.mapreduce.outputs.pair_files import pair_encoder
 from engine.mapreduce.outputs.spreadsheet_cells import protect_text, restore_text, spreadsheet_cell
 
 Columns = tuple[str, ...]
+_Batch = tuple[Iterable[Row], bytes]
+"""Some rows, and their lines."""
 
 _is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
 _CLASSES = bytes.maketrans(b"\n+@", b",-=")
@@ -36,13 +38,14 @@ class CsvTable:
     """Writer and reader of plain CSV."""
 
     _start = b""
-    _cell = staticmethod(cell_text)
+    cell = staticmethod(cell_text)
     # The csv module quotes a carriage return only in some versions of Python.
-    _needs_quotes = re.compile('[",\r\n]').search
+    _special = '",\r\n'
+    _needs_quotes = re.compile(f"[{_special}]").search
 
     def row_function(self, job: JobOrClass) -> Callable[[Any, Any], bytes]:
         """Return the function that makes the plain row of a pair: its cells by column."""
-        build_row, encode_pair, text_of = row_builder(job), pair_encoder(), self._cell
+        build_row, encode_pair, text_of = row_builder(job), pair_encoder(), self.cell
 
         def encode_row(key: Any, value: Any) -> bytes:
             row = build_row(key, value)
@@ -55,14 +58,35 @@ class CsvTable:
         columns = declared_columns(job) or self.merge_columns(
             row for batch in read_batches(path) for row in batch
         )
-        target.write(self._header(columns))
         line, blanks = self._line, [""] * len(columns)
+        batches = (
+            (batch, b"".join([line([*map(row.get, columns, blanks)]) for row in batch]))
+            for batch in read_batches(path)
+        )
+        self._write(job, batches, target, columns)
+
+    def write_tables(
+        self, job: Job, tables: Iterable[Any], target: BinaryIO, columns: Columns
+    ) -> None:
+        """Write Arrow tables with the text of these columns."""
+        from engine.mapreduce.outputs.arrow_text import csv_lines
+
+        def rows_of(batch: Any) -> Iterator[Row]:  # which are rarely needed
+            yield from batch.to_pylist()
+
+        batches = (batch for table in tables for batch in table.to_batches())
+        lines = ((rows_of(batch), csv_lines(batch.columns, self._special)) for batch in batches)
+        self._write(job, lines, target, columns)
+
+    def _write(
+        self, job: Job, batches: Iterable[_Batch], target: BinaryIO, columns: Columns
+    ) -> None:
+        target.write(self._header(columns))
         formula = None if self._start else next(filter(_is_formula, columns), None)
-        for batch in read_batches(path):
-            lines = [line([*map(row.get, columns, blanks)]) for row in batch]
-            target.write(data := b"".join(lines))
+        for rows, data in batches:
+            target.write(data)
             if formula is None and not self._start:
-                formula = _find_formula(batch, data)
+                formula = _find_formula(rows, data)
         if formula is not None:
             notes_of(job)[FORMULA + formula] = 1
 
@@ -70,6 +94,10 @@ class CsvTable:
         """Return the columns of a CSV file, and whether it has rows."""
         columns, lines = self._read(source)
         return columns, next(lines, None) is not None
+
+    def has_schema(self, columns: Columns) -> bool:
+        """Return whether the columns of a file without rows are the job's own."""
+        return columns != DEFAULT_COLUMNS
 
     def merge_columns(self, tables: Iterable[Iterable[str]]) -> Columns:
         """Return all names in the order in which they first appear. Raises JobFailed."""
@@ -109,9 +137,10 @@ class SpreadsheetTable(CsvTable):
     """CSV of `--spreadsheet`: with a byte-order mark, and the cells of `spreadsheet_cells`."""
 
     _start = BOM_UTF8
-    _cell = staticmethod(spreadsheet_cell)
+    cell = staticmethod(spreadsheet_cell)
     # The import of LibreOffice also splits at semicolons and tabs by default.
-    _needs_quotes = re.compile('[",;\t\r\n]').search
+    _special = '",;\t\r\n'
+    _needs_quotes = re.compile(f"[{_special}]").search
 
     def read_rows(self, source: BinaryIO) -> Iterator[Row]:
         """Yield the rows as plain CSV has them."""
@@ -127,12 +156,14 @@ class SpreadsheetTable(CsvTable):
         return self._start + self._line([protect_text(name) for name in columns])
 
 
-def _find_formula(rows: list[Row], data: bytes) -> str | None:
+def _find_formula(rows: Iterable[Row], data: bytes) -> str | None:
     """Return the column of a cell that looks like a formula. `data` is the CSV of the rows."""
     classes = b"," + data.translate(_CLASSES)
     if not any(re.search(pattern, classes) for pattern in _SUSPECTS):
         return None
-    return next((name for row in rows for name, cell in row.items() if _is_formula(cell)), None)
+    return next(
+        (name for row in rows for name, cell in row.items() if _is_formula(cell or "")), None
+    )
 
 
 def _read_cells(source: BinaryIO) -> Iterator[list[str]]:

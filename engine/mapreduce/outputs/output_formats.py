@@ -170,7 +170,10 @@ class OutputFormat(Record):
         `fetch` returns the path of a file by its index; it is not called if `columns_agree`.
         """
         if columns_agree(layouts):
-            return next((one for one in layouts if one.has_rows), layouts[0]).columns
+            known = [one for one in layouts if one.has_rows] or [
+                one for one in layouts if self.table().has_schema(one.columns)
+            ]
+            return (known or layouts)[0].columns
         filled = {at: one.columns for at, one in enumerate(layouts) if one.has_rows}
         if self.name == "parquet":
             return tuple(self.table().common_columns(filled, fetch))

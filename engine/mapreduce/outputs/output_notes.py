@@ -36,6 +36,8 @@ FORMULA = f"{NOTE_PREFIX}formula "
 """A CSV cell looks like a formula. The name of its column follows."""
 TIME_COLUMN = f"{NOTE_PREFIX}time "
 """A column of Parquet has got the type `time`. Its name follows."""
+NANOSECONDS = f"{NOTE_PREFIX}nanoseconds "
+"""A column of `map_batch` has lost its nanoseconds. Its type and its job follow."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
@@ -98,6 +100,11 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
         yield (
             f"the column {name!r:.80} has times of day, a type that Spark refuses by default; "
             "declare it in output_columns as str for Spark, or as time to keep it."
+        )
+    if column := min(_details(notes, NANOSECONDS), default=""):
+        yield (
+            f"a column of {column} became values of Python, which have no nanoseconds; cast it in "
+            "map_batch, to int64 to keep them or to microseconds to drop them."
         )
 
 

@@ -6,6 +6,9 @@ cannot be read back as they were keeps its plain rows, until the columns are cho
 
     the Parquet file | the plain rows | size of the Parquet file (8 bytes) | "ROWS"
 
+A file of Arrow tables (`arrow_output`) has their schema instead, and `_OF_TABLES` in its metadata.
+If a job has such a file with rows, `arrow_types` chooses the columns of all.
+
 Only functions that read or write files import pyarrow, so a coordinator forks its workers without.
 """
 
@@ -14,6 +17,7 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from shutil import copyfileobj
 from struct import Struct
 from typing import Any, BinaryIO
@@ -48,13 +52,16 @@ from engine.mapreduce.outputs.parquet_types import (
 )
 from engine.mapreduce.outputs.parquet_values import rows_of
 
-Columns = tuple[tuple[str, Kind], ...]
-"""Name and kind of each column."""
+Columns = tuple[tuple[str, Any], ...]
+"""Name and `Kind` of each column; for a file of tables, its name and its serialized field."""
 
 ROW_GROUP_BYTES = 16 << 20
 """Size of the values that are kept in memory until they are written as one row group."""
 READ_BATCH_ROWS = 1024
 _TRAILER, _ROWS_MARK = Struct("<Q4s"), b"ROWS"
+_OF_TABLES = {b"engine.types": b"arrow"}
+_CHUNK_BYTES = 512
+"""Memory of a column of a table, without its values."""
 
 
 def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
@@ -87,10 +94,7 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
     for name, kind in declared.items():
         profiles[name].add_kind(kind)
     for batch in read_batches(path):
-        names = {name: None for row in batch for name in row}
-        check_column_count(len(names.keys() | profiles.keys()))
-        for name in names:
-            profiles[name].add([row.get(name) for row in batch])
+        _add_rows(profiles, batch)
     _write(read_batches(path), target, columns := _columns_of(profiles), compression)
     for name, kind in columns:
         if kind == "time" and name not in declared:
@@ -101,6 +105,29 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
         with open(path, "rb") as rows:
             copyfileobj(rows, target)
         target.write(_TRAILER.pack(size, _ROWS_MARK))
+
+
+def _add_rows(profiles: dict[str, Profile], rows: list[Row]) -> None:
+    names = {name: None for row in rows for name in row}
+    check_column_count(len(names.keys() | profiles.keys()))
+    for name in names:
+        profiles[name].add([row.get(name) for row in rows])
+
+
+def table_of(rows: list[Row]) -> Any:
+    """Return plain rows as an Arrow table with the narrowest columns."""
+    _add_rows(profiles := defaultdict[str, Profile](Profile), rows)
+    return _to_table(rows, _columns_of(profiles))
+
+
+def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compression: str) -> None:
+    """Write Arrow tables of one schema."""
+    _write_groups(tables, target, schema.with_metadata(_OF_TABLES), compression, _CHUNK_BYTES)
+
+
+def has_schema(columns: Columns) -> bool:
+    """Return whether these are the columns of a file of tables."""
+    return isinstance(columns[0][1], bytes)
 
 
 def read_layout(path: str) -> tuple[Columns, bool, bool]:
@@ -115,6 +142,12 @@ def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
     with open(copy, "wb") as target:
         if file.layout()[0] == columns:
             file.copy_table(target)
+        elif has_schema(columns):
+            from engine.mapreduce.outputs.arrow_types import conform
+
+            schema = _schema_of(columns)
+            tables = (conform(table, schema) for table in file.tables())
+            write_tables(tables, target, schema, compression)
         else:
             _write(file.batches(), target, columns, compression)
 
@@ -122,7 +155,7 @@ def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
 def _restored(columns: Columns) -> Columns:
     """Return columns whose nested kinds may have arrived in a message, as plain tuples."""
     return tuple(
-        (name, kind if isinstance(kind, str) else Nested(kind[0], _restored(kind[1])))
+        (name, kind if isinstance(kind, str | bytes) else Nested(kind[0], _restored(kind[1])))
         for name, kind in columns
     )
 
@@ -144,8 +177,8 @@ class _File:
         self._table_bytes = size if mark == _ROWS_MARK else end + _TRAILER.size
         self.rows_bytes = max(0, end - self._table_bytes)
 
-    def layout(self) -> tuple[Columns, bool]:
-        """Return the columns, and whether there are rows."""
+    @contextmanager
+    def _open(self) -> Iterator[Any]:
         import pyarrow
         from pyarrow import parquet
 
@@ -153,9 +186,21 @@ class _File:
             if self.rows_bytes:
                 with pyarrow.memory_map(os.fsencode(self._path)) as mapped:
                     source = pyarrow.BufferReader(mapped.read_buffer(self._table_bytes))
-            file = parquet.ParquetFile(source)
-            columns = tuple((one.name, kind_of_arrow_type(one.type)) for one in file.schema_arrow)
-            return columns, file.metadata.num_rows > 0
+            yield parquet.ParquetFile(source, pre_buffer=False)
+
+    def layout(self) -> tuple[Columns, bool]:
+        """Return the columns, and whether there are rows."""
+        with self._open() as file:
+            schema, has_rows = file.schema_arrow, file.metadata.num_rows > 0
+        if schema.metadata == _OF_TABLES:
+            return _serialized(schema), has_rows
+        return tuple((one.name, kind_of_arrow_type(one.type)) for one in schema), has_rows
+
+    def tables(self) -> Iterator[Any]:
+        """Yield the row groups."""
+        with self._open() as file:
+            for group in range(file.num_row_groups):
+                yield file.read_row_group(group, use_threads=False)
 
     def batches(self, names: list[str] | None = None) -> Iterator[list[Row]]:
         """Yield the rows as they were before they were written; at least these columns."""
@@ -177,6 +222,10 @@ class _File:
 
 def common_columns(layouts: dict[int, Columns], fetch: Callable[[int], str]) -> Columns:
     """Return the columns that one file with the rows of all would have. Raises JobFailed."""
+    if any(map(has_schema, layouts.values())):
+        from engine.mapreduce.outputs.arrow_types import common_schema
+
+        return _serialized(common_schema(_schema_of(_restored(one)) for one in layouts.values()))
     profiles: dict[str, Profile] = defaultdict(Profile)
     kinds: dict[str, set[Kind]] = defaultdict(set)
     for columns in layouts.values():
@@ -206,22 +255,50 @@ def _read_batches(source: BinaryIO, names: list[str] | None = None) -> Iterator[
         yield from map(rows_of, file.iter_batches(READ_BATCH_ROWS, [group], names, False))
 
 
+def _serialized(schema: Any) -> Columns:
+    import pyarrow
+
+    return tuple((one.name, pyarrow.schema([one]).serialize().to_pybytes()) for one in schema)
+
+
+def _schema_of(columns: Columns) -> Any:
+    import pyarrow
+
+    from engine.mapreduce.outputs.arrow_types import parse_schema
+
+    if has_schema(columns):
+        return pyarrow.schema([parse_schema(field)[0] for _, field in columns])
+    return pyarrow.schema([(name, arrow_type(kind)) for name, kind in columns])
+
+
+def _to_table(rows: list[Row], columns: Columns) -> Any:
+    import pyarrow
+
+    def array_of(name: str, kind: Kind) -> Any:
+        cells, convert = [row.get(name) for row in rows], converter(kind)
+        return pyarrow.array(list(map(convert, cells)) if convert else cells, arrow_type(kind))
+
+    return pyarrow.table({name: array_of(name, kind) for name, kind in columns})
+
+
 def _write(
     batches: Iterable[list[Row]], target: BinaryIO, columns: Columns, compression: str
+) -> None:
+    tables = (_to_table(batch, columns) for batch in batches)
+    _write_groups(tables, target, _schema_of(columns), compression)
+
+
+def _write_groups(
+    tables: Iterable[Any], target: BinaryIO, schema: Any, compression: str, chunk_bytes: int = 0
 ) -> None:
     import pyarrow
     from pyarrow import parquet
 
-    def array_of(batch: list[Row], name: str, kind: Kind) -> Any:
-        cells, convert = [row.get(name) for row in batch], converter(kind)
-        return pyarrow.array(list(map(convert, cells)) if convert else cells, arrow_type(kind))
-
-    schema = pyarrow.schema([(name, arrow_type(kind)) for name, kind in columns])
     with parquet.ParquetWriter(target, schema, compression=compression or "snappy") as writer:
         group, size = [], 0
-        for batch in batches:
-            group.append(pyarrow.table([array_of(batch, *one) for one in columns], schema=schema))
-            size += group[-1].nbytes
+        for table in tables:
+            group.append(table)
+            size += table.nbytes + chunk_bytes * table.num_columns
             if size >= ROW_GROUP_BYTES:
                 writer.write_table(pyarrow.concat_tables(group))
                 group, size = [], 0

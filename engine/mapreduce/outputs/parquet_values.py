@@ -6,20 +6,36 @@ installed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from datetime import timedelta
+from decimal import Decimal
+from io import BytesIO
 from itertools import islice, pairwise, repeat
 from typing import Any
 
 from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
 
+ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=None)
+"""Function that gets the type of each array whose values lose nanoseconds."""
+
+
+def ipc_bytes(table: Any) -> bytes:
+    """Return a table or a batch as an IPC stream."""
+    import pyarrow
+
+    with pyarrow.ipc.new_stream(sink := BytesIO(), table.schema) as writer:
+        writer.write(table)
+    return sink.getvalue()
+
 
 def rows_of(batch: Any) -> list[dict[str, Any]]:
     """Return the rows of a batch. Raises ValueError or OverflowError for values beyond Python's."""
-    return _zip_fields(dict, batch.schema.names, batch.columns, batch.num_rows)
+    return _zip_fields(dict, batch.schema.names, batch.columns, batch.num_rows, False)
 
 
-def values_of(array: Any) -> list[Any]:
-    """Return the values of an array."""
+def values_of(array: Any, for_text: bool = False) -> list[Any]:
+    """Return the values of an array. `for_text`: those with nanoseconds are in their JSON form."""
     import pyarrow
     from pyarrow import types
 
@@ -28,17 +44,24 @@ def values_of(array: Any) -> list[Any]:
         values: list[Any] = array.to_pylist()
         return values
     if isinstance(kind, pyarrow.BaseExtensionType):
-        return values_of(array.storage)
+        return values_of(array.storage, for_text)
     if types.is_dictionary(kind):
-        return values_of(array.dictionary_decode())
+        return values_of(array.dictionary_decode(), for_text)
+    if types.is_run_end_encoded(kind):
+        from pyarrow import compute
+
+        return values_of(compute.run_end_decode(array), for_text)
+    if types.is_union(kind):
+        return list(array.to_pylist())
     if types.is_struct(kind):
         names = [field.name for field in kind]
-        return _with_nulls(_zip_fields(ParquetStruct, names, array.flatten(), len(array)), array)
+        structs = _zip_fields(ParquetStruct, names, array.flatten(), len(array), for_text)
+        return _with_nulls(structs, array)
     if types.is_map(kind):
-        return _maps_of(array)
+        return _maps_of(array, for_text)
     if kind.num_fields:
-        return _lists_of(array)
-    return values_of(_in_microseconds(array))
+        return _lists_of(array, for_text)
+    return _times_of(array, for_text)
 
 
 def _is_plain(kind: Any) -> bool:
@@ -54,18 +77,20 @@ def _is_nested(kind: Any) -> bool:
     return bool(getattr(kind, "storage_type", kind).num_fields)
 
 
-def _zip_fields(cls: type[Any], names: list[str], arrays: Sequence[Any], count: int) -> list[Any]:
+def _zip_fields(
+    cls: type[Any], names: list[str], arrays: Sequence[Any], count: int, for_text: bool
+) -> list[Any]:
     if len(set(names)) < len(names):
-        names = _numbered(names)
+        names = numbered(names)
     # Filling copies column by column takes half as long as `dict(zip(…))` for each row.
     rows = list(map(dict.copy if cls is dict else cls, repeat(dict.fromkeys(names), count)))
     for name, array in zip(names, arrays, strict=True):
-        for row, value in zip(rows, values_of(array), strict=True):
+        for row, value in zip(rows, values_of(array, for_text), strict=True):
             row[name] = value
     return rows
 
 
-def _numbered(names: list[str]) -> list[str]:
+def numbered(names: list[str]) -> list[str]:
     """Return the names with `a_2` for a second `a`, as in the header of CSV."""
     result: dict[str, None] = {}
     for name in names:
@@ -83,20 +108,42 @@ def _with_nulls(values: list[Any], array: Any) -> list[Any]:
     return [None if is_null else value for value, is_null in zip(values, nulls, strict=True)]
 
 
-def _maps_of(array: Any) -> list[Any]:
+def _maps_of(array: Any, for_text: bool) -> list[Any]:
     first, *_, last = offsets = array.offsets.to_pylist()
     keys, items = array.values.slice(first, last - first).flatten()
-    pairs = list(zip(values_of(keys), values_of(items), strict=True))
+    pairs = list(zip(values_of(keys, for_text), values_of(items, for_text), strict=True))
     make = list if _is_nested(keys.type) else ParquetMap  # such keys cannot be hashed
     maps = [make(pairs[start - first : end - first]) for start, end in pairwise(offsets)]
     return _with_nulls(maps, array)
 
 
-def _lists_of(array: Any) -> list[Any]:
+def _lists_of(array: Any, for_text: bool) -> list[Any]:
     from pyarrow import compute
 
-    items, lengths = iter(values_of(array.flatten())), compute.list_value_length(array).to_pylist()
+    items = iter(values_of(array.flatten(), for_text))
+    lengths = compute.list_value_length(array).to_pylist()
     return [None if length is None else list(islice(items, length)) for length in lengths]
+
+
+def _times_of(array: Any, for_text: bool) -> list[Any]:
+    """Return the values of an array of nanoseconds."""
+    values, on_cut = values_of(_in_microseconds(array)), ON_CUT.get()
+    counts = array.view("int64").to_pylist() if for_text or on_cut else ()
+    if for_text:
+        return list(map(_with_nanoseconds, values, counts))
+    if on_cut and any(count and count % 1000 for count in counts):
+        on_cut(array.type)
+    return values
+
+
+def _with_nanoseconds(value: Any, count: int | None) -> Any:
+    if count is None or not count % 1000:
+        return value
+    if isinstance(value, timedelta):
+        exact = Decimal(f"{count}e-9")
+        return float(exact) if Decimal(repr(float(exact))) == exact else exact
+    seconds, _, rest = value.isoformat(timespec="microseconds").partition(".")
+    return f"{seconds}.{count % 10**9:09}{rest[6:]}"
 
 
 def _in_microseconds(array: Any) -> Any:

@@ -18,9 +18,11 @@ from engine.errors import UsageError
 from engine.kernels.lines import count_lines, is_utf8
 from engine.mapreduce.inputs.blocks import BYTE_ORDER_MARK, Block, OnUnreadable, RecordReader
 from engine.mapreduce.inputs.input_warnings import BATCH_FIELD
+from engine.mapreduce.inputs.records.parquet_records import batch_of
 from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.mapreduce.job import BATCH_TYPES
 from engine.mapreduce.messages import InputNote
+from engine.mapreduce.outputs.arrow_types import without_views
 
 Types = dict[str, Any]
 """Arrow types by column."""
@@ -60,10 +62,11 @@ class BatchReader:
     def _read_csv(
         self, reader: Any, block: Block, types: Types, on_unreadable: OnUnreadable
     ) -> Batch:
-        names = reader.field_names(block, 0)[: reader.width(block)]
+        names = reader.field_names(block, 0)
         if not names:  # an empty file
             return pa.schema(types).empty_table(), ()
         self._check_names(block, types, names)
+        unnamed = () if types else names[reader.width(block) :]
         types = types or dict.fromkeys(names, pa.string())
         delimiter, rows = reader.plain_rows(block)
         if rows and not block.data.startswith(BYTE_ORDER_MARK.encode()):
@@ -79,7 +82,12 @@ class BatchReader:
             writer.writerows([record.get(name, "") for name in types] for record in records)
             return _parse_csv(text.getvalue().encode(), list(types), ",", types)
 
-        return _parse_readable(reader, block, parse, types, on_unreadable)
+        table, indexes = _parse_readable(reader, block, parse, types, on_unreadable)
+        for name in unnamed:  # spreadsheets add empty ones, which `map` does not get either
+            cells = [cell or None for cell in table[name].to_pylist()]
+            table = table.drop_columns(name)
+            table = table.append_column(name, pa.array(cells)) if any(cells) else table
+        return table, indexes
 
     def _read_jsonl(
         self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
@@ -112,7 +120,7 @@ class BatchReader:
         self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
     ) -> Batch:
         self._check_names(block, types, block.document.layout)
-        table = pa.ipc.open_stream(block.data).read_all()
+        table = without_views(pa.Table.from_batches([batch_of(block)]))
         return self._with_types(block, table, types), range(table.num_rows)
 
     def _read_records(

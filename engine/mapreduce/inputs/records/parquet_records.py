@@ -3,7 +3,8 @@
 Splits are byte ranges, so the rows are spread evenly over the bytes of the file: offset `n` stands
 for row `n * rows // size`. A row group that is too large for the memory is cut into several splits.
 It can only be decoded from its beginning, so a reader keeps its position in the group for its next
-split, and decodes each group at most once. The data of a block is a batch in Arrow's IPC format.
+split, and decodes each group at most once. The data of a block is a batch in Arrow's IPC format;
+for a range of `map_batch`, which never leaves its worker, it is the batch itself.
 """
 
 from __future__ import annotations
@@ -28,11 +29,15 @@ from engine.mapreduce.inputs.records.field_reader import (
 )
 from engine.mapreduce.inputs.records.parquet_fields import column_text, column_types, columns_for
 from engine.mapreduce.inputs.records.record_formats import PARQUET_MAGIC, format_advice
-from engine.mapreduce.outputs.parquet_values import rows_of
+from engine.mapreduce.inputs.splits import SPLIT_BYTES_MIN
+from engine.mapreduce.job import Job
+from engine.mapreduce.outputs.parquet_values import ipc_bytes, rows_of
 
 _BATCH_ROWS, _FIELD_BATCH_ROWS, _ARROW_BATCH_ROWS = 1024, 8192, 65536
 _BATCH_BYTES = 1 << 20
 _WHOLE_GROUP_BYTES = 128 << 20
+_ARROW_STEPS, _ARROW_BYTES = 8, 48 << 20
+"""For `map_batch`, a row group is cut only above this many splits, or this much decoded data."""
 _SAMPLE_ROWS = 64
 _BUFFER_BYTES = 64 << 10
 """Buffer for each column; without one, a column of a whole row group is read at once."""
@@ -69,7 +74,10 @@ class ParquetReader(FieldReader):
             # The metadata has the size of values in their encoding, which stores equal ones once.
             first = next(table.iter_batches(_SAMPLE_ROWS, None, self._selected, use_threads=False))
             sizes = _decoded_sizes(table, self._selected, first.nbytes / first.num_rows)
-            return _cut_groups(list(sizes), size, step, self.reading.split_bytes)
+            limits = piece = (step, self.reading.split_bytes)
+            if self.reading.batches and step > SPLIT_BYTES_MIN and limits[1] == Job.split_bytes:
+                piece = (_ARROW_STEPS * step, _ARROW_BYTES)
+            return _cut_groups(list(sizes), size, limits, piece)
 
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
@@ -108,15 +116,12 @@ class ParquetReader(FieldReader):
         if self.reading.field:
             row, last = cursor.group_boundary(row), cursor.group_boundary(last)
         document = cursor.document._replace(layout=cursor.layout)
-        batches: Iterable[Any] = self._filled(cursor.read(row, last))
+        batches: Iterable[Any] = self._filled(cursor.read(row, last, is_one_block))
         if is_one_block and (batches := list(batches)):  # their sizes depend on earlier ranges
             batches = pyarrow.Table.from_batches(batches).combine_chunks().to_batches()
         for batch in batches:
-            sink = pyarrow.BufferOutputStream()
-            with pyarrow.ipc.new_stream(sink, batch.schema) as writer:
-                writer.write_batch(batch)
             share = (row + batch.num_rows) * size // rows - row * size // rows
-            yield Block(document, sink.getvalue().to_pybytes(), row, share, 0)
+            yield Block(document, batch if is_one_block else ipc_bytes(batch), row, share, 0)
             row += batch.num_rows
 
     def _filled(self, batches: Iterable[Any]) -> Iterator[Any]:
@@ -127,7 +132,7 @@ class ParquetReader(FieldReader):
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the rows as dicts, with None for the `parquet_columns` that their file lacks."""
-        batch = _batch_of(block)
+        batch = batch_of(block)
         records = _convert(batch, on_unreadable)
         if not self._selected:
             return records
@@ -138,11 +143,11 @@ class ParquetReader(FieldReader):
 
     def extract(self, block: Block, name: str, separator: bytes, as_label: bool) -> Extracted:
         """Return the text of a column."""
-        return column_text(_batch_of(block), name, separator, as_label)
+        return column_text(batch_of(block), name, separator, as_label)
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
         """Return the columns of the file; one of text is null in a row that lacks its text."""
-        types, batch = dict(block.document.layout), _batch_of(block).slice(position, 1)
+        types, batch = dict(block.document.layout), batch_of(block).slice(position, 1)
         for name in (*field_names(self.reading.field), self.reading.group_field):
             if types.get(name) == TEXT_TYPE and column_text(batch, name, b"\n", False)[2]:
                 types[name] = "null"
@@ -197,14 +202,16 @@ def _decoded_sizes(
 
 
 def _cut_groups(
-    groups: list[tuple[int, float]], size: int, step: int, split_bytes: int
+    groups: list[tuple[int, float]], size: int, joined: tuple[int, int], whole: tuple[int, int]
 ) -> list[int]:
+    """Return the ends of ranges. Row groups are `joined`, and left `whole`, up to these numbers of
+    (stored, decoded) bytes."""
     rows = sum(count for count, _ in groups)
     cuts, row, filled = [], 0, 0.0
     for count, decoded in groups:
-        share = max(decoded / split_bytes, count * size / rows / step)
+        share, excess = (max(count * size / rows / a, decoded / b) for a, b in (joined, whole))
         if filled + share > 1:
-            pieces = min(int(share) + 1, count)
+            pieces = min(int(excess) + 1, count)
             cuts += [row + count * piece // pieces for piece in range(pieces)]
             filled = 0.0
         row += count
@@ -250,11 +257,11 @@ class _Cursor:
         is_large = self._file.metadata.row_group(number - 1).total_byte_size > _WHOLE_GROUP_BYTES
         return row if is_large else self._starts[number]
 
-    def read(self, first: int, last: int) -> Iterator[Any]:
+    def read(self, first: int, last: int, at_once: bool) -> Iterator[Any]:
         """Yield the rows [first, last) in batches, and an empty batch for each skipped one."""
         while first < last:
             if not self._row <= first < self._group_end:
-                self._open_group(first, last - first)
+                self._open_group(first, last - first, at_once)
             batch = self._rest or next(self._batches, None)
             if batch is None:
                 raise ValueError("a row group has fewer rows than its metadata says")
@@ -267,19 +274,26 @@ class _Cursor:
                 self._batches = iter(())  # which frees its buffers
             yield batch.slice(skipped, used - skipped)
 
-    def _open_group(self, row: int, wanted: int) -> None:
+    def _open_group(self, row: int, wanted: int, at_once: bool) -> None:
         number = bisect_right(self._starts, row) - 1
         group = self._file.metadata.row_group(number)
         self._row, self._group_end = self._starts[number : number + 2]
         fitting = max(1, _BATCH_BYTES * group.num_rows // max(1, group.total_byte_size))
         rows = min(wanted, fitting, self._batch_rows)
+        if at_once:
+            # A dictionary has the values up to the end of its batch, and may reach the output.
+            has_dictionary = any("dictionary<" in str(kind) for kind in self.schema.types)
+            rows = min(fitting, _FIELD_BATCH_ROWS) if has_dictionary else wanted
         self._batches = self._file.iter_batches(rows, [number], self._columns, use_threads=False)
         self._rest = None
 
 
-def _batch_of(block: Block) -> Any:
+def batch_of(block: Block) -> Any:
+    """Return the `RecordBatch` of a block."""
     import pyarrow
 
+    if isinstance(block.data, pyarrow.RecordBatch):
+        return block.data
     return pyarrow.ipc.open_stream(block.data).read_next_batch()
 
 

@@ -1,0 +1,130 @@
+"""Outputs of the tables that `map_batch` yields, whose rows never become Python objects.
+
+A map task encodes each table, so that an error names its batch: for JSON as its lines, for CSV as
+an IPC stream of its cells' text, and for Parquet as an IPC stream in the types that the file will
+have. The task of an output file gives these tables one schema, and writes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from itertools import chain
+from typing import Any, BinaryIO
+
+import pyarrow as pa
+
+from engine.mapreduce.job import Job
+from engine.mapreduce.outputs import parquet_output
+from engine.mapreduce.outputs.arrow_types import common_schema, conform, parse_schema, without_views
+from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.mapreduce.outputs.output_notes import TIME_COLUMN, notes_of
+from engine.mapreduce.outputs.output_rows import Row
+from engine.mapreduce.outputs.parquet_types import to_cell
+from engine.mapreduce.outputs.parquet_values import ipc_bytes, values_of
+
+# --- map -----------------------------------------------------------------------------------------
+
+
+def encode_table(table: Any, form: OutputFormat) -> memoryview:
+    """Return a table as a run has it. Raises the errors of a row that does not fit the format."""
+    table = without_views(table)
+    if form.name == "parquet":
+        table = _storable(table)
+    else:
+        from engine.mapreduce.outputs.arrow_text import cell_texts, json_lines
+
+        if form.name == "jsonl":
+            return memoryview(b"".join(map(json_lines, table.to_batches())))
+        text_of = form.table().cell
+        texts = ([cell_texts(one, text_of) for one in column.chunks] for column in table.columns)
+        columns = [pa.chunked_array(chunks, pa.large_string()) for chunks in texts]
+        table = pa.Table.from_arrays(columns, table.schema.names)
+    return memoryview(ipc_bytes(table))
+
+
+def _storable(table: Any) -> Any:
+    """Return a table as Parquet gives it back. Of a type that Parquet lacks, the values count."""
+    schema, lacking = _stored_schema(table.schema.serialize().to_pybytes())
+    for index in lacking:
+        name, chunks = schema.names[index], table.column(index).chunks
+        rows = [{name: to_cell(value, False)} for chunk in chunks for value in values_of(chunk)]
+        column = parquet_output.table_of(rows or [{name: None}]).column(0)[: len(rows)]
+        table = table.set_column(index, name, column)
+        schema = schema.set(index, table.field(index))
+    for index, field in enumerate(schema):
+        if not field.nullable and table.column(index).null_count:  # as after an outer join
+            schema = schema.set(index, field.with_nullable(True))
+    return conform(table, schema)
+
+
+@lru_cache(64)
+def _stored_schema(schema: bytes) -> tuple[Any, list[int]]:
+    """Return the schema of a Parquet file for a table, and the columns that it cannot have."""
+    from pyarrow import parquet
+
+    fields, lacking = list(parse_schema(schema)), []
+    for index, field in enumerate(fields):
+        try:
+            parquet.ParquetWriter(sink := pa.BufferOutputStream(), pa.schema([field])).close()
+            fields[index] = parquet.ParquetFile(sink.getvalue()).schema_arrow[0]
+        except (pa.ArrowException, OSError):
+            lacking.append(index)
+    return pa.schema(fields), lacking
+
+
+# --- reduce --------------------------------------------------------------------------------------
+
+
+def decode_table(data: bytes) -> Any:
+    """Return the table of a result of `encode_table` for CSV or Parquet."""
+    return pa.ipc.open_stream(data, options=pa.ipc.IpcReadOptions(use_threads=False)).read_all()
+
+
+def table_of_rows(rows: list[Row], form: OutputFormat) -> Any:
+    """Return the table of plain rows, which a job may yield between its tables."""
+    if form.name == "parquet":
+        return parquet_output.table_of(rows)
+    names = form.table().merge_columns(rows)
+    columns = [pa.array([row.get(name) for row in rows], pa.large_string()) for name in names]
+    return pa.Table.from_arrays(columns, list(names))
+
+
+class _OtherSchema(Exception):
+    """A table does not have the schema with which the file was begun."""
+
+
+def write_tables(
+    job: Job, form: OutputFormat, read: Callable[[], Iterator[Any]], file: BinaryIO
+) -> None:
+    """Write a final file of CSV or Parquet. Each call of `read` yields the same tables.
+
+    A table without rows counts only if it is the first and all are empty, since pandas and Python
+    cannot infer types from no values. Raises JobFailed.
+    """
+    first = next(tables := read())
+    first = first or next(filter(len, tables), first)
+    try:
+        _write(job, form, _all_with(first.schema, chain([first], tables)), first.schema, file)
+    except _OtherSchema:
+        file.truncate(file.seek(0))
+        schema = common_schema(table.schema for table in read() if len(table))
+        _write(job, form, (conform(table, schema) for table in read() if len(table)), schema, file)
+
+
+def _all_with(schema: Any, tables: Iterator[Any]) -> Iterator[Any]:
+    for table in filter(len, tables):
+        if table.schema != schema:
+            raise _OtherSchema
+        yield table
+
+
+def _write(
+    job: Job, form: OutputFormat, tables: Iterator[Any], schema: Any, file: BinaryIO
+) -> None:
+    if form.name == "parquet":
+        parquet_output.write_tables(tables, file, schema, form.compression)
+        notes_of(job).update({TIME_COLUMN + f.name: 1 for f in schema if pa.types.is_time(f.type)})
+    else:
+        with form.stream(file, "wb") as stream:
+            form.table().write_tables(job, tables, stream, tuple(schema.names))
