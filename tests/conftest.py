@@ -30,6 +30,7 @@ from stalls import random_stalls
 from suites import SUITES, suite_of
 from support import REPORT_LINES, WATCHDOG, ci_or_full, power_or_skip
 
+from engine.runtime.workers.fresh_process import stop_zygote
 from engine.wire.token_auth import make_token
 
 __all__ = ["forked_processes"]
@@ -192,6 +193,7 @@ def token(tmp_path: Path) -> str:
 def nothing_left_behind() -> Iterator[None]:
     """Fail the run if processes or temporary files outlive their tests."""
     yield
+    stop_zygote()
     left = find_leftover_processes()
     _, alive = psutil.wait_procs(left, timeout=EXIT_SECONDS)
     descriptions = [describe_process(process) for process in alive]

@@ -16,10 +16,10 @@ class SupervisedFork:
     """Child that calls `run` and exits: with code 0, or after an exception with 1 and a traceback.
 
     It ignores Ctrl-C, has none of the parent's signal handlers, and is killed when the thread that
-    created it ends. It inherits all descriptors; a `silent` one discards its output.
+    created it ends. It inherits all descriptors.
     """
 
-    def __init__(self, title: str, run: Callable[[], None], *, silent: bool = False) -> None:
+    def __init__(self, title: str, run: Callable[[], None]) -> None:
         flush_streams()  # or the child would write buffered output a second time
         parent = os.getpid()
         # The parent's handlers must not run in the child.
@@ -29,7 +29,7 @@ class SupervisedFork:
                 warnings.simplefilter("ignore", DeprecationWarning)  # threads of C libraries
                 self.pid = os.fork()
             if not self.pid:
-                _run_and_exit(title, run, parent, silent)
+                run_and_exit(lambda: become_child(title, parent, None), run)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -45,24 +45,19 @@ class SupervisedFork:
             return -signal.SIGKILL
 
 
-def _run_and_exit(title: str, run: Callable[[], None], parent: int, silent: bool) -> NoReturn:
+def run_and_exit(*steps: Callable[[], None]) -> NoReturn:
+    """Call functions, and end this process without waiting for its other threads."""
     code = 1
     try:
-        become_child(title, parent, None)
-        if silent:
-            null = os.open(os.devnull, os.O_WRONLY)
-            for stream in (1, 2):
-                os.dup2(null, stream)
-        run()
+        for step in steps:
+            step()
         code = 0
     except BaseException:
-        if not silent:
-            import traceback
+        import traceback
 
-            traceback.print_exc()
+        traceback.print_exc()
     finally:
         try:
-            if not silent:  # the program may have replaced its streams by other files
-                flush_streams()
+            flush_streams()
         finally:
             os._exit(code)

@@ -206,11 +206,13 @@ def _sample_in_child(places: _Sampling, timeout: float | None) -> tuple[list[Sam
     reader, writer = os.pipe()
 
     def send_samples() -> None:
+        for stream in (1, 2):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
         for keys in places(lambda: write_all(writer, msgpack.packb(None))):
             write_all(writer, msgpack.packb(keys))
 
     # The output of `map` appears when its task runs.
-    child = SupervisedFork("engine: sampler", send_samples, silent=True)
+    child = SupervisedFork("engine: sampler", send_samples)
     os.close(writer)
     unpacker = msgpack.Unpacker()
     found: list[Sample] = []

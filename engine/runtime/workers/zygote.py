@@ -10,6 +10,8 @@ The channel is a pair of SOCK_SEQPACKET sockets, one msgpack array a packet::
     to the zygote    ["start", node, address, arguments] | ["reap", node]
     from the zygote  ["started", node, pid] with the worker's pidfd | ["exited", node, code, peak]
 
+Descriptors that come with "start" are added to the arguments.
+
 The zygote opens the pidfd itself: it is the parent, and until it reaps the worker, the kernel does
 not reuse the pid. When the channel ends, it kills and reaps all its workers and exits.
 """
@@ -19,8 +21,10 @@ from __future__ import annotations
 import os
 import socket
 import struct
+from array import array
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from engine.runtime.child_setup import Target, lasting_parent
@@ -50,19 +54,20 @@ def can_fork() -> bool:
     return has_pidfd() and thread_count() == 1
 
 
-class _Fork(SupervisedFork):
+class Fork(SupervisedFork):
     """A forked process with the interface of `Interpreter`."""
 
     def __init__(self, title: str, run: Callable[[], None]) -> None:
         super().__init__(title, run)
         self.sentinel = pidfd_open(self.pid)
+        self.exitcode: int | None = None
 
     def kill(self) -> None:
         if not has_exited(self.sentinel):
             super().kill()
 
     def join(self) -> None:
-        self.reap()
+        self.exitcode = self.reap()
 
     def close(self) -> None:
         os.close(self.sentinel)
@@ -79,27 +84,27 @@ class ZygoteStarter:
     ) -> None:
         assert seed is not None or can_fork(), "a zygote is forked from a process with one thread"
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        for end in (self._channel, theirs):
+            end.setblocking(True)  # also after `socket.setdefaulttimeout`
         pipe, self._lifeline = os.pipe()
 
         def run_forked() -> None:
-            self._channel.close()
-            os.close(self._lifeline)  # a copy in another process would keep the pipe open
+            self.disconnect()  # a copy in another process would keep the pipe open
             from engine.runtime.workers.zygote_process import Zygote
 
             Zygote(theirs, pipe, target, title).run(modules)
 
-        self._process: _Fork | Interpreter
+        self._process: Fork | Interpreter
         try:
             if seed is None:
-                self._process = _Fork("engine: zygote", run_forked)
+                self._process = Fork("engine: zygote", run_forked)
             else:
                 # By name, so that only the new process imports that module.
                 entry = "engine.runtime.workers.zygote_process:run_zygote"
                 arguments = (lasting_parent(), import_name(target), modules, title)
                 self._process = Interpreter(entry, (theirs.fileno(), pipe), arguments, seed)
         except BaseException:
-            self._channel.close()
-            os.close(self._lifeline)
+            self.disconnect()
             raise
         finally:
             theirs.close()
@@ -113,6 +118,12 @@ class ZygoteStarter:
 
     def start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
         self._request("start", node, address, arguments)
+
+    def start_with(self, node: int, descriptors: tuple[int, ...]) -> None:
+        """Request a process whose arguments are its copies of these descriptors; may block."""
+        with suppress(BrokenPipeError, ConnectionResetError):  # `events` reports that
+            rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors)
+            self._channel.sendmsg([pack("start", node, "", ())], [rights], socket.MSG_NOSIGNAL)
 
     def reap(self, node: int) -> None:
         self._request("reap", node)
@@ -158,9 +169,13 @@ class ZygoteStarter:
     def filenos(self) -> tuple[int, ...]:
         return (self._channel.fileno(),)
 
-    def close(self) -> None:
+    def disconnect(self) -> None:
+        """Close this process's ends of the channel and the pipe."""
         self._channel.close()
         os.close(self._lifeline)
+
+    def close(self) -> None:
+        self.disconnect()
         if not self._answered:
             # It may still be importing. A worker that it forks at this moment is killed with it,
             # before it runs any code of the target (`child_setup.become_child`).

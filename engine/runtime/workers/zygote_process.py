@@ -18,6 +18,8 @@ from engine.runtime.child_setup import Target
 from engine.runtime.interpreter import import_function, pidfd_open
 from engine.runtime.workers.process_starters import PACKET_MAX, pack, report_failure, unpack
 
+DESCRIPTORS_MAX = 16
+
 
 def run_zygote(
     channel: int, pipe: int, parent: int | None, target: str, modules: tuple[str, ...], title: str
@@ -41,23 +43,32 @@ class Zygote:
             __import__(module)
         gc.enable()
         gc.freeze()  # else a collection in a worker would write to, and so copy, every shared page
-        while packet := self._next_request():
-            request, node, *fields = unpack(packet)
-            if request == "start":
-                self._start(node, *fields)
-            else:
-                self._reap(node)
+        while self._serve_request():
+            pass
         for worker in self._workers.values():
             worker.kill()
         for worker in self._workers.values():
             worker.join()
         os._exit(0)
 
-    def _next_request(self) -> bytes:
+    def _serve_request(self) -> bool:
+        """Wait for a request and carry it out; return False at the end of the channel."""
         try:
-            return self._channel.recv(PACKET_MAX)
+            packet, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_MAX, DESCRIPTORS_MAX)
         except ConnectionResetError:
-            return b""
+            return False
+        if not packet:
+            return False
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
+        request, node, *fields = unpack(packet)
+        if request == "start":
+            self._start(node, fields[0], (*fields[1], *descriptors))
+        else:
+            self._reap(node)
+        for descriptor in descriptors:
+            os.close(descriptor)
+        return True
 
     def _start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
         worker = ForkProcess(
