@@ -114,6 +114,9 @@ def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
     assert names >= {"clock-behind", "seeds-1", "reorder-map", "nest-combine-4", "new-workers"}
 
 
+COUNTING_COMBINER = "--set=combine=cat; echo reporter:counter:calls,1 >&2"
+
+
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -121,7 +124,15 @@ def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
         ("Shared", "texts/a.txt", "texts/b.txt", "--spreadsheet", "--manifest", "beside"),
         ("index", "texts", "--format", "pairs", "--compress", "xz", "--workers", 1),
         ("sort", "texts", "--format", "csv", "--compress", "gzip"),
-        ("stream", "texts", "--set", "map=tr ' ' '\\n'", "--set", "reduce=uniq -c"),
+        (
+            "stream",
+            "texts",
+            "--set",
+            "map=tr ' ' '\\n'",
+            "--set",
+            "reduce=uniq -c",
+            COUNTING_COMBINER,
+        ),
         *ci_or_full([], [("Fragile", "texts", "--skip-bad", 2), ("Mean", "texts")]),
     ],
     ids=lambda arguments: arguments[0],
@@ -261,6 +272,11 @@ def test_command_that_numbers_its_lines_is_found(texts):
     report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS + FORKED_WORKERS)
     assert report["cause"]["name"] == "state"
     assert "no line numbers" in report["cause"]["advice"]
+
+
+def test_combine_command_that_changes_the_result_is_found(texts):
+    words = ("stream", texts, "--set", "combine=head -1")
+    assert chaos(*words, code=1, plant=NO_FAULTS + FORKED_WORKERS)["cause"]["name"] == "combine"
 
 
 def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):

@@ -9,20 +9,21 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Generator
+from collections import defaultdict
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing
 from time import monotonic_ns
 from typing import IO, Any
 
 from engine.mapreduce import progress
-from engine.mapreduce.apps.stream import split_line
+from engine.mapreduce.apps.stream import combine_command, split_line
 from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
-from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.python_executor import OBJECT_BYTES, PythonExecutor
 from engine.mapreduce.execution.row_writer import RowWriter
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.record_formats import WHOLE_TEXTS
-from engine.mapreduce.job import shipped_folder
-from engine.mapreduce.messages import Map, Reduce
+from engine.mapreduce.job import Job, shipped_folder
+from engine.mapreduce.messages import JobConfig, Map, Reduce
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 from engine.storage.external_merge import open_temp_file
@@ -37,10 +38,27 @@ _WATCHDOG = "read -r _; kill -9 0"
 """Kills its process group when its input ends, which the worker keeps open."""
 _counter_line = re.compile(rb"reporter:counter:(.+),(-?\d+)\s*")
 """A line on stderr that adds to a counter, as in Hadoop Streaming."""
+_OLD_VARIABLES = {
+    "mapreduce_map_input_file": "map_input_file",
+    "mapreduce_map_input_start": "map_input_start",
+    "mapreduce_map_input_length": "map_input_length",
+    "mapreduce_job_id": "mapred_job_id",
+    "mapreduce_job_reduces": "mapred_reduce_tasks",
+    "mapreduce_task_id": "mapred_tip_id",
+    "mapreduce_task_ismap": "mapred_task_is_map",
+    "mapreduce_task_partition": "mapred_task_partition",
+}
+"""Variables of Hadoop Streaming, and their names in Hadoop 1, which many scripts still read."""
 
 
 class StreamExecutor(PythonExecutor):
     """Executor of `engine.mapreduce.apps.stream.Stream` and its subclasses."""
+
+    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
+        super().__init__(config, job, page)
+        self._combiner = combine_command(job)
+        self.counted_commands = {"map", "combine", "reduce"}
+        """Commands whose counters are kept."""
 
     def _map_records(
         self, task: Map, block: Block, records: list[Any], start: int, end: int
@@ -49,18 +67,42 @@ class StreamExecutor(PythonExecutor):
         if start >= end:
             return
         lines = [self._line_of(record) for record in records[start:end]]
-        if not self.job.settings.get("map"):
-            self._feed(self.job.map, "", lines)
-            return
         path, name, display_name = block.document[:3]
         subject = f"{path}, bytes {block.offset} to {block.offset + block.size}"
-        variables = {"ENGINE_INPUT_PATH": path, "ENGINE_INPUT_NAME": display_name or name}
-        with self._temporary_file() as source:
-            line_end = "" if self.job.records in WHOLE_TEXTS else "\n"
-            source.write(("\n".join(lines) + line_end).encode())
-            with closing(self._run_command("map", source, subject, variables)) as batches:
-                for batch in batches:
-                    self._feed(self.job.map, "", batch)
+        variables = self._task_variables(task.task, is_map=True) | {
+            "ENGINE_INPUT_PATH": path,
+            "ENGINE_INPUT_NAME": display_name or name,
+            "mapreduce_map_input_file": path,
+            "mapreduce_map_input_start": str(block.offset),
+            "mapreduce_map_input_length": str(block.size),
+        }
+        with ExitStack() as stack:
+            batches: Iterable[list[str]] = [lines]
+            if self.job.settings.get("map"):
+                text = "\n".join(lines) + ("" if self.job.records in WHOLE_TEXTS else "\n")
+                batches = stack.enter_context(closing(self._pipe("map", text, subject, variables)))
+            if self._combiner:
+                batches = stack.enter_context(closing(self._combined(batches, subject, variables)))
+            for batch in batches:
+                self._feed(self.job.map, "", batch)
+
+    def _combined(
+        self, batches: Iterable[list[str]], subject: str, variables: dict[str, str]
+    ) -> Generator[list[str], None, None]:
+        """Yield the lines that the combine command prints for the map output of one block."""
+        self._table.reserve(memory := self.config.memory // 2)
+        for text in _sorted_texts(batches, memory):
+            yield from self._pipe("combine", text, subject, variables)
+
+    def _task_variables(self, number: int, *, is_map: bool) -> dict[str, str]:
+        job = f"{self.config.job}_0001"
+        return {
+            "mapreduce_job_id": f"job_{job}",
+            "mapreduce_job_reduces": str(self.config.partitions),
+            "mapreduce_task_id": f"task_{job}_{'m' if is_map else 'r'}_{number:06}",
+            "mapreduce_task_ismap": str(is_map).lower(),
+            "mapreduce_task_partition": str(number),
+        }
 
     def _line_of(self, record: Any) -> str:
         if isinstance(record, str):
@@ -75,7 +117,8 @@ class StreamExecutor(PythonExecutor):
             return super()._merge_partition(segments, out, task)
         writer, row = RowWriter(out), self.output_format.row_function(self.job)
         subject = f"partition {task.partition}"
-        variables = {"ENGINE_PARTITION": str(task.partition)}
+        variables = self._task_variables(task.partition, is_map=False)
+        variables["ENGINE_PARTITION"] = str(task.partition)
         with self._temporary_file() as source:
             keys = self._reduce_groups(segments, source.fileno(), task, OutputFormat())[0]
             if keys:
@@ -88,17 +131,26 @@ class StreamExecutor(PythonExecutor):
     def _temporary_file(self) -> IO[bytes]:
         return open(open_temp_file(self.config.scratch), "r+b")
 
+    def _pipe(
+        self, method: str, text: str, subject: str, variables: dict[str, str]
+    ) -> Generator[list[str], None, None]:
+        with self._temporary_file() as source:
+            source.write(text.encode())
+            yield from self._run_command(method, source, subject, variables)
+
     def _run_command(
         self, method: str, source: IO[bytes], subject: str, variables: dict[str, str]
     ) -> Generator[list[str], None, None]:
         """Yield the lines that a command prints, in batches. Raises AttemptFailed if it fails."""
         from subprocess import PIPE, Popen
 
-        command = self.job.settings[method]
+        command = self._combiner if method == "combine" else self.job.settings[method]
+        old = {old: variables[new] for new, old in _OLD_VARIABLES.items() if new in variables}
         source.seek(0)
         # The whole command counts as the first record, to which --record-timeout applies.
-        self.page[progress.RECORD] = 1
-        self.page[progress.RECORD_STARTED_AT] = monotonic_ns()
+        if not (record := self.page[progress.RECORD]):  # else the map command still runs
+            self.page[progress.RECORD_STARTED_AT] = monotonic_ns()
+            self.page[progress.RECORD] = 1
         with ExitStack() as stack:
             errors = stack.enter_context(self._temporary_file())
             watchdog = stack.enter_context(
@@ -110,7 +162,7 @@ class StreamExecutor(PythonExecutor):
                 stdout=PIPE,
                 stderr=errors,
                 cwd=shipped_folder(type(self.job)) if self.job.shipped_files else None,
-                env=os.environ | variables,
+                env=os.environ | variables | old,
                 process_group=watchdog.pid,
             )
             assert process.stdout is not None
@@ -122,17 +174,37 @@ class StreamExecutor(PythonExecutor):
                 yield data.decode("utf-8", "replace").removesuffix("\n").split("\n")
             if code := process.wait():
                 raise _command_failed(method, command, subject, code, errors)
-            self._forward_errors(errors)
-        self.page[progress.RECORD] = 0
+            self._forward_errors(method, errors)
+        self.page[progress.RECORD] = record
 
-    def _forward_errors(self, errors: IO[bytes]) -> None:
+    def _forward_errors(self, method: str, errors: IO[bytes]) -> None:
         """Print what a command has written to stderr, except for the lines of counters."""
         errors.seek(0)
         for line in errors:
             if found := _counter_line.fullmatch(line):
-                self.job.increment(found[1].decode("utf-8", "replace"), int(found[2]))
+                if method in self.counted_commands:
+                    self.job.increment(found[1].decode("utf-8", "replace"), int(found[2]))
             elif sys.stderr is not None and not line.startswith(b"reporter:status:"):
                 sys.stderr.write(line.decode("utf-8", "replace"))
+
+
+def _sorted_texts(batches: Iterable[list[str]], memory: int) -> Iterator[str]:
+    """Yield as many lines at a time as fit the memory, sorted by key and then in their order."""
+    groups: defaultdict[str, list[str]] = defaultdict(list)
+    size = 0
+
+    def take_text() -> str:
+        return "".join("\n".join(groups.pop(key)) + "\n" for key in sorted(groups))
+
+    for batch in batches:
+        for line in batch:
+            groups[line.partition("\t")[0]].append(line)
+        size += 2 * sum(map(len, batch)) + OBJECT_BYTES * len(batch)
+        if size + 3 * OBJECT_BYTES * len(groups) >= memory:
+            size = 0
+            yield take_text()
+    if groups:
+        yield take_text()
 
 
 def _refuse_skip(method: str, skip: tuple[int, ...]) -> None:

@@ -22,7 +22,7 @@ def folder():
 
 
 def stream(*arguments, **options):
-    named = {name: options.pop(name) for name in ("map", "reduce") if name in options}
+    named = {name: options.pop(name) for name in Stream.options if name in options}
     return run(Stream, *(arguments or ["in.txt"]), options=named, **options)
 
 
@@ -47,6 +47,60 @@ def test_commands_have_variables_counters_and_stderr(capfd):
     assert capfd.readouterr().err == "note\n"
 
 
+def test_combine_command_gets_sorted_lines_and_replaces_them():
+    result = stream(combine="tee given | cut -f1 | uniq", reducers=1, on="inline")
+    assert Path("given").read_text() == "a\t3\tx\nb\t2\nb\t1\nc\n"
+    assert list(result) == [("a", None), ("b", None), ("c", None)]
+
+
+def test_map_output_beyond_the_memory_is_combined_in_parts():
+    add = "awk '{ n[$1] += $2 } END { for (key in n) print key \"\\t\" n[key] }'"
+    commands = {"map": f"yes '{'k' * 97}\t1' | head -30000", "combine": add}
+    counts = [int(count) for _, count in stream(**commands, memory=1 << 20, on="inline")]
+    assert (len(counts), sum(counts)) == (3, 30_000)
+
+
+@pytest.mark.parametrize("on", ["inline", "local"])
+def test_subclass_has_its_combiner_in_an_attribute(on):
+    class Keys(Stream):
+        combine = "cut -f1 | uniq"
+
+    class Steps(Pipeline):
+        steps = (Keys, Stream)
+
+    assert sorted(key for key, _ in run(Steps, "in.txt", on=on)) == ["a", "b", "c"]
+    assert "combine" not in Keys.options
+
+
+def test_own_option_named_combine_is_no_command():
+    class Joined(Stream):
+        options = {"map": "grep b", "combine": "+"}  # noqa: RUF012
+
+        def reduce(self, key, values):
+            yield key, self.settings["combine"].join(values)
+
+    class Steps(Pipeline):
+        steps = (Joined, Stream)
+
+    assert list(run(Joined, "in.txt", on="inline")) == [("b", "2+1")]
+    assert list(run(Steps, "in.txt", on="inline", options={"combine": "-"})) == [("b", "2-1")]
+
+
+def test_commands_have_the_variables_of_hadoop():
+    Path("other.txt").write_text("x\n")
+    task = "$mapreduce_task_ismap ${mapreduce_task_id#task_${mapreduce_job_id#job_}}"
+    result = stream(
+        ["in.txt", "other.txt"],
+        map="echo $mapreduce_map_input_file $map_input_start $mapreduce_map_input_length",
+        combine="cat; echo $mapred_task_is_map ${map_input_file##*/}",
+        reduce=f"cat; echo {task} $mapreduce_task_partition $mapreduce_job_reduces",
+        reducers=1,
+        on="inline",
+    )
+    files = [f"{Path.cwd()}/in.txt 0 16", f"{Path.cwd()}/other.txt 0 2"]
+    assert list(dict(result)) == [*files, "true in.txt", "true other.txt", "false _r_000000 0 1"]
+
+
 def test_stream_as_a_step():
     class Swap(Stream):
         options = {"map": "awk '{ print $2 \"\\t\" $1 }'"}  # noqa: RUF012
@@ -62,6 +116,7 @@ def test_stream_as_a_step():
     [
         ({"map": "no-such-tool"}, r"exit code 127 for .*in.txt, bytes 0 to 16", "not found"),
         ({"map": "grep z"}, r"append `\|\| true`", ""),
+        ({"map": "cat", "combine": "exit 4"}, r"combine command `exit 4` .*in.txt, bytes 0", ""),
         ({"reduce": "cat; echo bad >&2; exit 3"}, "reduce command .* 3 for partition", "bad"),
     ],
 )

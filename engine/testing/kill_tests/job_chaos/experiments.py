@@ -149,6 +149,8 @@ def experiments(
     yield REPEAT
     if is_stream:  # a command has a new process for each block, with its own seeds and clock
         yield from (REPEAT._replace(name=f"repeat-{number}") for number in range(2, SEEDS + 1))
+        if any(call.method == HAS_COMBINE for call in control):
+            yield changing(variation.SKIP_COMBINE, "without the combine command", NEEDS_COMBINE)
         condition = "when the map command gets fewer lines at a time"
         yield changing(variation.REORDER_MAP, condition, COMMAND_KEEPS_STATE)
         return

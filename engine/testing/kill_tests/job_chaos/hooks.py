@@ -21,6 +21,7 @@ from engine.mapreduce.environments import coordinator
 from engine.mapreduce.execution import task_runner, worker
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.stream_executor import StreamExecutor
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import job_counters, restore_counters
@@ -206,3 +207,5 @@ def _ignore_counters_of_combine(executor: PythonExecutor) -> None:
         restore_counters(executor.job, before)
 
     vars(executor)["_combine"] = combine_uncounted
+    if isinstance(executor, StreamExecutor):
+        executor.counted_commands.remove("combine")

@@ -16,8 +16,9 @@ from typing import Any
 
 from engine.kernels.shuffle import GroupTable
 from engine.mapreduce import progress
-from engine.mapreduce.apps.stream import Stream
+from engine.mapreduce.apps.stream import combine_command
 from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.stream_executor import StreamExecutor
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.job import (
@@ -92,7 +93,11 @@ class VariedWorker:
         vars(executor)["should_commit"] = lambda: variation.change == COMMIT_SPLITS
         if not isinstance(executor, PythonExecutor):
             return
-        if isinstance(job, Stream):
+        if isinstance(executor, StreamExecutor):
+            if combine_command(job):
+                trace.note(HAS_COMBINE, "")
+            if variation.change == SKIP_COMBINE:
+                executor._combiner = ""
             if variation.change == REORDER_MAP:
                 vars(executor)["_map_records"] = partial(_map_in_pieces, executor._map_records)
             return
