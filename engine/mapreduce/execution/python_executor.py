@@ -62,8 +62,8 @@ class PythonExecutor(Executor):
         """Numbers in their split of the first record of this block, and of the next one."""
         self._aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
         self._hooks = HookRunner(job, page)
-        self._split_document: tuple[int, str] | None = None
-        """Number of the file and path of the document for which `start_split` was called."""
+        self._split_document: tuple[int, int, str] | None = None
+        """Numbers of the file and the chunk, and the document, for which `start_split` was called."""
         self._clear_table()
 
     def set_up(self) -> None:
@@ -109,7 +109,7 @@ class PythonExecutor(Executor):
 
     def _start_split(self, block: Block) -> None:
         """Call the hooks between two documents: to a job, a split never has records of several."""
-        document = self._input.file_number, block.document.path
+        document = self._input.file_number, self._input.chunk_number, block.document.path
         if document != self._split_document:
             self._end_split()
             self._split_document = document

@@ -43,6 +43,8 @@ class TaskInput:
         """A folder that all workers reach, also those of Spark."""
         self.file_number = 0
         """Position in its batch of the file of the current block."""
+        self.chunk_number = 0
+        """Position in its task of the chunk of the current block; a task on Spark has several."""
         self.input_bytes = 0
         """Bytes of the input files, as they are stored, that the last task has consumed."""
         self.is_last = False
@@ -134,6 +136,7 @@ class TaskInput:
                 pass
         before = cursor.opener.tell()
         while cursor.number < task.end and not cursor.has_ended:
+            self.chunk_number = cursor.number - task.start
             yield from cursor.next_chunk()
         self.input_bytes, self.is_last = max(0, cursor.opener.tell() - before), cursor.has_ended
 
