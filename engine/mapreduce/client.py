@@ -73,17 +73,22 @@ def run(request: Request) -> Summary:
 def _run_on_spark(request: Request) -> Summary:
     """Run all steps in one session. Without a shared folder, they work in object storage."""
     from engine.mapreduce.spark.session import shared_session
+    from engine.mapreduce.spark.shared_folder import check_file_system
     from engine.mapreduce.store_url import is_store_url
+
+    def run_in_folder(request: Request) -> Summary:
+        check_file_system(request.out)
+        return _run_steps(request)
 
     with shared_session():
         if not is_url(request.out):
-            return _run_steps(request)
+            return run_in_folder(request)
         if request.scratch is not None or is_store_url(request.out):
             from engine.mapreduce.sinks.staging import run_staged
             from engine.mapreduce.spark.status import notice
 
             notice(f"the output for {public_name(request.out)} passes through this computer.")
-            return run_staged(request, _run_steps)
+            return run_staged(request, run_in_folder)
         from engine.mapreduce.spark import object_storage
 
         request = object_storage.prepare(request)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
+import tempfile
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from engine.errors import UsageError
 from engine.mapreduce.inputs.input_files import is_url
-from engine.storage.files import read_at, write_atomically
+from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX
+from engine.storage.files import is_disk_full, read_at, sync_directory, sync_file, write_atomically
 
 
 class SharedFolder:
@@ -81,6 +85,39 @@ def _request(url: str, action: Callable[[Any, str], Any]) -> Any:
     from engine.mapreduce.inputs.remote.remote_requests import open_system, retry
 
     return retry(url, partial(action, *open_system(url)))
+
+
+def check_file_system(out: str) -> None:
+    """Raise UsageError if an output folder lacks what jobs need, as mounted object stores do."""
+    parent = os.path.abspath(out)
+    while not os.path.isdir(parent):
+        parent = os.path.dirname(parent)
+    if not os.access(parent, os.W_OK):
+        return  # the job reports that, unless its output is complete
+    with tempfile.TemporaryDirectory("", SCRATCH_PREFIX, parent, True) as folder:
+        os.mkdir(old := f"{folder}/old")
+        need = "write files"
+        try:
+            with open(f"{old}/file", "w+b", buffering=0) as file:
+                file.write(b"probe")
+                need = "lock files"
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                need = "sync files"
+                sync_file(file.fileno())
+                sync_directory(old)
+                need = "change written files"
+                os.pwrite(file.fileno(), b"P", 0)
+                os.ftruncate(file.fileno(), 1)
+            need = "rename folders"
+            os.rename(old, f"{folder}/new")
+        except OSError as error:
+            if is_disk_full(error):
+                raise
+            raise UsageError(
+                f"The file system of {parent} cannot {need} ({error.strerror}), which a job needs "
+                "for its output; give a URL such as s3://BUCKET/FOLDER as --out without --scratch, "
+                "or a folder on a file system such as NFS."
+            ) from error
 
 
 def open_folder(path: str) -> SharedFolder:

@@ -3,6 +3,7 @@ one."""
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import subprocess
@@ -84,6 +85,27 @@ def test_master_that_does_not_answer(no_master, installed):
 def test_flags_that_cannot_apply_are_refused(no_master, installed, fields, sentence):
     with pytest.raises(UsageError, match=sentence):
         client.run(no_master._replace(**fields))
+
+
+@pytest.mark.parametrize(
+    ("call", "need"),
+    [
+        ("fcntl.flock", "lock files"),
+        ("os.fsync", "sync files"),
+        ("os.pwrite", "change written files"),
+        ("os.ftruncate", "change written files"),
+        ("os.rename", "rename folders"),
+    ],
+)
+def test_unsuitable_file_system_is_refused_at_the_start(no_master, monkeypatch, call, need):
+    def refuse(*arguments):
+        raise OSError(errno.ENOTSUP, "Operation not supported")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(call, refuse)
+        with pytest.raises(UsageError, match=f"of {os.getcwd()} cannot {need} .* give a URL"):
+            client.run(no_master)
+    assert os.listdir() == ["in.txt"]
 
 
 def test_missing_extra_is_named(no_master, monkeypatch):
