@@ -37,6 +37,8 @@ TABLE_SETTINGS = (
     *("parquet_columns", "partition_columns"),
 )
 """Attributes whose names a job for release 0.2 may use for data of its own."""
+KEYWORD_SETTINGS = ("csv_delimiter", *TABLE_SETTINGS)
+"""Settings that a class statement takes as keywords. New settings go here, and get no attribute."""
 COUNTERS_MAX = 1000
 """Maximum number of counters of one task; they are sent with each report and journaled."""
 BATCH_TYPES = {
@@ -115,6 +117,8 @@ class Job:
     """Name of the kernel that replaces `map` and `reduce`, or "". If a subclass has methods of its
     own, these are used."""
 
+    _engine_settings: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
+    """The keywords of this class statement, without those of its bases; see `class_settings`."""
     _engine_earlier: ClassVar[Any] = None
     """The `earlier_steps.EarlierSteps` of this class, if it is a step of a pipeline."""
 
@@ -134,6 +138,19 @@ class Job:
     secondary_sort: Callable[[Any], Any] | bool = False
     """Optional: True sorts the values of each key for `reduce`. A method, value -> sort key, sorts
     them by its result. Equal values keep the order of the input."""
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        """Keep the settings among the keywords of a class statement, apart from its attributes."""
+        if keywords:
+            from engine.mapreduce.class_keywords import take_settings
+
+            mixins = cls.__mro__[cls.__mro__.index(Job) + 1 :]
+            cls._engine_settings = take_settings(cls, keywords, cls._engine_keywords(), mixins)
+        super().__init_subclass__(**keywords)
+
+    @classmethod
+    def _engine_keywords(cls) -> Sequence[str]:
+        return KEYWORD_SETTINGS
 
     def __init__(self, **settings: Any) -> None:
         self.settings: dict[str, Any] = {**type(self).options, **settings}
@@ -205,8 +222,9 @@ class Pipeline(Job):
     own_options: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
     """The `options` that the pipeline itself declares, whose defaults hold for all steps."""
 
-    def __init_subclass__(cls) -> None:
+    def __init_subclass__(cls, **keywords: Any) -> None:
         """Make the options of all steps options of the pipeline."""
+        super().__init_subclass__(**keywords)
         cls.own_options = vars(cls).get("options", cls.own_options)
         steps = cls.steps if isinstance(cls.steps, list | tuple) else ()
         inherited = [getattr(step, "options", {}) for step in reversed(steps)]
@@ -308,10 +326,26 @@ def restore_counters(job: Job, saved: Mapping[str, int]) -> None:
     counters.update(saved)
 
 
+def own_members(cls: type) -> list[tuple[str, Any]]:
+    """Return the names and values in a class and in its bases, except for those of the engine."""
+    bases = [one for one in cls.__mro__[:-1] if not one.__module__.startswith("engine.mapreduce.")]
+    return [item for base in bases for item in vars(base).items() if item[0][:8] != "_engine_"]
+
+
+def class_settings(cls: type[Job]) -> dict[str, Any]:
+    """Return the settings that the class statements of a job and of its bases have as keywords."""
+    declared = (vars(base).get("_engine_settings", {}) for base in reversed(cls.__mro__))
+    return {name: value for one in declared for name, value in one.items()}
+
+
 def is_own_attribute(job: Job, name: str) -> bool:
     """Return whether a job uses one of `TABLE_SETTINGS` for a purpose of its own."""
     value = vars(job).get(name, getattr(type(job), name))  # which calls no property
-    if name not in TABLE_SETTINGS or value is getattr(Job, name):
+    if (
+        name not in TABLE_SETTINGS
+        or value is getattr(Job, name)
+        or name in class_settings(type(job))
+    ):
         return False
     from engine.mapreduce.loading.own_attributes import uses_attribute
 
@@ -319,8 +353,21 @@ def is_own_attribute(job: Job, name: str) -> bool:
 
 
 def input_setting(job: Job, name: str) -> Any:
-    """Return an attribute that says how a job reads, or its default if it is the job's own."""
+    """Return a setting for inputs: its keyword, or else its attribute unless that is the job's."""
+    if name in (keywords := class_settings(type(job))):
+        return keywords[name]
     return getattr(Job if is_own_attribute(job, name) else job, name)
+
+
+def may_own_csv_columns(job: Job) -> bool:
+    """Return whether the attribute `csv_columns` also serves a helper or another attribute.
+
+    Jobs for 0.2 and for 0.3 both do that, so only the first row of a file can tell them apart.
+    """
+    from engine.mapreduce.loading.own_attributes import has_alias, mentions
+
+    cls, name = type(job), "csv_columns"
+    return name not in class_settings(cls) and (mentions(cls, name) or has_alias(cls, name))
 
 
 def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFunction, str]:

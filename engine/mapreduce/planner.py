@@ -20,7 +20,7 @@ from engine.errors import RefusedError
 from engine.json_text import json_text
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.apps.text_job import text_option
+from engine.mapreduce.apps.text_job import doubtful_options, text_option
 from engine.mapreduce.apps.wordcount import stop_words_of
 from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
@@ -418,7 +418,9 @@ def _must_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -
     """Return whether committed runs may differ from those that the job would write now."""
     is_read_differently = text_option(job, "field") or text_option(job, "strip_gutenberg")
     is_read_differently = is_read_differently or takes_batches(job)
-    if is_read_differently and journaled.get("engine", "").startswith("0.3."):
+    may_have_header = getattr(vars(job).get("_engine_csv"), "may_have_header", False)
+    is_of_0_3 = journaled.get("engine", "").startswith("0.3.")
+    if is_of_0_3 and (is_read_differently or may_have_header or doubtful_options(job)):
         return True
     if job.native:
         return False

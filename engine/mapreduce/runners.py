@@ -362,6 +362,10 @@ def _summary_of(
         from engine.mapreduce.outputs.output_notes import output_warnings
 
         warnings += tuple(output_warnings(notes))
+    if plan.request.app not in BUILT_IN:
+        from engine.mapreduce.loading.name_checks import name_warnings
+
+        warnings += name_warnings(plan.job)
     job_counters = result.job_counters
     if is_join(type(plan.job)):
         from engine.mapreduce.join import JoinJob, join_report

@@ -21,10 +21,11 @@ class Grep(TextJob):
     """document -> its lines that match `pattern`; with `fold_case`, in any case."""
 
     options: ClassVar[dict[str, Any]] = {"pattern": "", "fold_case": NOT_SET, **TEXT_OPTIONS}
+    _engine_has_field = False
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self._has_field = bool(text_option(self, "field"))
+        self._engine_has_field = bool(text_option(self, "field"))
         if not self.settings["pattern"]:
             raise UsageError("grep: no pattern; give one with --set pattern=REGEX.")
         try:
@@ -37,8 +38,8 @@ class Grep(TextJob):
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield the line if it matches, or those lines of a field that do."""
         if type(record) is not str:
-            self._check_text(record)
-        if not self._has_field:
+            self._engine_check_text(record)
+        if not self._engine_has_field:
             if self._search(record):
                 yield self.input_name or document, record
             return

@@ -35,16 +35,16 @@ class Index(WordJob):
         check_option("index", self.settings, "words", RULES)
         folds, has_ngrams = text_option(self, "fold_case"), text_option(self, "ngram") > 1
         has_stop_words = text_option(self, "stop_words") is not None
-        self._set_rule(fold_case=folds, is_needed=folds or has_ngrams or has_stop_words)
-        self._read_whole_documents_for_ngrams()
+        self._engine_set_rule(fold_case=folds, is_needed=folds or has_ngrams or has_stop_words)
+        self._engine_choose_records()
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield each distinct word of a line, with the document's name."""
-        self._check_text(record)
+        self._engine_check_text(record)
         name = self.input_name or document
-        rule = self._rule
+        rule = self._engine_rule
         for word in set(
-            self._find(rule, record) if rule else words(record, self.settings["words"])
+            self._engine_find(rule, record) if rule else words(record, self.settings["words"])
         ):
             yield word, name
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from engine.errors import UsageError
-from engine.mapreduce.job import Job
-from engine.static_typing import Any
+from engine.mapreduce.job import KEYWORD_SETTINGS, Job, class_settings, own_members
+from engine.static_typing import Any, Iterator, Sequence
 
 NOT_SET = "(none)"
 """Default of the options with a value. A subclass's own option of that name has another one."""
@@ -38,9 +38,17 @@ _DEFAULTS = TEXT_OPTIONS | WORD_OPTIONS | COUNT_OPTIONS | {"fold_case": NOT_SET}
 class TextJob(Job):
     """A job whose records are text: lines, whole files, or with `field` a part of other records."""
 
-    _released_options: tuple[str, ...] = ("field", "strip_gutenberg")
+    _engine_released_options: tuple[str, ...] = ("field", "strip_gutenberg")
+
+    @classmethod
+    def _engine_keywords(cls) -> Sequence[str]:
+        return (*_built_in_options(cls), *KEYWORD_SETTINGS)
 
     def __init__(self, **settings: Any) -> None:
+        cls = type(self)
+        for name, value in class_settings(cls).items():
+            if name not in KEYWORD_SETTINGS and not _is_own_option(cls, name):
+                settings.setdefault(name, value)
         super().__init__(**settings)
         field = text_option(self, "field")
         if field == "":
@@ -51,7 +59,7 @@ class TextJob(Job):
                 "leave out --field."
             )
 
-    def _check_text(self, record: Any) -> None:
+    def _engine_check_text(self, record: Any) -> None:
         if not isinstance(record, str):
             raise TypeError(
                 f"it needs text, not a {type(record).__name__}; name the field that has the text "
@@ -92,24 +100,80 @@ def ngram_sizes(job: Job) -> tuple[int, int]:
 
 def has_own_methods(cls: type[Job]) -> bool:
     """Return whether a subclass of a built-in job has methods other than `__init__`."""
-    own = (vars(base) for base in cls.__mro__[:-2] if not base.__module__.startswith(_PACKAGE))
-    return any(callable(one[name]) for one in own for name in one.keys() - {"__init__"})
+    return any(callable(member) and name != "__init__" for name, member in own_members(cls))
 
 
 def _setting(job: Job, name: str) -> Any:
-    """Return an option's value, or its default if it is not the built-in option.
-
-    A subclass that declares the name with another default uses it for a purpose of its own, if it
-    has a `map` or `reduce`; for names that release 0.3 did not have, if it has any method.
-    """
-    default, cls = _DEFAULTS[name], type(job)
+    """Return the value of a built-in option, whatever a subclass uses its name for."""
     if not isinstance(job, TextJob):
-        return default
-    if cls.options.get(name, default) != default:
-        if name not in job._released_options:
-            is_own = has_own_methods(cls)
-        else:
-            is_own = any(not one.__module__.startswith(_PACKAGE) for one in (cls.map, cls.reduce))
-        if is_own:
-            return default
-    return job.settings.get(name, default)
+        return _DEFAULTS[name]
+    is_own = _is_own_option(type(job), name)
+    return (class_settings(type(job)) if is_own else job.settings).get(name, _DEFAULTS[name])
+
+
+def _built_in_options(cls: type[Job]) -> dict[str, Any]:
+    bases = (base for base in cls.__mro__ if base.__module__.startswith(_PACKAGE))
+    return getattr(next(bases, Job), "options", {})
+
+
+def _declares(cls: type[Job], name: str) -> bool:
+    """Return whether `options` has the name of a built-in option with another default."""
+    if name not in _DEFAULTS or cls.options.get(name, _DEFAULTS[name]) == _DEFAULTS[name]:
+        return False
+    # The word count has always had `fold_case`, with a default that subclasses may change.
+    return name != "fold_case" or _built_in_options(cls).get(name, NOT_SET) == NOT_SET
+
+
+def _is_own_option(cls: type[TextJob], name: str) -> bool:
+    """Return whether a subclass, or its pipeline, uses an option's name for a purpose of its own.
+
+    That is so for every name that it declares, except for those that 0.3 let it set in this way.
+    """
+    if name not in cls._engine_released_options:
+        steps = getattr(getattr(cls, "_engine_place", None), "written", ())
+        return any(_declares(one, name) for one in (cls, *steps))
+    if not _declares(cls, name):
+        return False
+    if name in class_settings(cls) or _has_own_map_or_reduce(cls):
+        return True
+    # A job for 0.3 extends the options of its base; one that lists them without these is older.
+    lists = (value for key, value in own_members(cls) if key == "options")
+    is_older = any(name in one and not {"field", "strip_gutenberg"} <= {*one} for one in lists)
+    return is_older and has_own_methods(cls) and _reads(cls, name)
+
+
+def _has_own_map_or_reduce(cls: type[Job]) -> bool:
+    modules = (getattr(method, "__module__", "") for method in (cls.map, cls.reduce))
+    return not all(module.startswith(_PACKAGE) for module in modules)
+
+
+def _reads(cls: type[Job], name: str) -> bool:
+    from engine.mapreduce.loading.own_attributes import mentions
+
+    return mentions(cls, name)
+
+
+def doubtful_options(job: Job) -> list[str]:
+    """Return the options of 0.3 that a subclass declares and reads, as one for 0.2 may too."""
+    cls = type(job)
+    if not issubclass(cls, TextJob) or _has_own_map_or_reduce(cls) or not has_own_methods(cls):
+        return []
+    names = (name for name in cls._engine_released_options if name not in class_settings(cls))
+    return [name for name in names if _declares(cls, name) and _reads(cls, name)]
+
+
+def option_warnings(job: Job) -> Iterator[str]:
+    """Yield a sentence for each option that a subclass may have meant in the other way."""
+    cls = type(job)
+    if not issubclass(cls, TextJob):
+        return
+    steps = getattr(getattr(cls, "_engine_place", None), "written", (cls,))
+    for name in _built_in_options(cls):
+        is_own = _is_own_option(cls, name)
+        is_new = is_own and _declares(cls, name) and name not in cls._engine_released_options
+        if name in doubtful_options(job) or (is_new and not any(_reads(s, name) for s in steps)):
+            meaning = "its own" if is_own else "the built-in one"
+            yield (
+                f"the option {name} of {cls.__name__} was taken for {meaning}; rename an option of "
+                f"your own, and set a built-in one as `class {cls.__name__}(…, {name}=…)`."
+            )

@@ -82,12 +82,12 @@ def check_option(job: str, settings: dict[str, str], name: str, choices: tuple[s
 class WordJob(TextJob):
     """Base class of `wordcount` and `index`: a job that finds words or n-grams."""
 
-    _rule: WordRule | None = None
+    _engine_rule: WordRule | None = None
     """None if the words are those of the function `words`, and need no further step."""
-    _finder: WordFinder | None = None
-    _left_out: frozenset[str] | None = None
+    _engine_finder: WordFinder | None = None
+    _engine_left_out: frozenset[str] | None = None
 
-    def _set_rule(self, *, fold_case: bool, is_needed: bool) -> None:
+    def _engine_set_rule(self, *, fold_case: bool, is_needed: bool) -> None:
         """Check the options, and make a `WordRule` if the caller or an option needs one."""
         shortest, longest = ngram_sizes(self)
         is_needed |= any(text_option(self, name) not in (None, False) for name in RULE_OPTIONS)
@@ -95,26 +95,28 @@ class WordJob(TextJob):
             return
         from engine.mapreduce.apps.word_finder import word_rule_of
 
-        self._rule = word_rule_of(self, fold_case)
+        self._engine_rule = word_rule_of(self, fold_case)
         has_text = self.records in _TEXT_RECORDS or text_option(self, "field")
         if has_text and not has_own_methods(type(self)):
-            vars(self)["_engine_word_rule"] = self._rule  # for the executor, in place of `map`
+            vars(self)["_engine_word_rule"] = (
+                self._engine_rule
+            )  # for the executor, in place of `map`
 
-    def _read_whole_documents_for_ngrams(self) -> None:
+    def _engine_choose_records(self) -> None:
         """Give a `map` in Python all lines of an n-gram at once; kernels cut documents anyway."""
         spans_lines = text_option(self, "ngram") > 1 and not text_option(self, "ngram_per_line")
         if spans_lines and self.records == "lines" and not text_option(self, "field"):
             vars(self)["records"] = "files"
 
-    def _find(self, rule: WordRule, text: str) -> list[str]:
+    def _engine_find(self, rule: WordRule, text: str) -> list[str]:
         """Return the words or n-grams of a text, without stop words."""
         left_out = stop_words_of(self)
-        if self._finder is None:
+        if self._engine_finder is None:
             from engine.mapreduce.apps.word_finder import WordFinder
 
-            self._finder = WordFinder(rule, left_out)
-        self._finder.path = self.input_path or self._finder.path
-        return [word for word in self._finder.find(text) if word not in left_out]
+            self._engine_finder = WordFinder(rule, left_out)
+        self._engine_finder.path = self.input_path or self._engine_finder.path
+        return [word for word in self._engine_finder.find(text) if word not in left_out]
 
 
 class WordCount(WordJob):
@@ -138,9 +140,10 @@ class WordCount(WordJob):
         **WORD_OPTIONS,
         **COUNT_OPTIONS,
     }
-    _released_options = (
-        *TextJob._released_options, "ngram", "ngram_per_line", "min_count", "stop_words",
+    _engine_released_options = (
+        *TextJob._engine_released_options, "ngram", "ngram_per_line", "min_count", "stop_words",
     )  # fmt: skip
+    _engine_ngram_size = _engine_count_min = 1
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -149,21 +152,25 @@ class WordCount(WordJob):
             self.settings["fold_case"] = "yes" if str(fold_case) == "True" else "no"
         check_option("wordcount", self.settings, "fold_case", ("yes", "no"))
         check_option("wordcount", self.settings, "words", RULES)
-        self._ngram_size, self._count_min = (
+        self._engine_ngram_size, self._engine_count_min = (
             text_option(self, "ngram"),
             text_option(self, "min_count"),
         )
-        if not 1 <= self._count_min < 1 << 63:
-            raise UsageError(f"--min-count {self._count_min}: give a number from 1 to 2^63 - 1.")
+        if not 1 <= self._engine_count_min < 1 << 63:
+            raise UsageError(
+                f"--min-count {self._engine_count_min}: give a number from 1 to 2^63 - 1."
+            )
         if self.records not in _TEXT_RECORDS and not text_option(self, "field"):
             vars(self)["native"] = ""
         has_documents = text_option(self, "by") is not None or text_option(self, "table")
-        self._set_rule(fold_case=self.settings["fold_case"] == "yes", is_needed=has_documents)
+        self._engine_set_rule(
+            fold_case=self.settings["fold_case"] == "yes", is_needed=has_documents
+        )
         if has_documents:
-            self._check_groups()
-        self._read_whole_documents_for_ngrams()
+            self._engine_check_groups()
+        self._engine_choose_records()
 
-    def _check_groups(self) -> None:
+    def _engine_check_groups(self) -> None:
         by = text_option(self, "by")
         if "_engine_word_rule" not in vars(self):
             raise UsageError(
@@ -182,11 +189,11 @@ class WordCount(WordJob):
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
         """Yield each word or n-gram of a text, with 1."""
-        self._check_text(record)
-        if self._rule is not None:
-            yield from ((word, 1) for word in self._find(self._rule, record))
+        self._engine_check_text(record)
+        if self._engine_rule is not None:
+            yield from ((word, 1) for word in self._engine_find(self._engine_rule, record))
             return
-        size, left_out = self._ngram_size, stop_words_of(self)
+        size, left_out = self._engine_ngram_size, stop_words_of(self)
         if size == 1:
             for word in words(self.folded(record), self.settings["words"]):
                 if word not in left_out:
@@ -207,7 +214,7 @@ class WordCount(WordJob):
 
     def reduce(self, key: str, values: Iterable[int]) -> Iterator[Pair]:
         """Yield the word and its count."""
-        if (count := sum(values)) >= self._count_min or self._count_min == 1:
+        if (count := sum(values)) >= self._engine_count_min or self._engine_count_min == 1:
             yield key, count
 
     def native_pairs(self, path: str) -> Iterator[Pair]:
@@ -232,21 +239,21 @@ def stop_words_of(job: Job) -> frozenset[str]:
     """Return the stop words of a job, in the case of its words. The first call reads them."""
     if not isinstance(job, WordJob):
         return frozenset()
-    if job._left_out is None:
-        job._left_out = frozenset()
+    if job._engine_left_out is None:
+        job._engine_left_out = frozenset()
         if (names := text_option(job, "stop_words")) is not None:
             from engine.mapreduce.apps.stop_words import find_stop_words
 
             split, rule = _word_splitter(job), job.settings["words"]
             lists = [find_stop_words(name, split, rule) for name in str(names).split("\n")]
-            job._left_out = frozenset().union(*lists)
-    return job._left_out
+            job._engine_left_out = frozenset().union(*lists)
+    return job._engine_left_out
 
 
 def _word_splitter(job: WordJob) -> Find:
     """Return the function that finds single words as a job does, or those between spaces if the
     job has a pattern, which may need the text around a word."""
-    if (rule := job._rule) is None:
+    if (rule := job._engine_rule) is None:
         assert isinstance(job, WordCount)
         return lambda text: words(job.folded(text), job.settings["words"])
     from engine.mapreduce.apps.word_finder import WordFinder
@@ -259,4 +266,4 @@ def _word_splitter(job: WordJob) -> Find:
 def set_stop_words(job: Job, found: Iterable[str]) -> None:
     """Give a job the stop words that its planner has read, so that workers need no file."""
     if isinstance(job, WordJob):
-        job._left_out = frozenset(found)
+        job._engine_left_out = frozenset(found)

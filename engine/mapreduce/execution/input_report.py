@@ -39,7 +39,7 @@ class InputReport:
         names = " and ".join(self._documents.reading.own_attributes)
         return (
             f"the job's methods read {names}, so that is taken for data of its own and not for a "
-            "setting; rename it, or let the methods read another name"
+            "setting; rename it, or give the setting as a keyword of the class statement"
         )
 
     # --- bad records ---

@@ -145,7 +145,7 @@ def make_text_executor(config: JobConfig, job: TextJob, page: memoryview) -> Pyt
         return IndexExecutor(config, job, page)
     if job.records != LINES and not text_option(job, "field"):
         return PythonExecutor(config, job, page)
-    if has_methods_of(Index, "map", "combine", "reduce") and not vars(job).get("_rule"):
+    if has_methods_of(Index, "map", "combine", "reduce") and not vars(job).get("_engine_rule"):
         return IndexExecutor(config, job, page)
     # With a record timeout, each line must be a record.
     if has_methods_of(Grep, "map") and not config.timed:

@@ -36,7 +36,7 @@ EDITION_MARKS = ("-0.txt", "-8.txt", "-0.zip", "-8.zip")
 PART_MARKS = (".z", ".7z", ".rar", ".tar", ".tgz", ".txz", ".tbz", ".tzst", ".gz", ".bz2", ".xz")
 """The same for `split_archives`."""
 
-EDITIONS, AFTER_END = "editions", "after end"
+EDITIONS, AFTER_END, NO_BYTES = "editions", "after end", "no bytes"
 """Kinds of notes about an archive, whose `detail` is the text of the warning."""
 NOT_SELECTED = "not selected"
 """Kind of a note about an input of which the patterns select nothing. Its `subject` is the number

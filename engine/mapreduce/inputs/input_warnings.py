@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.document_counts import DOCUMENTS, STRIPPED
-from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NOT_SELECTED
+from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NO_BYTES, NOT_SELECTED
 from engine.mapreduce.messages import InputNote
 from engine.mapreduce.request import WARNINGS_MAX
 
@@ -19,7 +19,7 @@ MEANINGLESS = "seems"
 _OLD_JSON_LINES = "json"
 """Such a kind in the runs of earlier releases."""
 CSV_HEADER, CSV_COMMENT, CSV_MERGED = "csv header", "csv comment", "csv merged"
-_DETAILED = (CSV_HEADER, CSV_COMMENT, CSV_MERGED, EDITIONS, AFTER_END)
+_DETAILED = (CSV_HEADER, CSV_COMMENT, CSV_MERGED, EDITIONS, AFTER_END, NO_BYTES)
 """Kinds of notes whose `detail` is the text of the warning."""
 _FIXED = {
     GROUP_LIST: "a record has several values in the field of --by, which together name its group; "

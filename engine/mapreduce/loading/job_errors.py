@@ -23,6 +23,7 @@ from engine.mapreduce.job import (
     takes_batches,
 )
 from engine.mapreduce.loading.job_sources import APPS_FOLDER, ENGINE_FOLDER, is_user_file
+from engine.mapreduce.loading.name_checks import check_names, unmarked_hooks
 
 if TYPE_CHECKING:  # its import takes too long for small jobs
     from traceback import FrameSummary, TracebackException
@@ -58,6 +59,7 @@ def check_job(job: Job) -> None:
         advice = f"write `{METHOD_SIGNATURES['map']}`, which yields (key, value) pairs"
         raise UsageError(f"{where}: it has no map; {advice}.")
     _check_reduce(job, where)
+    check_names(type(job), where)
     if job.keys not in CODECS:
         known = ", ".join(f'"{name}"' for name in CODECS)
         raise UsageError(f"{where}: keys must be one of {known}, not {job.keys!r}.")
@@ -126,7 +128,9 @@ def explain_error(job: Job, method: str, subject: str, error: BaseException, lin
     """
     path, number = _error_location(job, method, error, line)
     where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}"
-    return f"{where}{f', for {subject}' * bool(subject)}: {describe_cause(method, error)}"
+    hints = unmarked_hooks(type(job)) if isinstance(error, AttributeError | TypeError) else ()
+    cause = "; ".join((describe_cause(method, error), *hints))
+    return f"{where}{f', for {subject}' * bool(subject)}: {cause}"
 
 
 def describe_cause(method: str, error: BaseException) -> str:

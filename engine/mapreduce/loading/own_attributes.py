@@ -1,38 +1,90 @@
-"""Tells a setting of a job from data of its own that has the same name.
+"""Finds out whether the code of a job uses a name, which tells its own data from a setting.
 
-A job may be older than a setting. An attribute of its own is read by its methods, which a setting
-need not be.
+A job may be older than a setting. An attribute of its own is read by its code, which a setting need
+not be. Settings after release 0.3 are keywords of the class statement, and need none of this.
 """
 
 from __future__ import annotations
 
 import dis
 from collections.abc import Iterator
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 
-_ENGINE_PACKAGE = "engine.mapreduce."
+from engine.mapreduce.job import own_members
+from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 
 
 def uses_attribute(cls: type, name: str) -> bool:
     """Return whether a method of a class, other than those of the engine, reads an attribute."""
-    bases = [base for base in cls.__mro__ if not base.__module__.startswith(_ENGINE_PACKAGE)]
-    members = [member for base in bases for member in vars(base).values()]
-    return any(_loads(code, name) for member in members for code in _code_of(member))
+    functions = (one for _, member in own_members(cls) for one in _functions_of(member))
+    return any(_loads(code, name) for one in functions for code in _nested(one.__code__))
 
 
-def _code_of(member: object) -> Iterator[CodeType]:
-    """Yield the code of a method or property, and that of the function which it decorates."""
+def mentions(cls: type, name: str) -> bool:
+    """Return whether a job's methods, or the user's code that they refer to, have a name as an
+    attribute or as a text. A method of that name does not count."""
+    pending = [member for key, member in own_members(cls) if key != name]
+    seen: set[FunctionType] = set()
+    while pending:
+        for function in set(_functions_of(pending.pop())) - seen:
+            seen.add(function)
+            for code in _nested(function.__code__):
+                if _loads(code, name) or _has_text(code.co_consts, name):
+                    return True
+                pending += _helpers(function, code)
+    return False
+
+
+def has_alias(cls: type, name: str) -> bool:
+    """Return whether another class attribute has the method `name`, or the names in that list."""
+    value = getattr(cls, name)
+    others = [member for key, member in own_members(cls) if key != name]
+    tables = [member for member in others if isinstance(member, list | tuple | dict)]
+    if isinstance(value, list | tuple):
+        return bool(value) and any(all(_has_text(one, text) for text in value) for one in tables)
+    others += (item for one in tables for item in (one.values() if isinstance(one, dict) else one))
+    return any(one.__name__ == name for member in others for one in _functions_of(member))
+
+
+def _helpers(function: FunctionType, code: CodeType) -> Iterator[FunctionType]:
+    """Yield the user's functions that code names, also those in its modules and classes."""
+    found = [function.__globals__.get(name) for name in code.co_names]
+    for module in [one for one in found if isinstance(one, ModuleType)]:
+        found += map(vars(module).get, code.co_names)
+    for cls in [one for one in found if isinstance(one, type)]:
+        found += vars(cls).values()
+    for helper in (one for member in found for one in _functions_of(member)):
+        path = helper.__code__.co_filename
+        is_beside = path == code.co_filename
+        if (is_beside or is_user_file(path)) and not path.startswith(ENGINE_FOLDER):
+            yield helper
+
+
+def _functions_of(member: object) -> Iterator[FunctionType]:
+    """Yield the function of a method or property, and the one that it decorates."""
     if isinstance(member, FunctionType):
-        yield member.__code__
+        yield member
     if callable(member) or hasattr(type(member), "__get__"):
         for inner in ("__wrapped__", "fget", "func"):
             if isinstance(function := getattr(member, inner, None), FunctionType):
-                yield from _code_of(function)
+                yield from _functions_of(function)
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _nested(inner)
 
 
 def _loads(code: CodeType, name: str) -> bool:
     steps = dis.get_instructions(code) if name in code.co_names else ()
-    if any(step.opname in _ATTRIBUTE_LOADS and step.argval == name for step in steps):
-        return True
-    return any(_loads(inner, name) for inner in code.co_consts if isinstance(inner, CodeType))
+    return any(step.opname in _ATTRIBUTE_LOADS and step.argval == name for step in steps)
+
+
+def _has_text(value: object, text: str) -> bool:
+    if isinstance(value, list | tuple | dict | frozenset):
+        return any(_has_text(item, text) for item in value)
+    return isinstance(value, str) and value == text

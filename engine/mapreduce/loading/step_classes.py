@@ -3,7 +3,16 @@
 from __future__ import annotations
 
 from engine.errors import UsageError
-from engine.mapreduce.job import TABLE_SETTINGS, Job, Loop, Pipeline, has_method, hooks_of, is_join
+from engine.mapreduce.job import (
+    TABLE_SETTINGS,
+    Job,
+    Loop,
+    Pipeline,
+    class_settings,
+    has_method,
+    hooks_of,
+    is_join,
+)
 from engine.record import Record
 from engine.static_typing import Any, Sequence
 
@@ -87,6 +96,7 @@ def _make_step(
     attributes["__qualname__"] = f"{pipeline.__qualname__}{STEP_MARK}{index + 1}"
     if place.reads_input:
         attributes |= _declared(pipeline, INPUT_ATTRIBUTES)
+        attributes["_engine_settings"] = class_settings(pipeline)
     if is_join(step) and (not place.reads_input or isinstance(step.left_input, type)):
         if isinstance(step.left_input, type) and step.left_input not in place.written[:index]:
             raise UsageError(

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import support
-from mapreduce.corpora import parquet_of, use_zlib, write
+from mapreduce.corpora import parquet_of, run_inline, use_zlib, write
 from mapreduce.input_jobs import records
 
 from engine.errors import JobFailed, UsageError
@@ -200,10 +200,25 @@ def test_parquet_with_the_suffix_of_its_codec_is_read():
     assert records(write("a.parquet.snappy", parquet_of({"a": [1]}))) == [{"a": 1}]
 
 
+@pytest.mark.parametrize("name", ["a.log.gz", "a.tar", "a.zip", "a.tar.zst"])
+def test_file_of_no_bytes_is_empty_with_a_warning(name):
+    write(f"in/{name}", b"")
+    write("in/b.txt", TEXT)
+    for source in ("in", shutil.make_archive("in", "tar", "in")):
+        assert records(source) == ROSES
+        assert f"{name}: it has 0 bytes" in run_inline("wordcount", source).summary.warnings[0]
+
+
+@pytest.mark.parametrize(("module", "name"), [("bz2", "a.bz2"), ("lzma", "a.xz"), ("gzip", "a.gz")])
+def test_line_end_after_a_stream_is_ignored_unlike_other_data(module, name):
+    data = import_module(module).compress(TEXT)
+    assert records(write(name, data + b"\n" + data + b"\r\n")) == ROSES * 2
+    with pytest.raises(JobFailed):
+        records(write(name, data + b"\n" + data[1:]))
+
+
 PAGE = b"\n<!DOCTYPE html>\n<title>404 Not Found</title>"
 FAILED_DOWNLOADS = [
-    ("a.gz", b"", "it is empty"),
-    ("a.tar", b"", "it is empty"),
     ("a.tar.gz", PAGE, "it is a web page"),
     ("a.csv.ZST", PAGE, "it is a web page"),
     ("a.gz", b'<?xml version="1.0"?>\n<Error><Code>AccessDenied', "it is the error message"),

@@ -138,9 +138,9 @@ def _has_expected_start(name: str, source: Source) -> bool:
 def _read_streams(
     path: str, source: Source, name: str, beat: Callable[[], None]
 ) -> Iterator[bytes]:
-    """Yield the data of concatenated streams, between which may be zeros."""
+    """Yield the data of concatenated streams, between which may be zeros or white space."""
     make_decoder, error_class = _find_decoder(name)
-    while _skip_zeros(source):
+    while _skip_padding(source):
         decoder, piece = make_decoder(), b""
         while not decoder.eof:
             # A decoder that has taken all input may still have output.
@@ -174,10 +174,10 @@ def _explain(path: str, name: str, error: Exception) -> Exception:
     return UnreadableFile(f"{path} {need}; {DECOMPRESS}.", f"a variant of {name}")
 
 
-def _skip_zeros(source: Source) -> bool:
-    """Consume leading NUL bytes; return whether anything follows."""
+def _skip_padding(source: Source) -> bool:
+    """Consume leading NUL bytes and white space; return whether anything follows."""
     for data in source:
-        if rest := data.lstrip(b"\0"):
+        if rest := data.lstrip(b"\0\n\r\t "):
             source.unread(rest)
             return True
     return False

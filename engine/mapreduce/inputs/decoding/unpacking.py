@@ -28,6 +28,7 @@ from engine.mapreduce.inputs.input_files import (
     COMPRESSED_SUFFIXES,
     EDITIONS,
     HEAD_BYTES,
+    NO_BYTES,
     NOT_SELECTED,
     STDIN,
     TWO_PASSES,
@@ -142,7 +143,10 @@ class Unpacker:
             self._has_selected = True
             yield found
             return
-        if file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
+        if not head:
+            text = "it has 0 bytes; if that is unintended, download or copy the file again"
+            self._note(InputNote(NO_BYTES, path, 1, detail=text))
+        elif file_types.is_plain_text(head) and (reason := file_types.failed_download(path, head)):
             raise DamagedInput(reason)
         with ExitStack() as stack:
             inner, name, members = self._open_layers(found, stack)

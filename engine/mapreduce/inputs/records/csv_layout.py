@@ -109,6 +109,8 @@ class _LayoutReader:
         if may_lack_quoting and dialect.delimiter == "\t" and lacks_quoting(sample):
             dialect, may_lack_quoting = dialect._replace(quote=""), False
         if settings.columns:
+            if layout := self._check_first_row(sample, dialect):
+                return layout
             header, data = list(settings.columns), b""
         else:
             later = next(parse_rows(sample, dialect, strict=False), [])[1:]
@@ -121,6 +123,27 @@ class _LayoutReader:
         required, end = filled_width(header) or len(header), self.start + len(data)
         doubts = (may_lack_quoting, self.comment_mark, b"" if is_utf8(data) else data, self.remark)
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
+
+    def _check_first_row(self, sample: str, dialect: Dialect) -> Layout | None:
+        """Warn of a header in a file whose columns are set; return its layout if it counts."""
+        settings = self.settings
+        row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
+        if row == settings.columns:
+            return None  # it is left out like a repeated header
+        first = set(row)
+        if settings.may_have_header and not first.isdisjoint(settings.columns):
+            layout = _LayoutReader(self.path, self.file, settings._replace(columns=())).read()
+            return layout._replace(
+                remark="the first row has a name in csv_columns, which the job also uses itself, "
+                "so it was taken for the header; rename that attribute, or give the setting as a "
+                "keyword of the class statement"
+            )
+        if settings.skip_lines is None and first.issuperset(settings.columns):
+            self.remark = (
+                "the first row has the names of the columns, but was read as data; if it is a "
+                f"header, use {setting_advice('skip_lines', self.lines_above + 1)}"
+            )
+        return None
 
     def _skip_preamble(self) -> str:
         """Pass the lines that are left out; return the delimiter of Excel's line `sep=;`, or ""."""

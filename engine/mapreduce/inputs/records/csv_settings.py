@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from engine.errors import UsageError
-from engine.mapreduce.job import Job, input_setting
+from engine.mapreduce.job import Job, input_setting, may_own_csv_columns
 from engine.record import Record
 
 NO_QUOTE = "none"
@@ -32,6 +32,8 @@ class CsvSettings(Record):
     columns: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()
     """The settings that were given as flags."""
+    may_have_header: bool = False
+    """`columns` may be data of the job, so it does not apply if the first row has one of them."""
 
 
 def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
@@ -52,6 +54,8 @@ def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
             raise UsageError(f"{where} must be {valid}, not {flags.get(flag, value)!r:.80}.")
         values[name] = tuple(value) if name == "columns" else value
     settings = CsvSettings(**values, flags=tuple(flags))
+    if settings.columns and "csv-columns" not in flags and settings.skip_lines is None:
+        settings = settings._replace(may_have_header=may_own_csv_columns(job))
     quote = settings.quote or '"'
     if settings.escape == quote:  # the usual way to say that quotes are doubled
         settings = settings._replace(escape="")

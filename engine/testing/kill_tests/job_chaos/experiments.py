@@ -90,7 +90,8 @@ REDUCE_KEEPS_STATE = Cause(
 KEEPS_STATE_OF_TASKS = Cause(
     "state",
     "{method} uses state that an earlier task has left in its worker",
-    "Load shared data in __init__ (see shipped_files), or use a JoinJob.",
+    "Load shared data in __init__ (see shipped_files), or use a JoinJob. "
+    "Reset what end_split yields in start_split.",
 )
 NOT_ASSOCIATIVE = Cause(
     "combine",

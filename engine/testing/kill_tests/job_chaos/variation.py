@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from itertools import count, pairwise
@@ -17,6 +18,7 @@ from typing import Any
 from engine.kernels.shuffle import GroupTable
 from engine.mapreduce import progress
 from engine.mapreduce.apps.stream import combine_command
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.stream_executor import StreamExecutor
 from engine.mapreduce.execution.task_runner import make_executor
@@ -87,6 +89,8 @@ class VariedWorker:
         random.seed(variation.random_seed)
         generator = random.getstate()
         executor = self.executor = make_executor(config, page)
+        with suppress(AttemptFailed):  # the first task reports it
+            executor.set_up()
         is_seeded = random.getstate() != generator
         job = self._job = executor.job
         # The real rule depends on the time that the splits have taken.
@@ -104,7 +108,9 @@ class VariedWorker:
         trace.note(RECORDS, str(job.records))
         if job.combine is not None:
             trace.note(HAS_COMBINE, "")
-        if variation.change == REORDER_MAP and has_method(job, "map"):
+        # With hooks for splits, map may keep state between the records of one.
+        is_stateless = has_method(job, "map") and not executor._hooks.has_split_hooks
+        if variation.change == REORDER_MAP and is_stateless:
             self._reorder_map(executor)
         elif variation.change == REPEAT_REDUCE and "reduce" in _own_methods(job):
             vars(job)["reduce"] = partial(self._reduce_twice, job.reduce)

@@ -1,0 +1,96 @@
+"""Errors and warnings about names in a job that would not have the effect that they suggest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from types import FunctionType
+
+from engine.errors import UsageError
+from engine.mapreduce.apps.text_job import option_warnings
+from engine.mapreduce.job import HOOKS, Job, hooks_of, is_marked, own_members
+
+_SETUP, _TEARDOWN = "name it setup, with @hook", "name it teardown, with @hook"
+_STREAM = "run commands with the job `stream`"
+FOREIGN_NAMES = {
+    "mapper": "name it map",
+    "mapper_raw": 'name it map, with records = "files"',
+    "combiner": "name it combine",
+    "reducer": "name it reduce",
+    "partitioner": "name it partition",
+    "getPartition": "name it partition",
+    "mapper_init": "name it start_split, or setup if once in each worker is enough, with @hook",
+    "mapper_final": "name it end_split, with @hook",
+    "combiner_init": _SETUP,
+    "reducer_init": _SETUP,
+    "combiner_final": _TEARDOWN,
+    "reducer_final": f"{_TEARDOWN}, or yield its pairs in a further step of a Pipeline",
+    "configure_args": "declare the arguments in `options`",
+    "steps": "list the steps in a Pipeline",
+    **dict.fromkeys(("mapper_cmd", "combiner_cmd", "reducer_cmd"), _STREAM),
+    **dict.fromkeys(("mapper_pre_filter", "combiner_pre_filter", "reducer_pre_filter"), _STREAM),
+}
+"""Methods of mrjob and Hadoop, with the advice for each."""
+_WITH_CONTEXT = {
+    "setup": "write `def setup(self)`, with @hook",
+    "cleanup": "write `def end_split(self)` to yield pairs, or `def teardown(self)`, with @hook",
+}
+"""Everyday names, which are Hadoop's only if the method takes a context."""
+
+
+def check_names(cls: type[Job], where: str) -> None:
+    """Raise UsageError for a hook that cannot be called, and a method of mrjob or Hadoop."""
+    hooks = hooks_of(cls)
+    for name, member in own_members(cls):
+        if name in hooks:
+            _check_hook(getattr(cls, name), name, where)
+        elif name not in HOOKS and is_marked(member) and member.__name__ not in hooks:
+            if not any(getattr(cls, one) is member for one in hooks):
+                advice = FOREIGN_NAMES.get(name, f"the hooks are {', '.join(HOOKS)}")
+                raise UsageError(f"{where}: {name} cannot have @hook; {advice}.")
+        elif (advice := _foreign_advice(name, member)) and _is_unused(cls, name):
+            raise UsageError(
+                f"{where}: {name} is a method of mrjob or Hadoop, which engine would not call; "
+                f"{advice}."
+            )
+
+
+def _check_hook(method: object, name: str, where: str) -> None:
+    """Refuse a hook whose body a call would not run."""
+    import inspect
+
+    inner = inspect.unwrap(method) if callable(method) else None
+    if inner is None or inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+        raise UsageError(f"{where}: {name} must be a plain method, `def {name}(self)`.")
+    if name != "end_split" and inspect.isgeneratorfunction(inner):
+        raise UsageError(f"{where}: {name} cannot yield; yield the pairs in the hook end_split.")
+
+
+def _foreign_advice(name: str, member: object) -> str:
+    function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
+    if not isinstance(function, FunctionType):
+        return ""
+    code = function.__code__
+    if name in _WITH_CONTEXT and code.co_varnames[1 : code.co_argcount] in (("context",), ("ctx",)):
+        return _WITH_CONTEXT[name]
+    return FOREIGN_NAMES.get(name, "") if name != "steps" or "MRStep" in code.co_names else ""
+
+
+def _is_unused(cls: type[Job], name: str) -> bool:
+    """Return whether a job has a method that its code does not refer to."""
+    if not callable(getattr(cls, name, None)):
+        return False
+    from engine.mapreduce.loading.own_attributes import has_alias, mentions
+
+    return not mentions(cls, name) and not has_alias(cls, name)
+
+
+def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
+    """Yield a clause for each method that seems to lack `@hook`."""
+    for name in HOOKS:
+        if name not in hooks_of(cls) and _is_unused(cls, name):
+            yield f"{cls.__name__}.{name} is not called unless it has @hook, from engine.mapreduce"
+
+
+def name_warnings(job: Job) -> tuple[str, ...]:
+    """Return the warnings about the names in a job, which a program of 0.3 may have."""
+    return (*(f"{text}." for text in unmarked_hooks(type(job))), *option_warnings(job))
