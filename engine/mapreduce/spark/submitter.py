@@ -10,6 +10,7 @@ import re
 import sysconfig
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
+from copy import copy
 from time import monotonic
 from typing import Any
 
@@ -29,6 +30,7 @@ from engine.mapreduce.spark.messages import (
     unpack,
 )
 from engine.mapreduce.spark.shared_folder import open_folder
+from engine.mapreduce.spark.status_reader import StatusReader
 
 VERSION_MIN = (3, 5)
 STATUS_SECONDS = 1.0
@@ -51,6 +53,10 @@ _KNOWN_FAILURES = (
     (
         r"(?i)(?:No module named '|ImportError: .*?)(pyarrow|pandas|numpy)",
         "The executors' Python lacks a version of {0} that Spark needs; install it, or {advice}.",
+    ),
+    (
+        r"OPERATION_CANCELED|SPARK_JOB_CANCELLED|Job \d+ cancelled (?!because SparkContext)",
+        "The job was cancelled in Spark, for example with its job group or a tag; run it again.",
     ),
     (
         r"All masters are unresponsive",
@@ -104,6 +110,7 @@ class Submitter:
             )
         self._chunk_bytes = max(CHUNK_BYTES_MIN, min(BATCH_BYTES // rows, CHUNK_BYTES_MAX))
         self._compares_attempts = self._setting(_COMPARES_ATTEMPTS) == "true"
+        self._status = StatusReader(self._context)
 
     def _setting(self, name: str) -> str:
         try:
@@ -115,34 +122,35 @@ class Submitter:
         self, submission: Submission, report: Callable[[ClusterStatus], None]
     ) -> tuple[list[bytes], ClusterStatus]:
         """Return the packed reports, none if a task's failure cancels the job, and the status."""
-        group = f"engine-{os.urandom(6).hex()}"
+        tag = f"engine-{os.urandom(6).hex()}"
         settings = TaskSettings(*unpack(submission.settings))
         folder = open_folder(settings.shared_folder)
-        before = self._status(group, ClusterStatus())
+        self._status.begin(tag, has_shuffle=submission.kind == MAP)
         last_seen_well = monotonic()
-        with ThreadPoolExecutor(1) as pool:  # a job group belongs to its thread
-            result = pool.submit(self._collect, submission, group)
+        with ThreadPoolExecutor(1) as pool:  # this thread stays free for signals and progress
+            result = pool.submit(self._collector(self._frame(submission), tag, submission.name))
             try:
                 while not wait([result], STATUS_SECONDS).done:
-                    report(self._status(group, before))
+                    report(self._status.current())
                     if not folder.exists(settings.failure_path):
                         last_seen_well = monotonic()
                     elif monotonic() - last_seen_well > CANCEL_SECONDS:
                         break
             finally:
                 while not result.done():
-                    self._cancel(group)
+                    self._cancel(tag)
                     wait([result], STATUS_SECONDS)
-        cancelled = result.exception() is not None and folder.exists(settings.failure_path)
-        return [] if cancelled else result.result(), self._status(group, before, is_final=True)
+        if result.exception() is not None and folder.exists(settings.failure_path):
+            return [], self._status.current()
+        return [bytes(row[0]) for row in result.result()], self._status.final()
 
-    def _cancel(self, group: str) -> None:
+    def _cancel(self, tag: str) -> None:
         if self._context is None:
-            self._spark.interruptTag(group)
+            self._spark.interruptTag(tag)
         else:
-            self._context.cancelJobGroup(group)
+            self._context.cancelJobsWithTag(tag)
 
-    def _collect(self, submission: Submission, group: str) -> list[bytes]:
+    def _frame(self, submission: Submission) -> Any:
         def stage(frame: Any, kind: str, columns: dict[str, str]) -> Any:
             arguments = (kind, submission.settings, self._chunk_bytes, self._compares_attempts)
             function = task_function(ArchiveFile(*submission.archive), *arguments)
@@ -155,40 +163,37 @@ class Submitter:
             slot, *order, data = SHUFFLE_COLUMNS
             frame = stage(frame, MAP, SHUFFLE_COLUMNS).repartition(submission.partitions, slot)
             frame, kind = frame.select(*order, data).sortWithinPartitions(*order), REDUCE
-        frame = stage(frame, kind, REPORT_COLUMNS)
-        if self._context is None:
-            self._spark.addTag(group)
-        else:
-            self._context.setJobGroup(group, submission.name)
-        try:
-            return [bytes(row[0]) for row in frame.collect()]
-        finally:
-            if self._context is not None:  # the JVM's thread may serve the caller next
-                self._context._jsc.clearJobGroup()
+        return stage(frame, kind, REPORT_COLUMNS)
 
-    def _status(self, group: str, before: ClusterStatus, is_final: bool = False) -> ClusterStatus:
-        """Return the status, with the attempts and losses since `before`."""
-        if self._context is None:
-            return ClusterStatus(is_known=False)
-        # PySpark's status tracker has no cores and no lost executors; the store behind it has.
-        context = self._context._jsc.sc()
-        if is_final:
-            context.listenerBus().waitUntilEmpty()  # the status follows the events
-        listed = context.statusStore().executorList(False)
-        executors = [listed.apply(index) for index in range(listed.size())]
-        status = ClusterStatus(
-            sum(one.totalCores() for one in executors if one.isActive()),
-            sum(not one.isActive() for one in executors) - before.executors_lost,
-            sum(one.completedTasks() for one in executors) - before.attempts_completed,
-            sum(one.failedTasks() for one in executors) - before.attempts_failed,
-        )
-        tracker = self._context.statusTracker()
-        jobs = [tracker.getJobInfo(number) for number in tracker.getJobIdsForGroup(group)]
-        numbers = sorted(number for job in jobs if job for number in job.stageIds)
-        stages = [stage for stage in map(tracker.getStageInfo, numbers) if stage]
-        # Adaptive execution runs the map stage as a job of its own, and skips it in the next.
-        for stage in [one for one in stages if one.numActiveTasks] or stages[-1:]:
-            is_last = len(numbers) > 1 and stage.stageId == numbers[-1]
-            tasks, done = stage.numTasks, stage.numCompletedTasks
-            return status._replace(in_last_stage=is_last, tasks=tasks, tasks_done=done)
-        return status
+    def _collector(self, frame: Any, tag: str, name: str) -> Callable[[], Any]:
+        """Return a function with which another thread collects a frame on behalf of this one.
+
+        Spark keeps the scheduler pool, the job group and the tags for each thread.
+        """
+        spark, context = self._spark, self._context
+        if context is None:
+            values = {key: copy(one) for key, one in vars(spark.client.thread_local).items()}
+
+            def collect_remotely() -> Any:
+                vars(spark.client.thread_local).update(values)
+                spark.addTag(tag)
+                return frame.collect()
+
+            return collect_remotely
+        scala = context._jsc.sc()
+        properties = scala.getLocalProperties().clone()
+        properties.putIfAbsent("spark.job.description", name)
+        session_tags = () if spark.version.startswith("3.") else set(spark.getTags())
+
+        def collect() -> Any:
+            before = scala.getLocalProperties()
+            scala.setLocalProperties(properties)
+            try:
+                context.addJobTag(tag)
+                for one in session_tags:
+                    spark.addTag(one)
+                return frame.collect()
+            finally:
+                scala.setLocalProperties(before)  # the JVM's thread may serve the caller next
+
+        return collect

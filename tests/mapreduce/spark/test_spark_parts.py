@@ -27,6 +27,7 @@ from engine.mapreduce.spark.archive import JobArchive
 from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
 from engine.mapreduce.spark.session import session_settings
 from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
+from engine.mapreduce.spark.status_reader import StatusReader
 from engine.mapreduce.spark.submitter import explain_failure
 
 JOB = """
@@ -270,6 +271,13 @@ def test_executor_without_the_shared_folder_says_so(tmp_path):
 
 
 # --- progress ------------------------------------------------------------------------------------
+
+
+def test_session_that_hides_its_statistics_has_an_unknown_status():
+    reader = StatusReader(SimpleNamespace(defaultParallelism=8))
+    reader.begin("tag", has_shuffle=True)
+    assert not reader.current().is_known
+    assert reader.final() == ClusterStatus(cores=8, is_known=False)
 
 
 def test_notice_appears_once_when_there_is_no_executor(no_master, capsys):
