@@ -95,6 +95,8 @@ def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iter
                     "or here if this computer has their platform."
                 )
         else:
+            if processes := sys.modules.get("engine.runtime.workers.fresh_process"):
+                processes.stop_zygote()
             for name in [name for name in sys.modules if name.partition(".")[0] == "engine"]:
                 del sys.modules[name]  # of another version
             sys.path.insert(0, folder)

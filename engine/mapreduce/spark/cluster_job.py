@@ -102,7 +102,6 @@ class SparkJob(PlanReader):
     ) -> None:
         self.peak_memory = 0
         """Largest resident memory of any task, in bytes."""
-        self.calls_hash = False
         self._session, self._request, self._output = session, request, output
         self._archive, (self._shared, self._publish) = archive, destination
         self._layout = b""
@@ -211,12 +210,6 @@ class SparkJob(PlanReader):
         if not session.cores:
             reports, status = self._submit(PROBE, [()], None)
             session.cores = status.cores or len(reports)
-            session.has_fixed_seed = all(report.fields[0] for report in reports)
-        if self.calls_hash and not session.has_fixed_seed:
-            raise UsageError(
-                "The job calls hash(), whose results differ between this session's executors; use "
-                "zlib.crc32, or start the cluster with spark.executorEnv.PYTHONHASHSEED=0."
-            )
         return max(self._request.workers or 1, session.cores)
 
     def _assist(self, kind: str, plan: Plan, tasks: Sequence[Any]) -> list[tuple[Any, ...]]:

@@ -65,6 +65,23 @@ class TaskSettings(Record):
     """The column layout that the job's first round has found; see `outputs.output_notes`."""
 
 
+class TaskCall(Record):
+    """The work for one process of a task."""
+
+    root: str
+    """Folder of the unpacked archive."""
+    settings: tuple[Any, ...]
+    """Fields of the `TaskSettings`."""
+    kind: str
+    argument: Any
+    folder: str
+    """The task's folder on the executor's disk."""
+    skipped: tuple[tuple[int, tuple[int, ...]], ...] = ()
+    """Each split or partition, with the records or keys to skip."""
+    paused_until: int = 0
+    """As in `FailureTracker`."""
+
+
 class Submission(Record):
     """A request to run one Spark job, and to return the reports of its tasks."""
 
@@ -91,7 +108,7 @@ class ClusterStatus(Record):
     """Number of tasks in the current stage."""
     tasks_done: int = 0
     is_known: bool = True
-    """False with Spark Connect, whose clients see none of this."""
+    """False with Spark Connect, whose clients see none of this, or if Spark hides it."""
 
 
 class Failure(Record):

@@ -14,7 +14,6 @@ from typing import Any
 from engine import errors
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.extras import install_advice, install_command
-from engine.mapreduce.planner import HASH_SEED
 from engine.mapreduce.request import ClusterFailed, Request
 from engine.mapreduce.spark.messages import (
     DONE,
@@ -48,9 +47,6 @@ DEFAULT_SETTINGS: Settings = {
     "spark.sql.shuffle.orderIndependentChecksum.enabled": "false",
     "spark.sql.shuffle.orderIndependentChecksum.enableFullRetryOnMismatch": "false",
 }
-REQUIRED_SETTINGS: Settings = {
-    "spark.executorEnv.PYTHONHASHSEED": str(HASH_SEED),
-}
 
 
 Result = tuple[list[TaskReport], ClusterStatus]
@@ -64,8 +60,6 @@ class Session:
         self.key = key
         self.cores = 0
         """Cores of the executors, once a probe has run."""
-        self.has_fixed_seed = False
-        """The executors' Python has the hash seed of local workers."""
         self.usable = True
         """False once a submission has been interrupted, or Spark itself has failed."""
         self.folder = tempfile.mkdtemp(prefix="engine-spark-")
@@ -180,7 +174,7 @@ class DriverSession(Session):
 
 
 def _driver_environment(settings: Settings, folder: str) -> dict[str, str]:
-    environment = os.environ | {"PYTHONHASHSEED": str(HASH_SEED), "TMPDIR": folder}
+    environment = os.environ | {"TMPDIR": folder}
     environment["PYSPARK_DRIVER_PYTHON"] = sys.executable
     java_flags = f'"-Djava.io.tmpdir={folder}" {os.environ.get("SPARK_SUBMIT_OPTS", "")}'
     environment["SPARK_SUBMIT_OPTS"] = java_flags  # a killed JVM leaves its files behind
@@ -253,7 +247,7 @@ def _master_addresses(master: str) -> list[tuple[str, int]]:
 
 def session_settings(request: Request) -> Settings:
     """Return the configuration of the Spark session of a request. Raises UsageError."""
-    defaults, required = DEFAULT_SETTINGS, REQUIRED_SETTINGS | {"spark.master": request.on}
+    defaults, required = DEFAULT_SETTINGS, {"spark.master": request.on}
     if not request.on.startswith("spark://"):
         defaults, required = {}, {} if request.on == "spark" else {"spark.remote": request.on}
         if request.workers is not None:

@@ -1,39 +1,34 @@
-"""Runs the job's code of a Spark task in a supervised child process.
+"""Runs the job's code of a Spark task in a supervised process, the `task_process`.
 
-Spark reuses its Python workers, so the job is imported in a child, which leaves nothing behind in
-them. As with local workers, the child's progress page identifies a record that crashes or hangs,
-and `FailureTracker` decides whether to run the task again, skip the record, or fail.
+Spark reuses its Python workers, and Arrow has threads in them, so the job runs neither there nor
+in a fork. As with local workers, a progress page identifies a record that crashes or hangs, and
+`FailureTracker` decides whether to run the task again, skip the record, or fail.
 """
 
 from __future__ import annotations
 
 import mmap
 import os
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 from functools import partial
-from time import monotonic
+from time import monotonic, monotonic_ns
 from typing import Any
 
-from engine.errors import EngineError
+import engine
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import AttemptFailed, format_traceback
-from engine.mapreduce.scheduling import failure_tracker
-from engine.mapreduce.scheduling.failure_tracker import (
-    FailureTracker,
-    describe_exit,
-    is_crash,
-    was_killed,
-)
-from engine.mapreduce.spark.messages import REDUCE, pack, unpack
-from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
-from engine.runtime.supervised_fork import SupervisedFork
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.scheduling.failure_tracker import FailureTracker, TrackedTask
+from engine.mapreduce.spark.messages import TaskCall, pack, unpack
+from engine.runtime.interpreter import has_exited
+from engine.runtime.unnamed_files import unnamed_file
+from engine.runtime.workers.fresh_process import FreshProcess, start_zygote
 from engine.runtime.workers.progress_pages import PAGE_BYTES
 
-PAGE_SAMPLE_SECONDS = 0.05
+PAGE_SAMPLE_MS = 50
+_MODULE = "engine.mapreduce.spark.task_process"
 
-Work = Callable[[memoryview], tuple[Any, ...]]
-"""(progress page) -> fields of a report"""
 Describe = Callable[[int, int | None], str]
 """(split or partition, one of its records or None) -> text for messages"""
 
@@ -41,101 +36,79 @@ Describe = Callable[[int, int | None], str]
 class TaskSupervisor:
     """Runs one task until it has a result."""
 
-    def __init__(self, kind: str, describe: Describe, skip_bad: int, timeout: float | None) -> None:
+    def __init__(self, describe: Describe, skip_bad: int, timeout: float | None) -> None:
         self.deaths = self.peak_memory = 0
-        self._kind, self._describe, self._timeout = kind, describe, timeout
+        self._describe, self._timeout = describe, timeout
         self._failures = FailureTracker(skip_bad)
 
-    def skipped(self, number: int) -> tuple[int, ...]:
-        """Return the records of a split, or the keys of a partition, that the work must skip."""
-        return self._failures.skipped_records(self._kind, number)
-
-    def run(self, work: Work, folder: str) -> tuple[Any, ...]:
-        """Return the result of `work`, passed through a file in `folder`. Raises AttemptFailed."""
-        path = os.path.join(folder, "result")
+    def run(self, call: TaskCall, items: Collection[int]) -> tuple[Any, ...]:
+        """Return the result of a call for some splits or a partition. Raises AttemptFailed."""
+        failures = self._failures
         while True:
-            page = memoryview(mmap.mmap(-1, PAGE_BYTES)).cast("Q")
-            child = SupervisedFork("engine: spark task", partial(_save_result, work, page, path))
-            hung = self._timeout is not None and _kill_if_hung(child, page, self._timeout)
-            if (code := child.reap()) == 0 and os.path.exists(path):
+            skipped = tuple((item, failures.skipped_records(call.kind, item)) for item in items)
+            call = call._replace(skipped=skipped, paused_until=failures.paused_until)
+            if result := self._attempt(call):
                 break
             self.deaths += 1
-            self._on_death(tuple(page), code, hung)
-        with open(path, "rb") as file:
-            fields, error, self.peak_memory = unpack(file.read())
+        fields, error, self.peak_memory = unpack(result)
         if error:
             raise AttemptFailed(*error)
         return tuple(fields)
 
-    def _on_death(self, page: tuple[int, ...], code: int, hung: bool) -> None:
-        """Count a death against the current record or the task. Raises AttemptFailed at a limit."""
-        failures, how = self._failures, describe_exit(code)
-        task, record = (self._kind, page[progress.TASK]), page[progress.RECORD] - 1
-        if _in_user_code(page) and hung:
-            self._skip_or_fail(page, f"took longer than --record-timeout {self._timeout:g}")
-            return
-        if _in_user_code(page) and is_crash(code):
-            if failures.record_crash(*task, record):
-                self._skip_or_fail(page, f"ended {failure_tracker.CRASHES_MAX} workers by {how}")
-                return
-        elif _in_user_code(page) and not was_killed(code):
-            exits = failures.record_exit(*task, record)
-            if exits >= failure_tracker.EXITS_MAX:
-                self._skip_or_fail(page, f"ended {exits} workers in a row with {how}")
-            if exits > 1:
-                return
-        if failures.record_death(*task):
-            what, count = self._describe(task[1], None), failure_tracker.DEATHS_MAX + 1
-            text = f"{count} workers died with {what} assigned (the last: {how})"
-            raise AttemptFailed("user", text)
-
-    def _skip_or_fail(self, page: tuple[int, ...], reason: str) -> None:
-        number, record = page[progress.TASK], page[progress.RECORD] - 1
-        if self._failures.skip_record(self._kind, number, record):
-            return
-        key = progress.key_text(page) if self._kind == REDUCE else ""
-        what = (
-            f"key {key} of {self._describe(number, None)}"
-            if key
-            else self._describe(number, record)
-        )
-        advice = f"--skip-bad {self._failures.skipped_count + 1} would skip it"
-        raise AttemptFailed("user", f"{what}{progress.member_text(page)} {reason}; {advice}")
-
-
-def _in_user_code(page: tuple[int, ...]) -> bool:
-    in_method = page[progress.PHASE] in (progress.MAPPING, progress.REDUCING)
-    return in_method and page[progress.RECORD] > 0
-
-
-def _kill_if_hung(child: SupervisedFork, page: memoryview, timeout: float) -> bool:
-    """Wait until the child has ended, without reaping it; return whether it had to be killed."""
-    with ThreadPoolExecutor(1) as pool:
-        ended = pool.submit(os.waitid, os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        position, since = (0, 0), monotonic()
-        while not wait([ended], PAGE_SAMPLE_SECONDS).done:
-            words = tuple(page)
-            current = words[progress.TASK], words[progress.RECORD]
-            if current != position or not _in_user_code(words):
-                position, since = current, monotonic()
-            elif monotonic() - since >= timeout:
+    def _attempt(self, call: TaskCall) -> bytes:
+        """Return the packed result, or b"" if the process has died and another may try."""
+        with unnamed_file("page") as page_file, unnamed_file("result") as result:
+            page_file.truncate(PAGE_BYTES)
+            page = memoryview(mmap.mmap(page_file.fileno(), 0)).cast("Q")
+            files, title = (page_file.fileno(), result.fileno()), "engine: spark task"
+            with _engine_on_path():
+                child = FreshProcess(f"{_MODULE}:main", files, (pack(call),), title=title)
+            try:
+                hung = _wait(child, page, self._timeout)
+            finally:
                 child.kill()
-                return True
-    return False
+                code = child.reap()
+            result.seek(0)
+            if code == 0 and (data := result.read()):
+                return data
+        words = hung or tuple(page)
+        item = words[progress.TASK]
+        task = TrackedTask(call.kind, item, partial(self._describe, item))
+        if hung:
+            failure = self._failures.on_timeout(task, words, self._timeout or 0)
+        else:
+            failure = self._failures.on_exit(task, words, code, monotonic_ns())
+        if failure:
+            raise AttemptFailed("user", failure)
+        return b""
 
 
-def _save_result(work: Work, page: memoryview, path: str) -> None:
-    raise_descriptor_limit()
-    fields: tuple[Any, ...] = ()
-    failure: tuple[Any, ...] = ()
+def prepare_processes() -> None:
+    """Let the zygote of the tasks' processes start while Spark delivers the first rows."""
+    with _engine_on_path():
+        start_zygote((_MODULE,))
+
+
+@contextmanager
+def _engine_on_path() -> Iterator[None]:
+    """Let new processes import an engine from the archive, which other tasks of Spark must not."""
+    before = sys.path[:]
+    if (folder := os.path.dirname(engine.__path__[0])) not in before:
+        sys.path.insert(0, folder)
     try:
-        fields = work(page)
-    except AttemptFailed as error:
-        failure = (error.reason, error.text, error.run, error.detail)
-    except EngineError as error:
-        failure = ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
-    except (Exception, SystemExit) as error:
-        text = f"a worker failed with {type(error).__name__}: {error}"
-        failure = ("user", text, 0, format_traceback(error))
-    with open(path, "wb") as file:
-        file.write(pack((fields, failure, peak_memory_of(os.getpid()))))
+        yield
+    finally:
+        sys.path[:] = before
+
+
+def _wait(child: FreshProcess, page: memoryview, timeout: float | None) -> tuple[int, ...]:
+    """Wait until the child has ended; return its page instead if a call exceeds the timeout."""
+    position, since = (0, 0, 0), monotonic()
+    while not has_exited(child.sentinel, -1 if timeout is None else PAGE_SAMPLE_MS):
+        words = tuple(page)
+        current = words[progress.TASK], words[progress.RECORD], words[progress.RECORD_STARTED_AT]
+        if current != position or not progress.is_timed(words):
+            position, since = current, monotonic()
+        elif timeout is not None and monotonic() - since >= timeout:
+            return words
+    return ()

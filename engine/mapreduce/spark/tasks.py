@@ -17,10 +17,8 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -29,39 +27,31 @@ from typing import Any
 import pyarrow as pa
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
-from engine.mapreduce.execution.executor import AttemptFailed, Executor
-from engine.mapreduce.execution.shuffle_reader import ShuffleReader
-from engine.mapreduce.execution.task_runner import make_executor, tune_gc
-from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
-from engine.mapreduce.messages import NO_RUN, Committed, JobConfig, Map, Reduce
-from engine.mapreduce.outputs.output_formats import OutputFormat, TableLayout, measure_file
-from engine.mapreduce.outputs.output_notes import LAYOUT_FILE
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.inputs.input_files import is_local
+from engine.mapreduce.messages import Committed, JobConfig, Map
+from engine.mapreduce.scheduling.failure_tracker import describe_partition
 from engine.mapreduce.spark.archive import UnpackedArchive
 from engine.mapreduce.spark.messages import (
-    ALIGN,
-    COLUMNS,
-    CUT,
     FAILED,
     MAP,
     PROBE,
     REDUCE,
     REPORT_COLUMNS,
-    SAMPLE,
     SHARED_STORAGE,
     SHUFFLE_COLUMNS,
     WRITE,
     Failure,
+    TaskCall,
     TaskReport,
     TaskSettings,
     pack,
     unpack,
 )
 from engine.mapreduce.spark.shared_folder import open_folder
-from engine.mapreduce.spark.supervisor import Describe, TaskSupervisor
-from engine.storage.external_merge import Merge
-from engine.storage.files import read_at, write_atomically
-from engine.storage.sorted_runs import SegmentRange, open_run
+from engine.mapreduce.spark.supervisor import Describe, TaskSupervisor, prepare_processes
+from engine.storage.files import read_at
+from engine.storage.sorted_runs import open_run
 
 BATCH_BYTES = 16 << 20
 """Maximum size of an Arrow batch for Spark."""
@@ -82,7 +72,9 @@ def run_tasks(
     `chunk` is the size of the data of a row. `is_compared`: Spark fails the job if two attempts of
     a map task have different rows.
     """
-    tasks = _Tasks(UnpackedArchive(root), TaskSettings(*unpack(settings)))
+    if kind != PROBE:
+        prepare_processes()
+    tasks = _Tasks(root, TaskSettings(*unpack(settings)))
     rows = (row for batch in batches for row in zip(*batch.to_pydict().values(), strict=True))
     if kind == MAP:
         mapped = (row for (number,) in rows for row in tasks.map(number, chunk, is_compared))
@@ -108,8 +100,8 @@ def _to_batches(rows: Iterable[Row], columns: dict[str, str], size: int) -> Iter
 class _Tasks:
     """The tasks of one submission, on one executor."""
 
-    def __init__(self, archive: UnpackedArchive, settings: TaskSettings) -> None:
-        self._archive, self._settings = archive, settings
+    def __init__(self, root: str, settings: TaskSettings) -> None:
+        self._root, self._archive, self._settings = root, UnpackedArchive(root), settings
         self._shared = open_folder(settings.shared_folder)
 
     @property
@@ -121,14 +113,14 @@ class _Tasks:
         return unpack(self._shared.read(self._settings.arguments_path, start, end))
 
     def probe(self, number: int) -> TaskReport:
-        """Check that this executor can write to the shared folder, and report its hash seed."""
+        """Check that this executor can write to the shared folder."""
         try:
             self._shared.write(self._shared.new_path("probe"), b"")
         except (OSError, EngineError) as error:
             reason = getattr(error, "strerror", None) or str(error).rpartition(": ")[2].rstrip(".")
             text = f"An executor on {socket.gethostname()} cannot write to the output ({reason})"
             return TaskReport(FAILED, number, Failure(f"{text}; {SHARED_STORAGE}."))
-        return TaskReport(PROBE, number, (not sys.flags.hash_randomization,))
+        return TaskReport(PROBE, number)
 
     def run(self, kind: str, number: int) -> Iterator[TaskReport]:
         """Yield the reports of a task without a shuffle."""
@@ -167,116 +159,56 @@ class _Tasks:
             task = tasks.get(split) or next(iter(tasks.values()), None)
             return task.split.describe(record) if task else "no task"
 
-        def work(page: memoryview) -> tuple[Any, ...]:
-            executor = self._make_executor(tempfile.mkdtemp(dir=folder), page)
-            for task in tasks.values():
-                identity = _identity_here(task.path, task.identity)
-                files = tuple((one[0], _identity_here(*one[:2]), *one[2:]) for one in task.files)
-                skip = supervisor.skipped(task.task)
-                executor.scan(task._replace(identity=identity, files=files, skip=skip))
-            run = executor.commit()
-            # These two would make the reports grow with the input and the partitions.
-            return run._replace(attempts=(), partition_bytes=()) if run else ()
-
-        supervisor = self._make_supervisor(MAP, describe)
-        fields = supervisor.run(work, folder)
-        return TaskReport(MAP, number, fields, supervisor.deaths, supervisor.peak_memory)
+        return self._supervise(MAP, number, tuple(tasks.values()), folder, describe, tasks)
 
     # --- reduce ---
 
     def reduce(self, partition: int, rows: Iterable[Row]) -> Iterator[bytes]:
         """Yield the packed reports among the rows of a partition, then that of its output."""
-        with _scratch_folder() as folder, tempfile.TemporaryFile(dir=folder) as file:
-            segments: list[SegmentRange] = []
+        with _scratch_folder() as folder, open(f"{folder}/received", "wb") as file:
+            segments: list[tuple[int, int]] = []
             for (_, section), chunks in groupby(rows, itemgetter(1, 2)):
                 if section == NO_SECTION:
                     yield from (data for *_, data in chunks if data)
                     continue
                 start = file.tell()
                 file.writelines(data for *_, data in chunks)
-                segments.append((file.fileno(), start, file.tell() - start))
+                segments.append((start, file.tell() - start))
             file.flush()
-            work = partial(self._reduce, partition, folder, (), segments)
+            work = partial(self._reduce, partition, folder, (), (file.name, segments))
             yield pack(self._guarded(partition, work))
 
-    def _reduce(
-        self, partition: int, folder: str, runs: Any, segments: list[SegmentRange] | None = None
-    ) -> TaskReport:
-        """Write an output file from local runs, or from the segments that Spark has delivered."""
-
-        def work(page: memoryview) -> tuple[Any, ...]:
-            executor = self._make_executor(folder, page)
-            if segments is not None:
-                executor.shuffle_reader = _ReceivedSegments(executor.config, segments)
-            # The number makes the name of the part unique among all attempts on all computers.
-            attempt = int.from_bytes(os.urandom(4), "little")
-            done = executor.reduce(Reduce(attempt, partition, runs, supervisor.skipped(partition)))
-            form = executor.output_format
-            return done, form.read_layout(done.path) if form.has_layout else ()
+    def _reduce(self, partition: int, folder: str, runs: Any, received: Any = ()) -> TaskReport:
+        """Write an output file from local runs, or the (file, segments) that Spark has sent."""
 
         def describe(_: int, record: int | None) -> str:
-            what = f"partition {partition} of the output"
-            return what if record is None else f"record {record} of {what}"
+            return describe_partition(partition, record)
 
-        supervisor = self._make_supervisor(REDUCE, describe)
-        (attempt, path, *fields), layout = supervisor.run(work, folder)
-        done = (attempt, self._shared.keep(path), *fields)
-        return TaskReport(
-            REDUCE, partition, done, supervisor.deaths, supervisor.peak_memory, layout
-        )
+        argument = (partition, runs, received)
+        report = self._supervise(REDUCE, partition, argument, folder, describe, [partition])
+        (attempt, path, *fields), layout = report.fields
+        return report._replace(fields=(attempt, self._shared.keep(path), *fields), layout=layout)
 
     # --- work for the driver ---
 
     def _assist(self, kind: str, number: int, folder: str) -> TaskReport:
-        method = {CUT: self._cut, SAMPLE: self._sample, COLUMNS: self._columns, ALIGN: self._align}
-        work = partial(method[kind], self._argument(number), folder)
-        supervisor = self._make_supervisor(kind, lambda *_: f"the task {kind}")
-        return TaskReport(kind, number, supervisor.run(work, folder))
-
-    def _cut(self, argument: Any, folder: str, page: memoryview) -> tuple[Any, ...]:
-        entry, step = InputFile(*argument[0]), argument[1]
-        _identity_here(*entry[:2])
-        return tuple(self._make_executor(folder, page).documents.cut(entry, step) or ())
-
-    def _sample(self, argument: Any, folder: str, page: memoryview) -> tuple[Any, ...]:
-        from engine.mapreduce.execution.total_order import Places, sample_ranges
-
-        entries = [
-            InputFile(path, _identity_here(path, found), *more)
-            for (path, found, *more), *_ in argument
-        ]
-        places = [Places(entry, *one[1:]) for entry, one in zip(entries, argument, strict=True)]
-        executor, timeout = self._make_executor(folder, page), self._settings.record_timeout
-        return sample_ranges(
-            executor.job, executor.documents, places, self._config.partitions, timeout
-        )
-
-    def _columns(self, argument: Any, folder: str, page: memoryview) -> tuple[Any, ...]:
-        self._archive.enter(self._config)
-        layouts, paths = [TableLayout(*fields) for fields in argument[0]], argument[1]
-        form = OutputFormat(*self._config.output_format)
-        return form.common_columns(layouts, lambda index: self._shared.fetch(paths[index], folder))
-
-    def _align(self, argument: Any, folder: str, page: memoryview) -> tuple[Any, ...]:
-        self._archive.enter(self._config)
-        copy = f"{self._shared.parts_folder(folder)}/aligned-{os.urandom(8).hex()}"
-        form = OutputFormat(*self._config.output_format)
-        form.rewrite(self._shared.fetch(argument[0], folder), copy, argument[1])
-        return self._shared.keep(copy), *measure_file(copy)
+        argument = self._argument(number)
+        return self._supervise(kind, number, argument, folder, lambda *_: f"the task {kind}", ())
 
     # --- all kinds ---
 
-    def _make_supervisor(self, kind: str, describe: Describe) -> TaskSupervisor:
-        return TaskSupervisor(kind, describe, self._config.skip_bad, self._settings.record_timeout)
-
-    def _make_executor(self, scratch: str, page: memoryview) -> Executor:
-        parts = self._shared.parts_folder(scratch)
-        if self._settings.layout and parts == scratch:
-            write_atomically(os.path.join(parts, LAYOUT_FILE), self._settings.layout, sync=False)
-        config = self._config._replace(scratch=scratch, parts_path=parts)
-        executor = make_executor(self._archive.enter(config), page)
-        tune_gc()
-        return executor
+    def _supervise(
+        self,
+        kind: str,
+        number: int,
+        argument: Any,
+        folder: str,
+        describe: Describe,
+        items: Collection[int],
+    ) -> TaskReport:
+        supervisor = TaskSupervisor(describe, self._config.skip_bad, self._settings.record_timeout)
+        fields = supervisor.run(TaskCall(self._root, self._settings, kind, argument, folder), items)
+        return TaskReport(kind, number, fields, supervisor.deaths, supervisor.peak_memory)
 
     def _guarded(self, number: int, work: Callable[[], TaskReport]) -> TaskReport:
         """Return the report of `work`, or of its failure, which Spark then does not retry."""
@@ -304,21 +236,6 @@ class _Tasks:
         return TaskReport(FAILED, number, failure)
 
 
-class _ReceivedSegments(ShuffleReader):
-    """Reader of a partition whose segments Spark has delivered, in the order of the input."""
-
-    def __init__(self, config: JobConfig, segments: list[SegmentRange]) -> None:
-        super().__init__(config)
-        self._segments = segments
-
-    def merged_segments(
-        self, task: Reduce, merge: Merge
-    ) -> AbstractContextManager[list[SegmentRange]]:
-        """Return a context with segments that can be merged at once."""
-        source = (NO_RUN, f"the shuffle data of partition {task.partition}", 0, 0)
-        return self._merge_in_passes(self._segments, [source] * len(self._segments), merge)
-
-
 def _rows_of_run(task: int, run: Committed, config: JobConfig, chunk_bytes: int) -> Iterator[Row]:
     with open_run(run.path, job=config.job, partitions=config.partitions) as reader:
         fd = reader.fileno()
@@ -335,14 +252,3 @@ def _scratch_folder() -> tempfile.TemporaryDirectory[str]:
     return tempfile.TemporaryDirectory(
         prefix="engine-", dir=disks[os.getpid() % len(disks)] or None
     )
-
-
-def _identity_here(path: str, identity: Identity) -> Identity:
-    """Return an input's identity with its inode on this computer, since mounts may differ in it."""
-    if not is_local(path):
-        return identity
-    try:
-        return (*identity[:2], os.stat(path).st_ino)
-    except OSError as error:
-        text = f"An executor on {socket.gethostname()} cannot read {path} ({error.strerror})"
-        raise AttemptFailed("input", f"{text}; {SHARED_STORAGE}.") from error

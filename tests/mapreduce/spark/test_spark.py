@@ -224,6 +224,21 @@ def test_python_job_reads_one_compressed_file_in_several_tasks(cluster, project)
     assert summary.notes["runs"] == 2
 
 
+def hooks_by_process():
+    """Return the distinct sequences of hooks that the processes of jobs have logged."""
+    events = [line.split() for line in Path("hooks").read_text().splitlines()]
+    return {tuple(event for one, event in events if one == pid) for pid, _ in events}
+
+
+def test_hooks_see_the_splits_of_a_local_run(cluster, project):
+    text = b"".join(path.read_bytes() for path in sorted(Path("texts").iterdir()))
+    Path("all.gz").write_bytes(gzip.compress(text, 1))
+    fields = {"options": (("hooks", str(project / "hooks")),), "reducers": 1}
+    splits = compare(cluster, job("LinesOfSplits"), "all.gz", "texts/a.txt", **fields).counters
+    assert min(splits["all.gz"], splits["a.txt"]) > 2
+    assert hooks_by_process() == {("setup", "teardown")}
+
+
 def test_values_keep_the_order_of_the_input_and_bypass_the_driver(cluster, project):
     summary = compare(cluster, job("Ordered"), "texts", memory=1 << 20)  # tasks spill
     assert summary.counters == {"lines": 10_000, "words": 2998}
@@ -340,6 +355,7 @@ def failures_of(cluster, *inputs, **fields):
     found = []
     for runner in (locally, lambda *words, **more: on_spark(cluster, *words, **more)):
         Path("log").write_text("")
+        Path("hooks").write_text("")
         with pytest.raises(JobFailed) as caught:
             runner(job("Bad"), *inputs, **fields)
         found.insert(0, (str(caught.value), getattr(caught.value, "__notes__", [])))
@@ -348,22 +364,28 @@ def failures_of(cluster, *inputs, **fields):
 
 
 def test_error_in_map_is_the_local_sentence_and_is_not_retried(cluster, project):
-    there, here = failures_of(cluster, "few", options=(("log", str(project / "log")),), reducers=1)
+    options = tuple((name, str(project / name)) for name in ("log", "hooks"))
+    there, here = failures_of(cluster, "few", options=options, reducers=1)
+    assert hooks_by_process() == {("setup", "teardown")}
     assert there == here
     assert there[0].startswith("code/jobs/jobs.py, line ")
     assert Path("log").read_text() == "called\n"
 
 
-def test_record_that_crashes_its_task_is_skipped(cluster, project, worker_crashes):
-    summary = compare(
-        cluster, job("Bad"), "few", options=(("how", "crash"),), skip_bad=1, reducers=1
-    )
+def test_breakpoint_gets_advice(cluster, project):
+    with pytest.raises(JobFailed, match="--on inline"):
+        on_spark(cluster, job("Bad"), "few", options=(("how", "debug"),), reducers=1)
+
+
+@pytest.mark.parametrize("how", ["crash", "kill"])
+def test_record_that_ends_its_process_is_skipped(cluster, project, worker_crashes, how):
+    summary = compare(cluster, job("Bad"), "few", options=(("how", how),), skip_bad=1, reducers=1)
     worker_crashes.clear()
     assert (summary.skipped, summary.distinct) == (1, 3)
 
 
 @in_soak
-@pytest.mark.parametrize(("how", "timeout"), [("crash", None), ("hang", 2.0)])
+@pytest.mark.parametrize(("how", "timeout"), [("crash", None), ("kill", None), ("hang", 2.0)])
 def test_record_that_crashes_or_hangs_is_named(cluster, project, how, timeout, worker_crashes):
     there, here = failures_of(cluster, "few", options=(("how", how),), record_timeout=timeout)
     worker_crashes.clear()

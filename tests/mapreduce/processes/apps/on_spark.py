@@ -11,7 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 from zlib import crc32
 
-from engine.mapreduce import Job, JoinJob, Pipeline, Stream
+from engine.mapreduce import Job, JoinJob, Pipeline, Stream, hook
 
 
 class Ordered(Job):
@@ -40,12 +40,48 @@ class Origin(Job):
     """The files from which the job, the engine and a kernel were imported."""
 
     def map(self, document, line):
+        assert not {"pyarrow", "pyspark"} & sys.modules.keys(), "this is a copy of Spark's worker"
         yield __file__, None
 
     def reduce(self, file, _):
         yield file, ""
         for name in ("engine", "engine.kernels.shuffle", "msgpack"):
             yield sys.modules[name].__file__, ""
+
+
+class Logged(Job):
+    """Logs the hooks of its processes in the file of the option `hooks`."""
+
+    def log(self, event):
+        with open(self.settings["hooks"], "a") as file:
+            file.write(f"{os.getpid()} {event}\n")
+
+    @hook
+    def setup(self):
+        self.lines = 0
+        self.log("setup")
+
+    @hook
+    def teardown(self):
+        self.log("teardown")
+
+
+class LinesOfSplits(Logged):
+    options = {"hooks": os.devnull}
+    split_bytes = 64 << 10
+
+    def map(self, document, line):
+        self.lines += 1
+        yield from ()
+
+    @hook
+    def end_split(self):
+        self.increment(self.input_name)
+        yield self.input_name, self.lines
+        self.lines = 0
+
+    def reduce(self, name, counts):
+        yield name, list(counts)
 
 
 class Count(Job):
@@ -101,12 +137,13 @@ class PartitionedOrders(Orders):
 class Shell(Stream):
     shipped_files = ("first.sh",)
     options = {"map": "./first.sh", "reduce": "uniq -c"}
+    combine = "sed s/^/${mapreduce_map_input_file##*/}/"
 
 
-class Bad(Job):
+class Bad(Logged):
     """Fails at the line `bad`, in the way that an option names, and logs each such call."""
 
-    options = {"how": "raise", "log": os.devnull}
+    options = {"how": "raise", "log": os.devnull, "hooks": os.devnull}
 
     def map(self, document, line):
         if line == "bad":
@@ -115,6 +152,10 @@ class Bad(Job):
             if self.settings["how"] == "crash":
                 faulthandler.disable()
                 os.kill(os.getpid(), signal.SIGSEGV)
+            if self.settings["how"] == "kill":
+                os.kill(os.getpid(), signal.SIGKILL)
+            if self.settings["how"] == "debug":
+                breakpoint()
             while self.settings["how"] == "hang":
                 signal.pause()
             int(line)

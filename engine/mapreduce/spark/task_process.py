@@ -1,0 +1,174 @@
+"""The worker of one Spark task: a fresh process that creates the job and calls its methods.
+
+A zygote imports this module, so it must import no library that starts threads, such as Arrow.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import socket
+import tempfile
+from contextlib import AbstractContextManager, suppress
+from time import monotonic_ns
+from typing import Any
+
+from engine.errors import EngineError
+from engine.mapreduce.execution import python_executor  # noqa: F401  # once for all tasks
+from engine.mapreduce.execution.debuggers import debuggers_refused
+from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
+from engine.mapreduce.execution.shuffle_reader import ShuffleReader
+from engine.mapreduce.execution.task_runner import make_executor, tune_gc
+from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
+from engine.mapreduce.loading import job_loader  # noqa: F401
+from engine.mapreduce.messages import NO_RUN, JobConfig, Map, Reduce
+from engine.mapreduce.outputs.output_formats import OutputFormat, TableLayout, measure_file
+from engine.mapreduce.outputs.output_notes import LAYOUT_FILE
+from engine.mapreduce.spark.archive import UnpackedArchive
+from engine.mapreduce.spark.messages import SHARED_STORAGE, TaskCall, TaskSettings, pack, unpack
+from engine.mapreduce.spark.shared_folder import open_folder
+from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
+from engine.sansio import SECOND
+from engine.storage.external_merge import Merge
+from engine.storage.files import write_atomically
+from engine.storage.sorted_runs import SegmentRange
+from engine.waiting import pause
+
+
+def main(page_file: int, result_file: int, packed_call: bytes) -> None:
+    """Run a `TaskCall`, and write (its result, its failure, the peak memory) to a file."""
+    raise_descriptor_limit()
+    call = TaskCall(*unpack(packed_call))
+    pause(max(0, call.paused_until - monotonic_ns()) / SECOND)
+    fields: tuple[Any, ...] = ()
+    failure: tuple[Any, ...] = ()
+    try:
+        with debuggers_refused():
+            fields = _Work(call, memoryview(mmap.mmap(page_file, 0)).cast("Q")).run()
+    except AttemptFailed as error:
+        failure = (error.reason, error.text, error.run, error.detail)
+    except EngineError as error:
+        failure = ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
+    except (Exception, SystemExit) as error:
+        text = f"a worker failed with {type(error).__name__}: {error}"
+        failure = ("user", text, 0, format_traceback(error))
+    with open(result_file, "wb") as file:
+        file.write(pack((fields, failure, peak_memory_of(os.getpid()))))
+
+
+class _Work:
+    """The work of a task. Each kind has a method of its name, which gets the task's argument."""
+
+    def __init__(self, call: TaskCall, page: memoryview) -> None:
+        self._call, self._page, self._folder = call, page, call.folder
+        self._archive, self._settings = UnpackedArchive(call.root), TaskSettings(*call.settings)
+        self._config = JobConfig(*self._settings.job_config)
+        self._shared = open_folder(self._settings.shared_folder)
+        self._skipped = dict(call.skipped)
+        self._executor: Executor | None = None
+
+    def run(self) -> tuple[Any, ...]:
+        """Return the fields of the report, after the job's `teardown`."""
+        try:
+            fields: tuple[Any, ...] = getattr(self, self._call.kind)(self._call.argument)
+        except Exception:
+            if self._executor is not None:
+                self._executor.abandon()
+                with suppress(AttemptFailed):  # the first error is the one to report
+                    self._executor.tear_down()
+            raise
+        if self._executor is not None:
+            self._executor.tear_down()
+        return fields
+
+    def map(self, argument: Any) -> tuple[Any, ...]:
+        executor = self._make_executor(tempfile.mkdtemp(dir=self._folder))
+        for task in (Map(*fields) for fields in argument):
+            identity = _identity_here(task.path, task.identity)
+            files = tuple((one[0], _identity_here(*one[:2]), *one[2:]) for one in task.files)
+            skip = self._skipped[task.task]
+            executor.scan(task._replace(identity=identity, files=files, skip=skip))
+        run = executor.commit()
+        # These two would make the reports grow with the input and the partitions.
+        return run._replace(attempts=(), partition_bytes=()) if run else ()
+
+    def reduce(self, argument: Any) -> tuple[Any, ...]:
+        partition, runs, received = argument
+        executor = self._make_executor(self._folder)
+        if received:
+            descriptor = os.open(received[0], os.O_RDONLY)
+            segments = [(descriptor, start, size) for start, size in received[1]]
+            executor.shuffle_reader = _ReceivedSegments(executor.config, segments)
+        # The number makes the name of the part unique among all attempts on all computers.
+        attempt = int.from_bytes(os.urandom(4), "little")
+        done = executor.reduce(Reduce(attempt, partition, runs, self._skipped[partition]))
+        form = executor.output_format
+        return done, form.read_layout(done.path) if form.has_layout else ()
+
+    def cut(self, argument: Any) -> tuple[Any, ...]:
+        entry, step = InputFile(*argument[0]), argument[1]
+        _identity_here(*entry[:2])
+        return tuple(self._make_executor(self._folder).documents.cut(entry, step) or ())
+
+    def sample(self, argument: Any) -> tuple[Any, ...]:
+        from engine.mapreduce.execution.total_order import Places, sample_ranges
+
+        entries = [
+            InputFile(path, _identity_here(path, found), *more)
+            for (path, found, *more), *_ in argument
+        ]
+        places = [Places(entry, *one[1:]) for entry, one in zip(entries, argument, strict=True)]
+        executor, timeout = self._make_executor(self._folder), self._settings.record_timeout
+        return sample_ranges(
+            executor.job, executor.documents, places, self._config.partitions, timeout
+        )
+
+    def columns(self, argument: Any) -> tuple[Any, ...]:
+        self._archive.enter(self._config)
+        layouts, paths = [TableLayout(*fields) for fields in argument[0]], argument[1]
+        form = OutputFormat(*self._config.output_format)
+        return form.common_columns(
+            layouts, lambda index: self._shared.fetch(paths[index], self._folder)
+        )
+
+    def align(self, argument: Any) -> tuple[Any, ...]:
+        self._archive.enter(self._config)
+        copy = f"{self._shared.parts_folder(self._folder)}/aligned-{os.urandom(8).hex()}"
+        form = OutputFormat(*self._config.output_format)
+        form.rewrite(self._shared.fetch(argument[0], self._folder), copy, argument[1])
+        return self._shared.keep(copy), *measure_file(copy)
+
+    def _make_executor(self, scratch: str) -> Executor:
+        parts = self._shared.parts_folder(scratch)
+        if self._settings.layout and parts == scratch:
+            write_atomically(os.path.join(parts, LAYOUT_FILE), self._settings.layout, sync=False)
+        config = self._config._replace(scratch=scratch, parts_path=parts)
+        self._executor = make_executor(self._archive.enter(config), self._page)
+        tune_gc()
+        return self._executor
+
+
+class _ReceivedSegments(ShuffleReader):
+    """Reader of a partition whose segments Spark has delivered, in the order of the input."""
+
+    def __init__(self, config: JobConfig, segments: list[SegmentRange]) -> None:
+        super().__init__(config)
+        self._segments = segments
+
+    def merged_segments(
+        self, task: Reduce, merge: Merge
+    ) -> AbstractContextManager[list[SegmentRange]]:
+        """Return a context with segments that can be merged at once."""
+        source = (NO_RUN, f"the shuffle data of partition {task.partition}", 0, 0)
+        return self._merge_in_passes(self._segments, [source] * len(self._segments), merge)
+
+
+def _identity_here(path: str, identity: Identity) -> Identity:
+    """Return an input's identity with its inode on this computer, since mounts may differ in it."""
+    if not is_local(path):
+        return identity
+    try:
+        return (*identity[:2], os.stat(path).st_ino)
+    except OSError as error:
+        text = f"An executor on {socket.gethostname()} cannot read {path} ({error.strerror})"
+        raise AttemptFailed("input", f"{text}; {SHARED_STORAGE}.") from error
