@@ -9,7 +9,7 @@ from itertools import product
 import psutil
 import pytest
 from harness import APPS, programs, until, write_books
-from mapreduce import orders
+from mapreduce import hook_jobs, orders
 from support import ci_or_full, engine, first_seed, import_or_skip, is_running, status_after
 
 from engine.mapreduce.outputs.output_committer import OutputDirectory
@@ -106,6 +106,15 @@ def test_correct_job_passes_with_faults_at_all_points(texts):
     assert report["counters"] == {"lines": 5, "words": 19}
     points = {fault["point"] for one in report["runs"] for fault in one["faults"]}
     assert points == {point for some in POINTS.values() for point in some}
+
+
+def test_state_may_last_for_a_split_with_hooks_but_no_longer(texts):
+    plant = FEWER_RUNS + FORKED_WORKERS
+    check_passed(chaos(f"{hook_jobs.__file__}:Splits", texts, "--seed", 3, plant=plant))
+    report = chaos(
+        f"{hook_jobs.__file__}:NeverResets", texts, code=1, plant=only_experiments("new-")
+    )
+    assert "Reset what end_split yields" in str(report)
 
 
 def test_harmless_caches_sets_and_clocks_are_no_finding(texts):
