@@ -18,6 +18,8 @@ TASK = 3
 """Split or partition of the attempt."""
 RECORD = 4
 """1 + the number of the current record in its split; 0 outside user code."""
+WHOLE_BATCH = 1 << 62
+"""Added to the number of a batch's first record. To skip that number is to map its rows singly."""
 OFFSET = 5
 """Byte in the file (map) or bytes written (reduce), as the progress of native jobs."""
 BYTES = 6

@@ -88,6 +88,15 @@ class NeverResets(Splits):
         yield "lines", len(self.lines)
 
 
+class Rows(Job):
+    records, reduce = "csv", Sum()
+
+    def map_batch(self, document, batch):
+        if "2" in batch["n"].to_pylist():
+            crash()
+        yield batch["n"], 1
+
+
 class Keys(Job):
     def map(self, document, line):
         yield line, 1

@@ -50,9 +50,6 @@ class BatchExecutor(PythonExecutor):
         return pairs_of_columns(yielded)
 
     def _read_block(self, task: Map, block: Block) -> None:
-        if task.skip:
-            text = f"a batch of {task.split.describe()} ends its workers or takes too long"
-            raise AttemptFailed("user", f"{text}, and --skip-bad cannot skip that; correct the job")
         reader = self.documents.reader(block.document.format)
         self._record_texts = cache(partial(reader.records, block, lambda index, reason: None))
 
@@ -67,6 +64,21 @@ class BatchExecutor(PythonExecutor):
         size = len(block.data) if isinstance(block.data, bytes) else block.data.nbytes
         self._begin_block(task, block, count, ARROW_FACTOR * size)
         self._records += count
+        first = self._first_record
+        if first + progress.WHOLE_BATCH not in task.skip:
+            self._map_batch(task, block, batch, indexes, first + progress.WHOLE_BATCH)
+            return
+        for row, index in enumerate(indexes):  # to find the one that ends its workers
+            if first + row in task.skip:
+                self._report.skip(block, index, self._record_texts()[index], "it killed its worker")
+            else:
+                self._map_batch(task, block, batch[row : row + 1], [index], first + row)
+
+    def _map_batch(
+        self, task: Map, block: Block, batch: Any, indexes: Sequence[int], number: int
+    ) -> None:
+        """Map a batch, which the progress page shows as the record `number`."""
+        self._first_record = number
         self._halves = [(batch, indexes)] if indexes else []
         while self._halves:
             self._current = self._halves.pop()

@@ -7,7 +7,16 @@ from types import FunctionType
 
 from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import option_warnings
-from engine.mapreduce.job import HOOKS, Job, hooks_of, is_marked, own_members
+from engine.mapreduce.job import (
+    HOOKS,
+    TABLE_SETTINGS,
+    Job,
+    class_settings,
+    hooks_of,
+    input_setting,
+    is_marked,
+    own_members,
+)
 
 _SETUP, _TEARDOWN = "name it setup, with @hook", "name it teardown, with @hook"
 _STREAM = "run commands with the job `stream`"
@@ -93,4 +102,20 @@ def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
 
 def name_warnings(job: Job) -> tuple[str, ...]:
     """Return the warnings about the names in a job, which a program of 0.3 may have."""
-    return (*(f"{text}." for text in unmarked_hooks(type(job))), *option_warnings(job))
+    clauses = (*unmarked_hooks(type(job)), *_doubtful_settings(job))
+    return (*(f"{text}." for text in clauses), *option_warnings(job))
+
+
+def _doubtful_settings(job: Job) -> Iterator[str]:
+    """Yield a clause for each attribute that applies as a setting although a helper reads it."""
+    cls = type(job)
+    for name in TABLE_SETTINGS if job.records in ("csv", "parquet", "auto") else ():
+        is_attribute = name != "csv_columns" and name not in class_settings(cls)
+        if is_attribute and input_setting(job, name) is not getattr(Job, name):
+            from engine.mapreduce.loading.own_attributes import mentions
+
+            if mentions(cls, name):
+                yield (
+                    f"{cls.__name__}.{name} was taken for a setting, although the job uses it too; "
+                    "rename it, or give the setting as a keyword of the class statement"
+                )

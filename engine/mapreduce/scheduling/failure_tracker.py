@@ -87,7 +87,8 @@ def _describe_record(task: TrackedTask, page: Sequence[int]) -> str:
     if task.kind == REDUCE and (key := progress.key_text(page)):
         return f"key {key} of {task.describe(None)}"
     member = "" if task.kind == REDUCE else progress.member_text(page)
-    return task.describe(page[progress.RECORD] - 1) + member
+    is_batch, record = divmod(page[progress.RECORD] - 1, progress.WHOLE_BATCH)
+    return "a row in the batch from " * is_batch + task.describe(record) + member
 
 
 def is_crash(code: int) -> bool:
@@ -213,7 +214,8 @@ class FailureTracker:
     def skipped_count(self) -> int:
         """Return the number of records and keys to skip because they crash workers or take too
         long."""
-        return sum(map(len, self._skipped_records.values()))
+        numbers = (number for some in self._skipped_records.values() for number in some)
+        return sum(number < progress.WHOLE_BATCH for number in numbers)
 
     def skipped_records(self, kind: str, item: int) -> tuple[int, ...]:
         """Return the records of this task to skip, ascending."""

@@ -90,6 +90,16 @@ def test_header_that_is_read_as_a_row_has_a_warning():
     assert (lines, "--csv-skip-lines 1" in warning) == (["name 1", "Eve 1"], True)
 
 
+def comment_of(job):
+    return job.csv_comment
+
+
+def test_other_setting_that_a_helper_reads_applies_with_a_warning():
+    job = subclass(Towns, csv_comment="!", line=lambda self, key, _: key + comment_of(self))
+    lines, warning = output(job, f"{HEADER}!a,b\n{ROWS}")
+    assert (lines, "csv_comment was taken for a setting" in warning) == (["Bern!"], True)
+
+
 def test_keyword_is_a_setting_beside_an_attribute_of_its_name():
     keywords = {"csv_columns": ["name", "town"]}
     job = subclass(WithHelper, keywords)

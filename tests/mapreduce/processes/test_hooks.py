@@ -11,7 +11,7 @@ from typing import ClassVar
 import pytest
 from mapreduce import hook_jobs
 from mapreduce.corpora import run_inline, write
-from mapreduce.hook_jobs import Keys, NoReduce, Splits
+from mapreduce.hook_jobs import Keys, NoReduce, Rows, Splits
 from support import engine_command, import_or_skip
 
 from engine.errors import JobFailed
@@ -203,6 +203,15 @@ def test_built_in_job_calls_the_hook_of_a_mixin(base, value, words):
 def test_record_that_gets_its_workers_killed_is_skipped():
     result = run(Splits, "a", options={"at": "2", "fault": "kill"}, workers=1, skip_bad=1)
     assert (dict(result), result.summary.skipped) == ({("a", "1"): 2}, 1)
+
+
+def test_row_of_a_batch_that_ends_its_workers_is_found(worker_crashes):
+    import_or_skip("pyarrow", "parquet")
+    with pytest.raises(JobFailed, match=r"a row in the batch from record 0 .*--skip-bad 1 would"):
+        run(Rows, write("a.csv", "n\n1\n2\n3\n"), workers=1)
+    result = run(Rows, "a.csv", workers=1, skip_bad=1)
+    assert (dict(result), result.summary.skipped) == ({"1": 1, "3": 1}, 1)
+    worker_crashes.clear()
 
 
 def test_key_that_gets_its_workers_killed_is_named():
