@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from engine.kernels.numpy_values import add_nanoseconds, nanoseconds_of
 from engine.kernels.shuffle_values import (
     ParquetMap,
     dataclass_layout,
@@ -34,13 +35,13 @@ def key_parts(key: Any, encode: Callable[[Any], bytes]) -> tuple[int, tuple[Any,
         from datetime import UTC
 
         tag, key = (DATETIME, key) if key.utcoffset() is None else (INSTANT, key.astimezone(UTC))
-        return tag, (key.year, key.month, key.day, *_clock(key))
+        return tag, (key.year, key.month, key.day, *_clock(key), *nanoseconds_of(key))
     if is_instance(key, "datetime", "date"):
         return DATE, (key.year, key.month, key.day)
     if is_instance(key, "datetime", "time") and key.tzinfo is None:
         return TIME, _clock(key)
     if is_instance(key, "datetime", "timedelta"):
-        return TIMEDELTA, (key.days, key.seconds, key.microseconds)
+        return TIMEDELTA, (key.days, key.seconds, key.microseconds, *nanoseconds_of(key))
     if is_instance(key, "uuid", "UUID"):
         return UUID, (key.bytes,)
     if isinstance(key, set | frozenset):
@@ -64,9 +65,12 @@ def key_from_parts(tag: int, parts: tuple[Any, ...]) -> Any:
         return uuid.UUID(bytes=parts[0])
     from datetime import UTC, date, datetime, time, timedelta
 
-    if tag == INSTANT:
-        return datetime(*parts).replace(tzinfo=UTC)
-    return {DATE: date, DATETIME: datetime, TIME: time, TIMEDELTA: timedelta}[tag](*parts)
+    if tag in (DATETIME, INSTANT):
+        key = datetime(*parts[:7])
+        return add_nanoseconds(key.replace(tzinfo=UTC) if tag == INSTANT else key, *parts[7:])
+    if tag == TIMEDELTA:
+        return add_nanoseconds(timedelta(*parts[:3]), *parts[3:])
+    return (date if tag == DATE else time)(*parts)
 
 
 def decimal_parts(key: Any) -> tuple[int, bytes]:

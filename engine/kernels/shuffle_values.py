@@ -5,12 +5,13 @@
 | 101 | `int` beyond 64 bits | big-endian, with sign |
 | 102, 103 | `set`, `frozenset` | an array of the items, sorted by their bytes |
 | 104 | `date` | ISO 8601 |
-| 105, 106 | `datetime`, `time` | [ISO 8601, name of the `ZoneInfo` or "", fold] |
-| 107 | `timedelta` | [days, seconds, microseconds] |
+| 105, 106 | `datetime`, `time` | [ISO 8601, name of the zone or "", fold], and nanoseconds if any |
+| 107 | `timedelta` | [days, seconds, microseconds], and nanoseconds if any |
 | 108, 109 | `Decimal`, `UUID` | its text, its 16 bytes |
 | 110 | dataclass | [`Name(field,field)`, value of each field] |
 | 111 | `tuple`, where an array is a list | an array |
 | 112, 113 | `ParquetMap`, `ParquetStruct` | a map |
+| 114 | array of NumPy | [dtype as in `.npy` files, shape, bytes in C order or a list of objects] |
 
 Equal values have equal bytes in every process. Decoding imports no module of the user and calls no
 constructor: a dataclass is looked up among the classes that the process has defined.
@@ -25,10 +26,19 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kernels.numpy_values import (
+    add_nanoseconds,
+    array_from_parts,
+    array_parts,
+    is_array,
+    nanoseconds_of,
+    python_scalar,
+)
+
 INTEGER, SET, FROZENSET, DATE, DATETIME, TIME, TIMEDELTA, DECIMAL, UUID, DATACLASS, TUPLE = range(
     101, 112
 )
-MAP, STRUCT = 112, 113
+MAP, STRUCT, ARRAY = 112, 113, 114
 _BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (float, float.__float__),
@@ -42,11 +52,6 @@ _BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
 def is_instance(value: Any, module: str, name: str) -> bool:
     """Return whether a value has a type of the standard library, without importing its module."""
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], name))
-
-
-def is_numpy_scalar(value: Any) -> bool:
-    """Return whether a value is a NumPy number or boolean that has an equal Python value."""
-    return is_instance(value, "numpy", "generic") and type(value.item()) in (int, float, bool)
 
 
 # --- nested values of Parquet --------------------------------------------------------------------
@@ -193,20 +198,23 @@ def to_extension(value: Any) -> Any:
 
 
 def _library_extension(value: Any) -> Any:
+    if is_instance(value, "decimal", "Decimal"):
+        return msgpack.ExtType(DECIMAL, str(value).encode())
+    if (value := python_scalar(value)) is None or isinstance(value, int | float):
+        return value
     for code, name in ((DATETIME, "datetime"), (TIME, "time")):
         if is_instance(value, "datetime", name):
             zone = getattr(value.tzinfo, "key", None) or ""
-            return _extension(code, [value.isoformat(), zone, value.fold])
+            return _extension(code, [value.isoformat(), zone, value.fold, *nanoseconds_of(value)])
     if is_instance(value, "datetime", "date"):
         return msgpack.ExtType(DATE, value.isoformat().encode())
     if is_instance(value, "datetime", "timedelta"):
-        return _extension(TIMEDELTA, [value.days, value.seconds, value.microseconds])
-    if is_instance(value, "decimal", "Decimal"):
-        return msgpack.ExtType(DECIMAL, str(value).encode())
+        parts = [value.days, value.seconds, value.microseconds, *nanoseconds_of(value)]
+        return _extension(TIMEDELTA, parts)
     if is_instance(value, "uuid", "UUID"):
         return msgpack.ExtType(UUID, value.bytes)
-    if is_numpy_scalar(value):
-        return value.item()
+    if is_array(value):
+        return _extension(ARRAY, array_parts(value))
     raise TypeError(f"{type(value).__name__} is not a supported type")
 
 
@@ -256,6 +264,8 @@ def from_extension(code: int, data: bytes) -> Any:
         return uuid.UUID(bytes=data)
     if DATE <= code <= TIMEDELTA:
         return _decode_time(code, data)
+    if code == ARRAY:
+        return array_from_parts(*unpack_exactly(data))
     return msgpack.ExtType(code, data)
 
 
@@ -265,11 +275,14 @@ def _decode_time(code: int, data: bytes) -> Any:
     if code == DATE:
         return date.fromisoformat(data.decode())
     if code == TIMEDELTA:
-        return timedelta(*unpack_exactly(data))
-    text, zone, fold = unpack_exactly(data)
+        parts = unpack_exactly(data)
+        return add_nanoseconds(timedelta(*parts[:3]), *parts[3:])
+    text, zone, fold, *rest = unpack_exactly(data)
+    if text == "NaT":  # as release 0.3 has stored it
+        return None
     value = (datetime if code == DATETIME else time).fromisoformat(text)
     if zone:
         from zoneinfo import ZoneInfo
 
-        return value.replace(tzinfo=ZoneInfo(zone), fold=fold)
-    return value.replace(fold=1) if fold else value
+        value = value.replace(tzinfo=ZoneInfo(zone))
+    return add_nanoseconds(value.replace(fold=1) if fold else value, *rest)

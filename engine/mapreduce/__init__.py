@@ -33,6 +33,7 @@ from engine.static_typing import TYPE_CHECKING, Any, Sequence
 
 if TYPE_CHECKING:
     from engine.kernels.words import find_words
+    from engine.mapreduce.aggregations import Aggregate as Aggregate
     from engine.mapreduce.aggregations import (
         Count,
         CountDistinct,
@@ -52,9 +53,10 @@ __all__ = [
     "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
     "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
 ]  # fmt: skip
-"""`count` and `hook` are public too, but `import *` must not replace a program's own functions."""
+"""`hook` and all of `_MODULES` are public, but `import *` must not replace a program's names."""
 
 _MODULES = {
+    "Aggregate": ".aggregations",
     "JoinJob": ".join",
     "Result": ".library",
     "Stream": ".apps.stream",

@@ -4,6 +4,10 @@
 and `result` computes the value of a key from all of them. No result depends on how often and where
 `merge` runs. The table of a worker does the same for plain numbers without calling these methods
 (`ext/shuffle/shuffle_folds.pxi`), so such a number is always its own partial result.
+
+The partial result of a value with several columns is a *row*: a tuple of its layout, and a partial
+result or None for each column. The layout is ("tuple", length), ("dict", *names) or
+("array", *shape).
 """
 
 from __future__ import annotations
@@ -11,12 +15,33 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Iterator
 from heapq import nlargest, nsmallest
+from itertools import repeat, zip_longest
 from math import fsum, inf, isfinite, nan
 from typing import Any
 
+from engine.kernels.numpy_values import (
+    add_nanoseconds,
+    array_items,
+    is_array,
+    nanoseconds_of,
+    python_scalar,
+)
 from engine.kernels.shuffle import KeyTypeError, decode_key, sort_key
-from engine.kernels.shuffle_values import is_instance, is_numpy_scalar
+from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.job import Aggregation, Pair
+
+Row = tuple[Any, ...]
+Split = tuple[Row, Iterable[tuple["BuiltInAggregation", Any]]]
+"""The layout of a value, and each of its columns with the aggregation for it."""
+
+
+class Partial:
+    """A value that is a partial result already, as those of `batch_aggregation` are."""
+
+    __slots__ = ("result",)
+
+    def __init__(self, result: Any) -> None:
+        self.result = result
 
 
 class BuiltInAggregation(Aggregation):
@@ -25,6 +50,8 @@ class BuiltInAggregation(Aggregation):
     kernel = ""
     """Name of the accumulators of the table, or "" if all values go through `partial`."""
     size = 1
+    _engine_expansion = 0
+    """Memory that `merge` needs for each stored byte of a partial result."""
 
     def __call__(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         """Yield the result for values of `map`, as in a unit test."""
@@ -50,36 +77,187 @@ class BuiltInAggregation(Aggregation):
         """Return the pair of `result`."""
         return [(key, self.result(_without_none(partials)))]
 
+    def _fold(self, values: Iterable[Any]) -> list[Any]:
+        """Return few partial results for values of `map`."""
+        return self.merge(_without_none(map(self.partial, _without_none(values))))
+
 
 def _without_none(values: Iterable[Any]) -> Iterator[Any]:
     return (value for value in values if value is not None)
+
+
+# --- several columns -----------------------------------------------------------------------------
+
+
+class Aggregate(BuiltInAggregation):
+    """One aggregation for each column of the values: `Aggregate(total=Sum(), rows=Count())`.
+
+    A value is a tuple in the order of the aggregations, or a dict with their names. The result is
+    a dict, or a tuple if they have no names.
+    """
+
+    _engine_expansion = 8
+
+    def __init__(self, /, *unnamed: BuiltInAggregation, **named: BuiltInAggregation) -> None:
+        self._names, self._columns = tuple(named), unnamed or tuple(named.values())
+        are_valid = all(isinstance(one, BuiltInAggregation) for one in self._columns)
+        if bool(unnamed) == bool(named) or not are_valid:
+            raise TypeError(
+                "Aggregate takes aggregations, all with names or all without; "
+                "write Aggregate(Sum(), Count()) or Aggregate(total=Sum(), rows=Count())"
+            )
+
+    def _split(self, value: Any) -> Split:
+        if isinstance(value, dict) and self._names:
+            if missing := [name for name in self._names if name not in value]:
+                raise TypeError(f"a value lacks the column {missing[0]!r} of Aggregate; add it")
+            value = [value[name] for name in self._names]
+        is_sequence = isinstance(value, tuple | list) or is_array(value)
+        if not is_sequence or len(value) != len(self._columns):
+            found = f"has {len(value)}" if is_sequence else f"is of type {type(value).__name__}"
+            raise TypeError(
+                f"Aggregate has {len(self._columns)} columns, but a value {found}; "
+                "yield a tuple with one item for each, also for Count"
+            )
+        return ("tuple", len(value)), zip(self._columns, value, strict=True)
+
+    def partial(self, value: Any) -> Any:
+        return value.result if type(value) is Partial else _row_of(self._split(value))
+
+    def merge(self, partials: Iterable[Any]) -> list[Any]:
+        merged = [one.merge(cells) for one, cells in self._cells(partials)]
+        return as_rows(("tuple", len(merged)), merged)
+
+    def result(self, partials: Iterable[Any]) -> Any:
+        results = tuple(one.result(cells) for one, cells in self._cells(partials))
+        return dict(zip(self._names, results, strict=True)) if self._names else results
+
+    def _cells(self, rows: Iterable[Row]) -> Iterable[tuple[BuiltInAggregation, Any]]:
+        return zip(self._columns, _columns_of(rows) or repeat(()), strict=False)
+
+
+def _row_of(split: Split) -> Row:
+    layout, columns = split
+    return layout, *[
+        1 if one.kernel == "count" else None if item is None else one.partial(item)
+        for one, item in columns
+    ]
+
+
+def as_rows(layout: Row, columns: Iterable[list[Any]]) -> list[Row]:
+    """Return one or more rows that have the partial results of each column."""
+    return [(layout, *row[1:]) for row in zip_longest([layout], *columns)]
+
+
+def _columns_of(rows: Iterable[Row]) -> list[list[Any]]:
+    """Return the partial results of each column of rows with one layout."""
+    return [[one for one in cells if one is not None] for cells in zip(*rows, strict=True)][1:]
+
+
+def _by_layout(partials: Iterable[Any]) -> tuple[list[Any], dict[Row, list[list[Any]]]]:
+    """Return the partial results that are no rows, and the columns of the others by layout.
+
+    All dicts get one layout, which has their names in the order of the input.
+    """
+    if tuple not in map(type, partials := list(partials)):
+        return partials, {}
+    single = []
+    rows: dict[Row, list[Row]] = {}
+    for one in partials:
+        if type(one) is tuple and type(layout := one[0]) is tuple:
+            rows.setdefault(("dict",) if layout[0] == "dict" else layout, []).append(one)
+        else:
+            single.append(one)
+    return single, dict(map(_transposed, rows.values())) if rows else {}
+
+
+def _transposed(rows: list[Row]) -> tuple[Row, list[list[Any]]]:
+    if all(row[0] == rows[0][0] for row in rows):
+        return rows[0][0], _columns_of(rows)
+    named: dict[Any, list[Any]] = {}
+    for layout, *cells in rows:
+        for name, cell in zip(layout[1:], cells, strict=True):
+            named.setdefault(name, []).append(cell)
+    return ("dict", *named), [list(_without_none(cells)) for cells in named.values()]
+
+
+def _value_of(layout: Row, results: list[Any]) -> Any:
+    """Return the tuple, dict or array with the results of its columns."""
+    if layout[0] != "array":
+        return dict(zip(layout[1:], results, strict=True)) if layout[0] == "dict" else (*results,)
+    import numpy
+
+    array = numpy.array(results)
+    if array.dtype.kind == "f" and int in map(type, results):  # no integer type holds them all
+        array = numpy.array(results, object)
+    return array.reshape(layout[1:])
+
+
+def _describe(layout: Row) -> str:
+    if layout[0] == "array":
+        return f"arrays of shape {layout[1:]}"
+    return "dicts" if layout[0] == "dict" else f"tuples of {layout[1]}"
 
 
 # --- sums ----------------------------------------------------------------------------------------
 
 
 class Sum(BuiltInAggregation):
-    """The sum of ints, floats or Decimals. It is exact, and with floats it is rounded once."""
+    """The sum of ints, floats, Decimals or timedeltas. It is exact, and with floats rounded once.
+
+    Tuples, dicts and arrays of NumPy are added item by item.
+    """
 
     kernel = "sum"
+    _engine_expansion = 8
 
     def partial(self, value: Any) -> Any:
-        if is_numpy_scalar(value):
-            value = value.item()
-        if isinstance(value, int | float):
+        if type(value) in (int, float) or is_instance(value, "decimal", "Decimal"):
+            return value
+        if type(value) is Partial:
+            return value.result
+        if isinstance(value, tuple | list | dict):
+            return _row_of(self._split(value))
+        if is_array(value):
+            items = array_items(value.ravel())
+            is_plain = value.dtype.kind in "iuf" and value.itemsize <= 8
+            return ("array", *value.shape), *(items if is_plain else map(self.partial, items))
+        if isinstance(value := python_scalar(value), int | float):
             return int(value) if isinstance(value, int) else float(value)
-        if is_instance(value, "decimal", "Decimal"):
+        if value is None or _is_duration(value):
             return value
         raise TypeError(
             f"{type(self).__name__} takes numbers, but a value is {value!r:.80} of type "
             f"{type(value).__name__}; convert it with int(), float() or Decimal()"
         )
 
+    def _split(self, value: Any) -> Split:
+        if isinstance(value, dict):
+            return ("dict", *value.keys()), zip(repeat(self), value.values())
+        return ("tuple", len(value)), zip(repeat(self), value)
+
     def merge(self, partials: Iterable[Any]) -> list[Any]:
-        return _exact_parts(partials)
+        single, layouts = _by_layout(partials)
+        merged = self._merge_numbers(single) if single else []
+        for layout, columns in layouts.items():
+            merged += as_rows(layout, map(self.merge, columns))
+        return merged
 
     def result(self, partials: Iterable[Any]) -> Any:
-        return _total(list(partials))
+        single, layouts = _by_layout(partials)
+        if not layouts:
+            return self._result_of_numbers(single)
+        if single or len(layouts) > 1:
+            first, second, *_ = [*sorted(map(_describe, layouts)), "single numbers"]
+            raise TypeError(f"its values are both {first} and {second}; yield one kind for a key")
+        ((layout, columns),) = layouts.items()
+        return _value_of(layout, list(map(self.result, columns)))
+
+    def _merge_numbers(self, partials: list[Any]) -> list[Any]:
+        return _exact_parts(partials)
+
+    def _result_of_numbers(self, partials: list[Any]) -> Any:
+        return _total(partials)
 
 
 class Count(Sum):
@@ -90,20 +268,23 @@ class Count(Sum):
     def __call__(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
         yield key, sum(1 for _ in values)
 
+    def _result_of_numbers(self, partials: list[Any]) -> Any:
+        return sum(partials)
+
 
 class Mean(Sum):
     """The result of `Sum` divided by the number of values.
 
-    A partial result is a number, or a count and the parts of a sum in a tuple.
+    A partial result is a number, a count and the parts of a sum in a tuple, or a row.
     """
 
     kernel = "mean"
 
-    def merge(self, partials: Iterable[Any]) -> list[Any]:
+    def _merge_numbers(self, partials: list[Any]) -> list[Any]:
         count, numbers = _count_and_numbers(partials)
         return [(count, *_exact_parts(numbers))]
 
-    def result(self, partials: Iterable[Any]) -> Any:
+    def _result_of_numbers(self, partials: list[Any]) -> Any:
         count, numbers = _count_and_numbers(partials)
         return _total(numbers) / count if count else None
 
@@ -121,7 +302,22 @@ def _exact_parts(numbers: Iterable[Any]) -> list[Any]:
     parts = [sum(by_type.pop(int))] if int in by_type else []
     if floats := by_type.pop(float, None):
         parts += _float_parts(floats)
-    return parts + [_add_decimals(decimals) for decimals in by_type.values()]
+    for others in by_type.values():
+        parts += _duration_parts(others) if _is_duration(others[0]) else [_add_decimals(others)]
+    return parts
+
+
+def _is_duration(value: Any) -> bool:
+    return is_instance(value, "datetime", "timedelta")
+
+
+def _duration_parts(durations: list[Any]) -> list[Any]:
+    """Return the whole microseconds of a sum, and the rest, whose type ends at 292 years."""
+    from datetime import timedelta
+
+    whole, rest = divmod(sum(sum(nanoseconds_of(one)) for one in durations), 1000)
+    whole += sum((one.days * 86_400 + one.seconds) * 10**6 + one.microseconds for one in durations)
+    return [timedelta(microseconds=whole), add_nanoseconds(timedelta(), rest)]
 
 
 def _float_parts(floats: list[float]) -> list[float]:
@@ -148,6 +344,11 @@ def _total(numbers: list[Any]) -> Any:
     types = set(map(type, numbers))
     if types <= {int}:
         return sum(numbers) if numbers else None
+    if not types <= {int, float} and any(map(_is_duration, numbers)):
+        if not all(map(_is_duration, numbers)):
+            raise TypeError("its values are both numbers and timedeltas; yield one kind for a key")
+        whole, rest = _duration_parts(numbers)
+        return whole + rest
     if float not in types:
         return _add_decimals(numbers)
     if types - {int, float}:
@@ -192,13 +393,15 @@ class Top(BuiltInAggregation):
             self.kernel = ""
 
     def partial(self, value: Any) -> Any:
+        if type(value) is Partial:
+            return value.result
+        if (plain := python_scalar(value)) is None:
+            return None
         if self.key is not None:
-            if (rank := self.key(value)) is None:
+            if (rank := python_scalar(self.key(value))) is None:
                 return None
             return _encode(self, rank, "let `key` return a number or a text"), value
-        if is_numpy_scalar(value):
-            value = value.item()
-        if isinstance(value, float):
+        if isinstance(value := plain, float):
             return float(value) + 0.0  # -0.0 equals 0.0, and must not win by its place
         if type(value) is int:
             return value
@@ -251,7 +454,12 @@ class Distinct(BuiltInAggregation):
     kernel = "distinct"
 
     def partial(self, value: Any) -> Any:
+        if type(value) is not str and python_scalar(value) is None:
+            return None
         return _encode(self, value, "yield a tuple of its fields")
+
+    def merge(self, partials: Iterable[Any]) -> list[Any]:
+        return list(dict.fromkeys(partials))
 
     def result(self, partials: Iterable[Any]) -> Any:
         return [decode_key("any", encoded) for encoded in sorted(set(partials))]

@@ -1,96 +1,116 @@
-"""Converts the columns that `map_batch` yields to pairs."""
+"""The columns that `map_batch` yields, whichever library has made them.
+
+Keys and values are first brought into one form, a *tree*: a `Column`, or a tuple or dict of trees.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain, repeat
 from typing import Any
 
+import pyarrow as pa
+
 from engine.kernels.fields import arrow_strings
+from engine.kernels.numpy_values import array_items, is_array
 from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.outputs.parquet_values import rows_of, values_of
-
-Pair = tuple[Any, Any]
+from engine.record import Record
 
 _FORMATS = {"int64": "q", "int32": "i", "double": "d"}
 """Types of Arrow whose buffers a `memoryview` reads."""
-_Column = tuple[int | None, Iterable[Any]]
-"""(length, items); a constant has no length."""
 
 
-def pairs_of_columns(yielded: Any) -> Iterator[Pair]:
-    """Return the pairs of all (keys, values) that a call of `map_batch` yields."""
-    if not isinstance(yielded, Iterator | list):
-        what = type(yielded).__name__ if yielded is not None else "None"
-        raise TypeError(f"it returned {what}; write `yield keys, values` instead")
-    return chain.from_iterable(map(_zip_columns, yielded))
+class Column(Record):
+    """A list, an array or table of Arrow, or a constant, which has no length."""
+
+    data: Any
+    length: int | None
 
 
-def _zip_columns(item: Any) -> Iterable[Pair]:
-    if not isinstance(item, tuple) or len(item) != 2:
-        raise TypeError(
-            f"it yielded a {type(item).__name__}, not two columns; write `yield keys, values`, "
-            "or `yield None, table` for rows without a key"
-        )
-    length, pairs = _zip([_column(item[0], is_key=True), _column(item[1], is_key=False)])
-    return [item] if length is None else pairs
-
-
-def _zip(columns: list[_Column]) -> _Column:
-    lengths = [length for length, _ in columns if length is not None]
-    if len(set(lengths)) > 1:
-        found = " and ".join(map(str, lengths))
-        raise ValueError(f"it yielded columns of {found} items; give all the same length")
-    return (lengths[0] if lengths else None), zip(*(items for _, items in columns), strict=False)
-
-
-def _column(data: Any, *, is_key: bool) -> _Column:
-    """Return the items of a column. The rows of a table are tuples as keys, and else dicts."""
+def tree_of(data: Any, *, is_key: bool) -> Any:
+    """Return yielded keys or values as a tree. A table of keys becomes a tuple of its columns."""
     if type(data) is list:
-        return len(data), data
+        return Column(data, len(data))
     if type(data) is tuple and data:
-        return _zip([_column(part, is_key=is_key) for part in data])
+        return tuple(tree_of(part, is_key=is_key) for part in data)
     if isinstance(data, Mapping) and data and not is_key:
-        length, rows = _zip([_column(part, is_key=False) for part in data.values()])
-        return length, (dict(zip(data, row, strict=True)) for row in rows)
-    if is_instance(data, "numpy", "ndarray") and data.ndim and data.dtype.kind not in "mM":
-        return len(data), data.tolist()
-    if (arrow := _to_arrow(data)) is None:
-        return None, repeat(data)
-    if not hasattr(arrow, "schema"):
-        chunks = getattr(arrow, "chunks", [arrow])
-        return len(arrow), chain.from_iterable(map(_items, chunks))
-    if is_key:
-        return _column(tuple(arrow.columns), is_key=True)
-    batches = arrow.to_batches() if hasattr(arrow, "to_batches") else [arrow]
-    return arrow.num_rows, chain.from_iterable(map(rows_of, batches))
+        return {name: tree_of(part, is_key=False) for name, part in data.items()}
+    if is_array(data) and data.ndim:
+        return Column(_from_numpy(data), len(data))
+    if (arrow := to_arrow(data)) is None:
+        return Column(data, None)
+    if is_key and hasattr(arrow, "schema"):
+        return tree_of(tuple(arrow.columns), is_key=True)
+    return Column(arrow, len(arrow))
 
 
-def _to_arrow(data: Any) -> Any:
-    """Return a column or table of pyarrow, Polars, pandas or NumPy in Arrow; else None."""
-    import pyarrow
+def columns_of(tree: Any) -> list[Column]:
+    """Return all columns of a tree."""
+    if type(tree) is Column:
+        return [tree]
+    parts = tree.values() if type(tree) is dict else tree
+    return [column for part in parts for column in columns_of(part)]
 
-    if isinstance(data, (pyarrow.Array, pyarrow.ChunkedArray, pyarrow.RecordBatch, pyarrow.Table)):
+
+def length_of(tree: Any) -> int | None:
+    """Return the number of rows, or None if all columns are constants. Raises ValueError."""
+    lengths = [column.length for column in columns_of(tree) if column.length is not None]
+    if len(set(lengths)) > 1:
+        found = " and ".join(map(str, dict.fromkeys(lengths)))
+        raise ValueError(f"it yielded columns of {found} items; give all the same length")
+    return lengths[0] if lengths else None
+
+
+def items_of(tree: Any) -> Iterable[Any]:
+    """Return the item of each row; those of constants never end."""
+    if type(tree) is tuple:
+        return zip(*map(items_of, tree), strict=False)
+    if type(tree) is dict:
+        return (dict(zip(tree, row, strict=True)) for row in items_of(tuple(tree.values())))
+    data = tree.data
+    if tree.length is None:
+        return repeat(data)
+    if type(data) is list:
         return data
-    if isinstance(data, pyarrow.Scalar):
+    if not hasattr(data, "schema"):
+        return chain.from_iterable(map(_items, getattr(data, "chunks", [data])))
+    batches = data.to_batches() if hasattr(data, "to_batches") else [data]
+    return chain.from_iterable(map(rows_of, batches))
+
+
+def _from_numpy(array: Any) -> Any:
+    """Return an array in Arrow, or else as a list. `pyarrow.array` would import pandas."""
+    if array.ndim > 1 or hasattr(array, "_mask"):
+        return array_items(array)
+    if array.dtype.str in ("<i4", "<i8", "<f4", "<f8"):
+        buffers = [None, pa.py_buffer(array.tobytes())]
+        return pa.Array.from_buffers(pa.from_numpy_dtype(array.dtype), len(array), buffers)
+    return pa.array(array) if array.dtype.str.endswith(("[us]", "[ns]")) else array_items(array)
+
+
+def to_arrow(data: Any) -> Any:
+    """Return a column or table of pyarrow, Polars or pandas in Arrow; else None."""
+    if isinstance(data, pa.Array | pa.ChunkedArray | pa.RecordBatch | pa.Table):
+        return data
+    if isinstance(data, pa.Scalar):
         raise TypeError("it yielded a scalar of pyarrow; convert it with .as_py()")
     if is_instance(data, "pandas", "DataFrame"):
         data = data.reset_index() if any(data.index.names) else data  # as after groupby
-        return pyarrow.Table.from_pandas(data, preserve_index=False, nthreads=1)
+        return pa.Table.from_pandas(data, preserve_index=False, nthreads=1)
     if any(is_instance(data, "polars", name) for name in ("Series", "DataFrame")):
         return data.to_arrow()
-    return pyarrow.array(data) if getattr(data, "ndim", 0) == 1 else None
+    return pa.array(data) if getattr(data, "ndim", 0) == 1 else None
 
 
 def _items(array: Any) -> Iterable[Any]:
     kind, start, length = str(array.type), array.offset, len(array)
-    if array.null_count or not length:
-        return values_of(array)
-    if kind in _FORMATS:
+    is_full = length and not array.null_count
+    if is_full and kind in _FORMATS:
         width = array.type.bit_width // 8
         numbers = memoryview(array.buffers()[1])[start * width : (start + length) * width]
         return numbers.cast("B").cast(_FORMATS[kind])  # type: ignore[call-overload,no-any-return]
-    if kind in ("string", "large_string"):
+    if is_full and kind in ("string", "large_string"):
         _, offsets, data = array.buffers()
         return arrow_strings(offsets, kind != "string", data, start, length)
     return values_of(array)

@@ -176,6 +176,10 @@ class Job:
 
     def line(self, key: Any, value: Any) -> str:
         """Return the output line of one pair, without its line end."""
+        if "numpy" in sys.modules and type(value) not in (str, int, float):
+            from engine.kernels.numpy_values import without_arrays
+
+            value = without_arrays(value)
         return f"{key} {value}"
 
     def increment(self, counter: str, amount: int = 1) -> None:
@@ -376,9 +380,9 @@ def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFu
     vars(job)["_engine_input_path"] = path_to_text(path)
     vars(job)["_engine_input_name"] = path_to_text(display_name) or document
     if takes_batches(job):
-        from engine.mapreduce.columns import pairs_of_columns
+        from engine.mapreduce.batch_pairs import pairs_of_columns
 
-        return lambda name, batch: pairs_of_columns(job.map_batch(name, batch)), document
+        return lambda name, batch: pairs_of_columns(job.map_batch(name, batch), job), document
     if job.records != "pairs":
         return job.map, document
     if not has_method(job, "map"):

@@ -35,7 +35,7 @@ import operator
 
 import msgpack
 
-from engine.kernels import shuffle_keys, shuffle_values
+from engine.kernels import numpy_values, shuffle_keys, shuffle_values
 from engine.kernels.count_merge import DamagedBlock
 
 cdef extern from "Python.h":
@@ -160,31 +160,7 @@ cdef extern from "shuffle_index.h" nogil:
         uint32_t size, partition, first, count
     void index_sort(index_item *, size_t, size_t)
 
-cdef extern from "shuffle_folds.h" nogil:
-    const double FOLD_FLOAT_MAX
-    const int64_t FOLD_RANKED_MAX
-    ctypedef struct fold_item:
-        double number
-        int is_float
-    ctypedef struct fold:
-        fold_item *items
-        uint64_t count
-        uint8_t has_float, is_logged
-    ctypedef struct fold_array:
-        fold *folds
-        size_t count
-    fold *fold_of(fold_array *, size_t)
-    bint fold_add_integer(fold *, int64_t)
-    void fold_reset(fold *, bint)
-    void fold_free(fold_array *, bint)
-    bint fold_add_float(fold *, double)
-    double fold_take_float(fold *)
-    bint fold_is_zero(const fold *)
-    bint fold_is_small(const fold *)
-    int64_t fold_high(const fold *)
-    uint64_t fold_low(const fold *)
-    int64_t fold_rank(fold *, fold_item, size_t)
-    bint __builtin_add_overflow(int64_t, long long, int64_t *)
+include "shuffle_sums.pxi"
 
 
 cdef int failed(blocks_failure *failure) except -1:

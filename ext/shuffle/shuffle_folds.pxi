@@ -36,6 +36,7 @@ cdef class Folds:
     cdef groups_bytes scratch
     cdef int kind
     cdef size_t most
+    cdef int64_t expansion
     cdef bint has_items
     cdef object partial
     cdef bint has_partials    # the log may have values that `combine` can join
@@ -45,6 +46,7 @@ cdef class Folds:
 
     def __cinit__(self, aggregation):
         self.kind, self.most = FOLDS.index(aggregation.kernel), aggregation.size
+        self.expansion = aggregation._engine_expansion
         self.has_items = self.kind in (FOLD_LARGEST, FOLD_SMALLEST)
         self.partial, self.queued_keys = aggregation.partial, [None] * QUEUE_PAIRS
 
@@ -146,6 +148,8 @@ cdef class Folds:
         self.of(held, number).is_logged = True
         if self.kind != FOLD_DISTINCT:
             self.has_partials = True
+            if type(value) is Packed:
+                cost += self.expansion * PyBytes_GET_SIZE((<Packed>value).data)
             return held.append(number, value, cost)
         self.scratch.used = 0
         append(&self.scratch, &number, sizeof(number))
@@ -203,13 +207,3 @@ cdef class Folds:
         else:
             packed.data = PyBytes_FromStringAndSize(<char *>self.scratch.bytes, self.scratch.used)
         return packed
-
-
-cdef list exact_parts(fold *one):
-    """Return one or more numbers with the exact sum of an accumulator; floats if it has any."""
-    if not one.has_float:
-        return [(<object>fold_high(one) << 64) + fold_low(one)]
-    cdef list parts = [fold_take_float(one)]
-    while not fold_is_zero(one):
-        parts.append(fold_take_float(one))
-    return parts

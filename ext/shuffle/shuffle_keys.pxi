@@ -177,8 +177,9 @@ cdef int append_library_item(groups_bytes *out, item, int depth) except -1:
         append_any_integer(out, whole)
         return append_escaped(
             out, MARK_DECIMAL, <const uint8_t *>PyBytes_AS_STRING(digits), PyBytes_GET_SIZE(digits))
-    if shuffle_values.is_numpy_scalar(item):
-        return append_item(out, item.item(), depth)
+    plain = numpy_values.python_scalar(item)
+    if plain is not item:
+        return append_item(out, plain, depth)
     found = shuffle_keys.key_parts(item, sort_key)
     if found is None:
         raise wrong_key(

@@ -143,6 +143,17 @@ cdef int check_pair(item) except -1:
     return 0
 
 
+cdef inline str text_of(value):
+    """Return the text of a value in a line. NumPy would round, wrap and shorten its arrays."""
+    if type(value) is str or type(value) is int or type(value) is float:
+        return f"{value}"
+    if not hasattr(value, "ndim"):
+        text = f"{value}"
+        if "array(" not in text:
+            return text
+    return f"{numpy_values.without_arrays(value)}"
+
+
 cdef object line_of(iterator):
     """The line at which a generator stands; 0 for any other iterator, or when it has ended."""
     frame = getattr(iterator, "gi_frame", None)
@@ -152,6 +163,6 @@ cdef object line_of(iterator):
 cdef object bad_value(key, value, why):
     return ValueTypeError(
         f"The value of type {type(value).__name__} for key {shown(key)} cannot be stored: {why}; "
-        "use text, bytes, numbers, None, dates, UUIDs, or lists, tuples, sets, dicts and "
-        "dataclasses of these."
+        "use text, bytes, numbers, None, dates, UUIDs, NumPy arrays, or lists, tuples, sets, dicts "
+        "and dataclasses of these."
     )

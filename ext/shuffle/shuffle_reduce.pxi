@@ -90,7 +90,7 @@ cdef class ReduceLoop:
     cdef object row_of(self, pair):
         if self.row is None:
             key, value = pair
-            return f"{key} {value}"
+            return f"{key} {text_of(value)}"
         if PyTuple_CheckExact(pair) and PyTuple_GET_SIZE(pair) == 2:
             row = self.row(<object>PyTuple_GET_ITEM(pair, 0), <object>PyTuple_GET_ITEM(pair, 1))
         else:

@@ -54,8 +54,8 @@ cdef class MapLoop:
             if type(row) is not self.row_type and not isinstance(row, self.row_type):
                 raise TypeError(f"line returned {row!r:.80}; return a str, without its newline")
         elif key is None:
-            row = f"{value}"
+            row = text_of(value)
         else:
-            row = f"{key}" if value is None else f"{key} {value}"
+            row = f"{key}" if value is None else f"{key} {text_of(value)}"
         self.characters += len(row) + READ_VALUE_COST
         return PyList_Append(self.rows, row)

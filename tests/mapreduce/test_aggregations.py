@@ -119,7 +119,7 @@ def test_other_types_than_plain_numbers():
     ("aggregation", "value", "sentence"),
     [
         (Sum(), "12.5", r"line 2: '1'.*Sum takes numbers, but a value is '12.5' of type str"),
-        (Mean(), (1, 2), "line 2: .*Mean takes numbers"),
+        (Mean(), (1, "2"), "line 2: .*Mean takes numbers"),
         (Top(2), {"a": 1}, "line 2: .*give it a function"),
         (Distinct(), {"a": 1}, "line 2: .*yield a tuple"),
         (

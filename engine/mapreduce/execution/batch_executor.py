@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Any
 
 from engine.mapreduce import progress
-from engine.mapreduce.columns import pairs_of_columns
+from engine.mapreduce.batch_pairs import pairs_of_columns
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.ordered_executor import OrderedExecutor
 from engine.mapreduce.execution.python_executor import PythonExecutor
@@ -47,7 +47,7 @@ class BatchExecutor(PythonExecutor):
         return lambda name, batch: self._pairs_of(self.job.map_batch(name, batch)), document
 
     def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
-        return pairs_of_columns(yielded)
+        return pairs_of_columns(yielded, self.job)
 
     def _read_block(self, task: Map, block: Block) -> None:
         reader = self.documents.reader(block.document.format)

@@ -82,9 +82,9 @@ class HookRunner:
         """Return the items of `end_split` in the form of the pairs of `bind_input`."""
         job: Any = self._job
         if takes_batches(job):
-            from engine.mapreduce.columns import pairs_of_columns
+            from engine.mapreduce.batch_pairs import pairs_of_columns
 
-            return pairs_of_columns(self.end_split())
+            return pairs_of_columns(self.end_split(), job)
         if is_join(type(job)):
             from engine.mapreduce.join import with_side
 

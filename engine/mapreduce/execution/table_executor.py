@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from engine.kernels.shuffle import MapLoop
 from engine.mapreduce import progress
-from engine.mapreduce.columns import _to_arrow
+from engine.mapreduce.columns import to_arrow
 from engine.mapreduce.execution.batch_executor import OrderedBatchExecutor
 from engine.mapreduce.execution.executor import MergedPart
 from engine.mapreduce.execution.ordered_executor import PIECE_BYTES
@@ -131,7 +131,7 @@ def _table_of(job: Job, item: Any) -> Any:
 def _typed(data: Any) -> Any:
     """Return a column or table in Arrow; None for anything else, and for objects of NumPy."""
     is_numpy = type(data).__module__.startswith("numpy")
-    return None if is_numpy and data.dtype.kind not in "biufmM" else _to_arrow(data)
+    return None if is_numpy and data.dtype.kind not in "biufmM" else to_arrow(data)
 
 
 def _table_of_columns(given: Mapping[Any, Any]) -> Any:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator
+from itertools import permutations
 
 from engine.mapreduce.job import Job, job_counters
 from engine.mapreduce.scheduling.job_state import NOTE_PREFIX
@@ -38,6 +39,12 @@ TIME_COLUMN = f"{NOTE_PREFIX}time "
 """A column of Parquet has got the type `time`. Its name follows."""
 NANOSECONDS = f"{NOTE_PREFIX}nanoseconds "
 """A column of `map_batch` has lost its nanoseconds. Its type and its job follow."""
+CUT_COLUMN = f"{NOTE_PREFIX}cut "
+"""A column of Parquet has lost the nanoseconds of Python's values. Its name follows."""
+KEY_TYPES = f"{NOTE_PREFIX}key types "
+"""The types that an item of the keys had in one batch. `LINE.ITEM:TYPE,TYPE` follows."""
+TWO_TUPLES = f"{NOTE_PREFIX}two tuples"
+"""`map_batch` has yielded two tuples of constants that are equally long."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
@@ -106,6 +113,35 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
             f"a column of {column} became values of Python, which have no nanoseconds; cast it in "
             "map_batch, to int64 to keep them or to microseconds to drop them."
         )
+    if name := min(_details(notes, CUT_COLUMN), default=""):
+        yield (
+            f"the times in the column {name!r:.80} were cut to microseconds; to keep their "
+            "nanoseconds, declare it in output_columns as str."
+        )
+    if changed := min(_changed_key_types(notes), default=None):
+        yield (
+            f"the keys of map_batch are {changed[0]} in some batches and {changed[1]} in others, "
+            "and keys of different types are different groups; convert them to one type"
+            + ', in pandas with .astype("Int64")' * (changed == ("int", "float"))
+            + "."
+        )
+    if TWO_TUPLES in notes:
+        yield (
+            "map_batch has yielded two tuples, which are one key and one value; write "
+            "`yield list(keys), list(values)` for columns, or `yield [key], [value]` for one pair."
+        )
+
+
+def _changed_key_types(notes: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield two types if one has replaced the other. pandas makes floats of ints beside a null."""
+    places: dict[str, list[set[str]]] = {}
+    for place, _, names in (note.partition(":") for note in _details(notes, KEY_TYPES)):
+        places.setdefault(place, []).append(set(names.split(",")))
+    for one, other in (pair for batches in places.values() for pair in permutations(batches, 2)):
+        if "int" in one - other and "float" in other:
+            yield "int", "float"
+        elif one - other and other - one and min(one - other) > min(other - one):
+            yield min(one - other), min(other - one)
 
 
 def _details(notes: Collection[str], kind: str) -> Iterator[str]:

@@ -9,14 +9,15 @@ from __future__ import annotations
 import json
 from binascii import b2a_base64
 from collections.abc import Callable, Iterator, Mapping
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from math import isfinite
 from typing import Any, get_origin
 
 from engine.errors import JobFailed, UsageError
+from engine.kernels.numpy_values import array_items, is_array, nanoseconds_of, python_scalar
 from engine.kernels.shuffle import plain_json
-from engine.kernels.shuffle_values import ParquetMap, dataclass_layout, is_instance, is_numpy_scalar
+from engine.kernels.shuffle_values import ParquetMap, dataclass_layout, is_instance
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs import output_notes as notes
 from engine.mapreduce.outputs.pair_files import decode_pairs
@@ -31,6 +32,7 @@ BATCH_BYTES = 1 << 18
 _AS_ONE_VALUE = 'to write it as one value, set output_columns = {"key": str, "value": dict}'
 _JSON_TYPES = frozenset((str, int, bool, type(None)))
 _SCALAR_TYPES = _JSON_TYPES | {float, bytes}
+_PLAIN_TYPES = _SCALAR_TYPES | {date, datetime, time, timedelta, Decimal}
 _encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
@@ -263,6 +265,8 @@ def to_json(value: Any) -> Any:
     """Return a value in the types of JSON; the result is the same in every process."""
     if type(value) in _JSON_TYPES:
         return value
+    if type(value) in _PLAIN_TYPES:
+        return _scalar_to_json(value)
     if (fields := value if isinstance(value, dict) else _fields_of(value)) is not None:
         members = {cell_text(name): to_json(item) for name, item in fields.items()}
         if len(members) < len(fields):
@@ -272,7 +276,7 @@ def to_json(value: Any) -> Any:
         return [to_json(item) for item in value]
     if isinstance(value, set | frozenset):
         return [to_json(item) for item in sorted_items(value)]
-    return _scalar_to_json(to_builtin(value))
+    return to_json(array_items(value)) if is_array(value) else _scalar_to_json(to_builtin(value))
 
 
 def _scalar_to_json(value: Any) -> Any:
@@ -283,12 +287,20 @@ def _scalar_to_json(value: Any) -> Any:
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, timedelta):
-        return value.total_seconds()
+        duration: Any = value
+        value = exact_seconds(duration.value) if nanoseconds_of(value) else value.total_seconds()
     return str(value) if isinstance(value, Decimal) else value
+
+
+def exact_seconds(nanoseconds: int) -> float | Decimal:
+    """Return a duration in seconds: as a float if that has all its digits."""
+    exact = Decimal(f"{nanoseconds}e-9")
+    return float(exact) if Decimal(repr(float(exact))) == exact else exact
 
 
 def to_builtin(value: Any) -> Any:
     """Return a single value as None, bool, int, float, str, bytes, Decimal or a date or time."""
+    value = python_scalar(value)
     if type(value) in _SCALAR_TYPES or isinstance(value, date | time | timedelta | Decimal):
         return value
     if isinstance(value, str):
@@ -299,8 +311,6 @@ def to_builtin(value: Any) -> Any:
         return int(value) if isinstance(value, int) else float(value)
     if is_instance(value, "uuid", "UUID"):
         return str(value)
-    if is_numpy_scalar(value):
-        return value.item()
     raise TypeError(f"{type(value).__name__} is not a type of the output; convert it in `reduce`")
 
 

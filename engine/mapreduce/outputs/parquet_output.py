@@ -23,7 +23,7 @@ from struct import Struct
 from typing import Any, BinaryIO
 
 from engine.mapreduce.job import Job
-from engine.mapreduce.outputs.output_notes import TIME_COLUMN, notes_of
+from engine.mapreduce.outputs.output_notes import CUT_COLUMN, TIME_COLUMN, notes_of
 from engine.mapreduce.outputs.output_rows import (
     BATCH_BYTES,
     DEFAULT_COLUMNS,
@@ -99,6 +99,8 @@ def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None
     for name, kind in columns:
         if kind == "time" and name not in declared:
             notes_of(job)[TIME_COLUMN + name] = 1
+        if name in profiles and profiles[name].loses_nanoseconds():
+            notes_of(job)[CUT_COLUMN + name] = 1
     open_ended = (one for name, one in profiles.items() if name not in declared)
     if not all(one.is_reversible() or one.kind() == "str" for one in open_ended):
         size = target.tell()

@@ -17,6 +17,7 @@ from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from engine.errors import JobFailed, UsageError
+from engine.kernels.numpy_values import array_items, is_array, nanoseconds_of, python_scalar
 from engine.kernels.shuffle_values import ParquetMap, ParquetStruct, dataclass_layout
 from engine.mapreduce.outputs.output_rows import (
     COLUMNS_MAX,
@@ -47,6 +48,9 @@ Kind = str | Nested
 
 _UTC = "datetime in UTC"
 _NUMBERS = ("int", "Decimal", "float")
+_NARROW_KINDS = {f"{sign}int{bits}": "int" for sign in ("", "u") for bits in (8, 16, 32)}
+"""Dtypes that the items of NumPy's arrays keep, and their kinds among other values."""
+_NARROW_KINDS["float32"] = "float"
 _EMPTY_MAP = Nested("map", (("key", "str"), ("value", "null")))
 """Kind of dicts that are all empty; Parquet has no struct without fields."""
 _DAYS_MAX = (1 << 63) // (86_400 * 10**6) - 1
@@ -90,6 +94,7 @@ def _arrow_types() -> dict[str, Any]:
         _UTC: pyarrow.timestamp("us", "UTC"),
         "time": pyarrow.time64("us"),
         "timedelta": pyarrow.duration("us"),
+        **{name: pyarrow.type_for_alias(name) for name in _NARROW_KINDS},
     }
 
 
@@ -135,12 +140,20 @@ def converter(kind: Kind) -> Callable[[Any], Any] | None:
     found = {name: converter(part) for name, part in kind.parts}
     if kind.shape == "list":
         item = found["item"]
-        return item and (lambda cell: cell and list(map(item, cell)))
+        return (
+            (lambda cell: cell if cell is None else [*map(item, _listed(cell))])
+            if item
+            else _listed
+        )
     parts = {name: one or (lambda cell: cell) for name, one in found.items()}
     if kind.shape == "map":
         key, value = parts.values()
         return lambda cell: None if cell is None else [(key(k), value(v)) for k, v in cell.items()]
     return lambda cell: cell and {name: one(cell.get(name)) for name, one in parts.items()}
+
+
+def _listed(cell: Any) -> Any:
+    return cell if cell is None or type(cell) is list else cell.tolist()
 
 
 def _to_decimal(cell: int | float | Decimal) -> Decimal:
@@ -170,7 +183,10 @@ def to_cell(value: Any, structs: bool, depth: int = 0) -> Any:
         return _nested_cell(value, depth + 1) if is_nested else cell_text(value)
     if isinstance(value, list | tuple):
         return [to_cell(item, structs, depth + 1) for item in value]
-    return to_builtin(value)
+    if not is_array(value):
+        return to_builtin(value)
+    is_cell = value.ndim and value.dtype.name in _NARROW_KINDS and cls.__name__ == "ndarray"
+    return value if is_cell else to_cell(array_items(value), structs, depth)
 
 
 def _nested_cell(value: Any, depth: int) -> Any:
@@ -284,6 +300,8 @@ class Misfit(Exception):
 
 def to_declared_cell(value: Any, kind: Kind) -> Any:
     """Return a value as a cell of exactly this kind. Raises Misfit, TypeError and ValueError."""
+    if type(value) not in _CELL_TYPES:
+        value = array_items(value) if is_array(value) else python_scalar(value)
     if value is None:
         return None
     if kind == "str":
@@ -340,6 +358,9 @@ class Profile:
         """Profiles of the parts of nested values, by the shape of these values."""
         self._orders: set[tuple[str, ...]] = set()
         """Up to two different lists of the fields of structs."""
+        self._dtypes: set[str] = set()
+        """Dtypes of the arrays whose items the cells are, and "" for other cells."""
+        self._has_nanoseconds = False
 
     def add_kind(self, kind: Kind) -> None:
         """Make the result at least as wide as a kind."""
@@ -351,12 +372,14 @@ class Profile:
             for name, part in kind.parts:
                 self._part(kind.shape, name).add_kind(part)
         elif kind != "null":
-            self._seen.add(kind)
+            self._seen.add(_NARROW_KINDS.get(kind, kind))
+            self._dtypes.add(kind if kind in _NARROW_KINDS else "")
 
-    def add(self, cells: list[Any]) -> None:
+    def add(self, cells: list[Any], dtype: str = "") -> None:
         """Add cells. Raises JobFailed if structs have too many fields."""
         classes = set(map(type, cells))
         for cls in classes - {NoneType}:
+            self._dtypes.add(dtype)
             if cls in FIXED_KINDS:
                 self._seen.add(FIXED_KINDS[cls])
                 if cls is not float:
@@ -365,7 +388,10 @@ class Profile:
             if len(classes) > 1:
                 some = [one for one in cells if type(one) is cls]
             if cls is list:
-                self._part("list", "item").add([item for cell in some for item in cell])
+                self._part("list", "item").add([item for cell in some for item in cell], dtype)
+            elif is_array(some[0]):
+                for array in some:
+                    self.add([array.tolist()], array.dtype.name)
             elif cls in (ParquetMap, ParquetStruct):
                 self._add_dicts(some)
             elif cls is float:
@@ -374,6 +400,7 @@ class Profile:
                 self._seen.add("int")
             else:
                 self._seen.update(kinds := set(map(_scalar_kind, some)))
+                self._has_nanoseconds |= bool(nanoseconds_of(some[0]))  # only these are of pandas
                 is_number = cls in (int, Decimal) and "text" not in kinds
                 if is_number and "float" not in self._lossy and not all(map(_fits_float, some)):
                     self._lossy.add("float")
@@ -414,6 +441,8 @@ class Profile:
         if not seen or seen == {"empty"}:
             return _EMPTY_MAP if seen else "null"
         if seen.issubset(_NUMBERS):
+            if len(self._dtypes) == 1 and "" not in self._dtypes:
+                return min(self._dtypes)
             widest = max(seen, key=_NUMBERS.index)
             if widest == "float" and "float" in self._lossy:
                 return "str" if "Decimal" in self._lossy else "Decimal"
@@ -427,9 +456,16 @@ class Profile:
             return Nested(shape, tuple((name, parts[name].kind()) for name in names))
         return next(iter(seen)) if len(seen) == 1 and "text" not in seen else "str"
 
+    def loses_nanoseconds(self) -> bool:
+        """Return whether a cell has nanoseconds that its kind lacks."""
+        parts = (part for shape in self._parts.values() for part in shape.values())
+        has_some = self._has_nanoseconds or any(part.loses_nanoseconds() for part in parts)
+        return has_some and self.kind() != "str"
+
     def is_reversible(self) -> bool:
         """Return whether the cells can be read back from their column just as they are."""
         if self._seen == {"list"}:
             return self._parts["list"]["item"].is_reversible()
         changed = {"Decimal", _UTC, "text", "empty", *self._parts}
-        return len(self._seen) <= 1 and self._seen.isdisjoint(changed)
+        is_plain = not self._has_nanoseconds and not any(self._dtypes)
+        return is_plain and len(self._seen) <= 1 and self._seen.isdisjoint(changed)

@@ -9,15 +9,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from datetime import timedelta
-from decimal import Decimal
+from importlib.util import find_spec
 from io import BytesIO
 from itertools import islice, pairwise, repeat
 from typing import Any
 
+from engine.kernels.numpy_values import add_nanoseconds
 from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
+from engine.mapreduce.outputs.output_rows import exact_seconds
 
 ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=None)
-"""Function that gets the type of each array whose values lose nanoseconds."""
+"""Function that gets the type of each array whose values lose nanoseconds. While there is one,
+timestamps and durations keep them, if pandas is installed."""
 
 
 def ipc_bytes(table: Any) -> bytes:
@@ -132,16 +135,24 @@ def _times_of(array: Any, for_text: bool) -> list[Any]:
     if for_text:
         return list(map(_with_nanoseconds, values, counts))
     if on_cut and any(count and count % 1000 for count in counts):
+        if not str(array.type).startswith("time64") and find_spec("pandas"):
+            return list(map(_exact_time, values, counts))
         on_cut(array.type)
     return values
+
+
+def _exact_time(value: Any, count: int | None) -> Any:
+    if count is None:
+        return None
+    whole, rest = divmod(count, 1000)
+    return add_nanoseconds(timedelta(0, 0, whole) if type(value) is timedelta else value, rest)
 
 
 def _with_nanoseconds(value: Any, count: int | None) -> Any:
     if count is None or not count % 1000:
         return value
     if isinstance(value, timedelta):
-        exact = Decimal(f"{count}e-9")
-        return float(exact) if Decimal(repr(float(exact))) == exact else exact
+        return exact_seconds(count)
     seconds, _, rest = value.isoformat(timespec="microseconds").partition(".")
     return f"{seconds}.{count % 10**9:09}{rest[6:]}"
 

@@ -11,6 +11,7 @@ from datetime import date, time
 from decimal import Decimal
 from typing import Any
 
+from engine.kernels.numpy_values import python_scalar
 from engine.mapreduce.outputs.output_rows import cell_text, to_json
 
 DIGITS_MAX = 15
@@ -41,7 +42,7 @@ def spreadsheet_cell(value: Any) -> str:
         digits = "".join(map(str, number.as_tuple().digits))
         fits = len(digits.rstrip("0")) <= DIGITS_MAX and -300 < number.adjusted() < DIGITS_MAX
         return text if number.is_finite() and fits else protect_text(text)
-    is_parsed = type(plain) in (bool, float) or isinstance(value, date | time)
+    is_parsed = type(plain) in (bool, float) or isinstance(python_scalar(value), date | time)
     return text if is_parsed else protect_text(text)
 
 

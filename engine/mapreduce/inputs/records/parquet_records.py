@@ -275,6 +275,8 @@ class _Cursor:
             yield batch.slice(skipped, used - skipped)
 
     def _open_group(self, row: int, wanted: int, at_once: bool) -> None:
+        from engine.mapreduce.inputs.records.parquet_decimals import read_group
+
         number = bisect_right(self._starts, row) - 1
         group = self._file.metadata.row_group(number)
         self._row, self._group_end = self._starts[number : number + 2]
@@ -284,7 +286,7 @@ class _Cursor:
             # A dictionary has the values up to the end of its batch, and may reach the output.
             has_dictionary = any("dictionary<" in str(kind) for kind in self.schema.types)
             rows = min(fitting, _FIELD_BATCH_ROWS) if has_dictionary else wanted
-        self._batches = self._file.iter_batches(rows, [number], self._columns, use_threads=False)
+        self._batches = read_group(self._file, self.document.location, number, self._columns, rows)
         self._rest = None
 
 

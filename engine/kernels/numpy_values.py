@@ -1,0 +1,111 @@
+"""Converts the scalars and arrays of NumPy and pandas, which only a value of theirs imports.
+
+Python's times end at microseconds. One with nanoseconds is a `Timestamp` or `Timedelta` of pandas,
+which are subclasses of Python's types, and so compare and add with all others.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+
+def is_array(value: Any) -> bool:
+    """Return whether a value is an array of NumPy."""
+    return isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ()))
+
+
+def python_scalar(value: Any) -> Any:
+    """Return a number or time of NumPy in a type of Python, and None for `NaT` and `NA`.
+
+    Any other value is returned itself. Raises TypeError for a time that Python cannot hold.
+    """
+    if (numpy := sys.modules.get("numpy")) is None:
+        return value
+    if not isinstance(value, numpy.generic):
+        pandas = sys.modules.get("pandas")
+        return None if pandas and (value is pandas.NaT or value is pandas.NA) else value
+    item = value.item()
+    if value.dtype.kind not in "mM":
+        return item if type(item) in (int, float, bool) else value
+    if type(item) is not int:
+        return item
+    if numpy.datetime_data(value.dtype) != ("ns", 1):
+        raise TypeError(f"{value!r} has no equal among Python's times; convert it with astype()")
+    microseconds, rest = divmod(item, 1000)
+    return add_nanoseconds(type(value)(microseconds, "us").item(), rest)
+
+
+def nanoseconds_of(time: Any) -> tuple[int, ...]:
+    """Return the nanoseconds beyond a time's microseconds, in a tuple that is empty for 0."""
+    rest = getattr(time, "nanosecond", 0) or getattr(time, "nanoseconds", 0)
+    return (rest,) if rest else ()
+
+
+def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
+    """Return a datetime or timedelta plus 0 to 999 nanoseconds. Raises TypeError."""
+    if not nanoseconds:
+        return time
+    try:
+        import pandas
+    except ImportError:
+        raise TypeError(
+            "a time has nanoseconds, which only the types of pandas hold; "
+            "install pandas, or round the time to microseconds"
+        ) from None
+    rest, microsecond = pandas.Timedelta(nanoseconds), pandas.Timedelta(1000).to_pytimedelta()
+    try:
+        return rest + time
+    except (OverflowError, ValueError):  # the lowest time of pandas is no whole microsecond
+        return (rest - microsecond) + (time + microsecond)
+
+
+def array_items(array: Any) -> Any:
+    """Return an array as nested lists. `tolist` alone would make integers of nanoseconds."""
+    if array.dtype.kind not in "mM":
+        return array.tolist()
+    return list(map(array_items, array)) if array.ndim else python_scalar(array[()])
+
+
+def without_arrays(value: Any) -> Any:
+    """Return a value for a line of text, with lists in place of its arrays."""
+    if is_array(value):
+        return without_arrays(value.tolist()) if value.dtype.hasobject else array_items(value)
+    if type(value) in (list, tuple) or hasattr(value, "_make"):
+        return getattr(value, "_make", type(value))(map(without_arrays, value))
+    if isinstance(value, dict):
+        copied = value.copy()
+        for name, item in value.items():
+            copied[name] = without_arrays(item)
+        return copied
+    if hasattr(type(value), "__dataclass_fields__"):
+        from copy import copy
+        from dataclasses import fields
+
+        for field in fields(value := copy(value)):
+            object.__setattr__(value, field.name, without_arrays(getattr(value, field.name)))
+    return value
+
+
+def array_parts(array: Any) -> list[Any]:
+    """Return the dtype, the shape, and the bytes or objects of an array. Raises TypeError."""
+    from numpy.lib.format import dtype_to_descr
+
+    if hasattr(array, "_mask"):
+        raise TypeError("it would lose its mask, so convert it with filled() or tolist()")
+    dtype = "T" if array.dtype.kind == "T" else dtype_to_descr(array.dtype)
+    data = array.ravel().tolist() if array.dtype.hasobject else array.tobytes()
+    return [dtype, list(array.shape), data]
+
+
+def array_from_parts(description: Any, shape: list[int], data: bytes | list[Any]) -> Any:
+    """Return the writable array of `array_parts`."""
+    import numpy
+
+    dtype = numpy.lib.format.descr_to_dtype(description)
+    if isinstance(data, bytes):
+        return numpy.frombuffer(data, dtype).reshape(shape).copy()
+    array = numpy.empty(len(data), dtype)
+    for index, item in enumerate(data):
+        array[index] = item
+    return array.reshape(shape)

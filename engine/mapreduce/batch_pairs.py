@@ -1,0 +1,69 @@
+"""Converts what `map_batch` yields to pairs, and notes likely mistakes for the job's warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Any
+
+from engine.kernels.numpy_values import python_scalar
+from engine.mapreduce.aggregations import Aggregate
+from engine.mapreduce.batch_aggregation import aggregate_batch
+from engine.mapreduce.columns import Column, columns_of, items_of, length_of, tree_of
+from engine.mapreduce.job import Job, Pair
+from engine.mapreduce.outputs.output_notes import KEY_TYPES, TWO_TUPLES, notes_of
+
+KEY_ITEMS_MAX = 16
+"""Items of a key whose types are compared between batches."""
+
+
+def pairs_of_columns(yielded: Any, job: Job) -> Iterator[Pair]:
+    """Return the pairs of all (keys, values) that a call of `map_batch` yields."""
+    if not isinstance(yielded, Iterator | list):
+        what = type(yielded).__name__ if yielded is not None else "None"
+        raise TypeError(f"it returned {what}; write `yield keys, values` instead")
+    return chain.from_iterable(_convert(yielded, job))
+
+
+def _convert(yielded: Iterable[Any], job: Job) -> Iterator[Iterable[Pair]]:
+    notes, key_types = notes_of(job), dict[tuple[int, int], set[str]]()
+    for item in yielded:
+        if not isinstance(item, tuple) or len(item) != 2:
+            raise TypeError(
+                f"it yielded a {type(item).__name__}, not two columns; write `yield keys, values`, "
+                "or `yield None, table` for rows without a key"
+            )
+        both = keys, values = tree_of(item[0], is_key=True), tree_of(item[1], is_key=False)
+        line = getattr(getattr(yielded, "gi_frame", None), "f_lineno", 0)
+        found = chain.from_iterable(map(_type_names, columns_of(keys)))
+        for index, names in enumerate(islice(found, KEY_ITEMS_MAX)):
+            key_types.setdefault((line, index), set()).update(names)
+        if (length := length_of(both)) is None:
+            are_alike = type(keys) is type(values) is tuple and len(keys) == len(values)
+            if are_alike and not isinstance(job.reduce, Aggregate):
+                notes[TWO_TUPLES] = 1
+            yield [item]
+        elif length:
+            yield aggregate_batch(job.reduce, keys, values, length) or items_of(both)
+    for (line, index), names in key_types.items():
+        if names:
+            notes[f"{KEY_TYPES}{line}.{index}:{','.join(sorted(names))}"] = 1
+
+
+def _type_names(column: Column) -> Iterator[set[str]]:
+    """Yield the types of a column's keys, or of each of their items if they are tuples."""
+    keys = [column.data] if column.length is None else column.data
+    if type(keys) is not list:
+        rows = range(len(keys) if keys.null_count < len(keys) else 0)
+        first = next((row for row in rows if keys[row].is_valid), 0)
+        keys = list(items_of(Column(keys[first : first + 1], 1)))
+    for items in zip(*keys, strict=False) if set(map(type, keys)) == {tuple} else [keys]:
+        samples = map(python_scalar, dict(zip(map(type, items), items, strict=True)).values())
+        yield {_type_name(sample) for sample in samples if sample is not None}
+
+
+def _type_name(key: Any) -> str:
+    """Return a name that a type shares with its subclasses, since their keys are equal."""
+    bases = (one for one in type(key).__mro__[:-1] if one.__module__ in ("builtins", "datetime"))
+    zone = " with time zone" * (getattr(key, "tzinfo", None) is not None)
+    return next(bases, type(key)).__name__ + zone
