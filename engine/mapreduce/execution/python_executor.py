@@ -63,7 +63,7 @@ class PythonExecutor(Executor):
         self._aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
         self._hooks = HookRunner(job, page)
         self._split_document: tuple[int, int, str] | None = None
-        """Numbers of the file and the chunk, and the document, for which `start_split` was called."""
+        """File, chunk and document for which `start_split` was called."""
         self._clear_table()
 
     def set_up(self) -> None:
