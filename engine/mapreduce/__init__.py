@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from engine.mapreduce.apps.stream import Stream
     from engine.mapreduce.counting.library import count as count
     from engine.mapreduce.join import JoinJob
+    from engine.mapreduce.library import Records as Records
     from engine.mapreduce.library import Result, run
 
 __all__ = [
@@ -58,6 +59,7 @@ __all__ = [
 _MODULES = {
     "Aggregate": ".aggregations",
     "JoinJob": ".join",
+    "Records": ".library",
     "Result": ".library",
     "Stream": ".apps.stream",
     "count": ".counting.library",

@@ -15,8 +15,8 @@ from types import ModuleType
 from typing import Any
 
 from engine.closeable import Closeable
-from engine.errors import EngineError, UsageError
-from engine.kernels.shuffle_values import forget_dataclasses
+from engine.errors import EngineError, NotFoundError, UsageError
+from engine.kernels.shuffle_values import forget_dataclasses, is_instance
 from engine.mapreduce import client
 from engine.mapreduce.inputs.input_files import SELECTION_OPTIONS, is_url
 from engine.mapreduce.job import Job
@@ -30,8 +30,26 @@ from engine.terminal import print_notice
 
 Path = str | os.PathLike[str]
 
+_TABLES = (
+    *(("pandas", "DataFrame"), ("polars", "DataFrame")),
+    *(("pyarrow", "Table"), ("pyarrow", "RecordBatch")),
+)
 PREVIEW_RECORDS = 5
 """Records that the `repr` of a result shows."""
+
+
+class Records:
+    """An input of `run` whose items are the records, even if they are texts, and never paths."""
+
+    def __init__(self, data: Iterable[Any]) -> None:
+        if any(is_instance(data, "pyarrow", name) for name in ("Array", "ChunkedArray")):
+            data = data.to_pylist()  # type: ignore[attr-defined]
+        if _is_table(data):
+            self.data = data
+        elif isinstance(data, Iterable) and not isinstance(data, str | bytes | Mapping):
+            self.data = list(data)
+        else:
+            raise UsageError(f"Records takes a list of records, not {data!r:.80}; put it into one.")
 
 
 class Result(Closeable):
@@ -81,7 +99,7 @@ def _remove_folder(folder: str | None, owner: int) -> None:
 
 def run(
     job: type[Job] | str,
-    *inputs: Path | Iterable[Path],
+    *inputs: Path | Records | Iterable[Any],
     out: Path | None = None,
     options: Mapping[str, object] | None = None,
     reducers: int = 10,
@@ -105,6 +123,9 @@ def run(
 ) -> Result:
     """Run a job on every core and return its result.
 
+    An input is a path, a list of paths, a `Result`, a table of pandas, Polars or pyarrow, or a list
+    of records; one of texts must be wrapped in `Records`.
+
     `job` is a class, or a name as for `engine mr run`, whose flags the other arguments are;
     `memory` is in bytes, and `on` can also be a `SparkSession`. Without `out`, the pairs are kept
     in a temporary folder, below `scratch` if that is given, which on Spark can be a URL. Raises
@@ -121,10 +142,10 @@ def run(
         raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
     end_import_of(job)
     forget_dataclasses()
-    lists = tuple(input_names([one]) for one in inputs)
+    lists = [_inputs_of(one) for one in inputs]
     request = Request(
         job if isinstance(job, str) else job_name_of(job),
-        tuple(name for names in lists for name in names),
+        (),
         "",
         job=None if isinstance(job, str) else job,
         options=as_text(options) + selection_options(include, exclude, skip_unreadable),
@@ -145,13 +166,12 @@ def run(
         spark_settings=as_text(conf),
         spreadsheet=spreadsheet,
         manifest=manifest,
-        input_lists=lists if len(lists) > 1 else (),
     )
     with _registered_module(job):
         if out is None:
-            result = _run_to_temporary_folder(request)
+            result = _run_to_temporary_folder(request, lists)
         else:
-            result = Result(client.run(request._replace(out=os.fspath(out))), None)
+            result = Result(_run_with(request._replace(out=os.fspath(out)), lists), None)
     for warning in result.summary.warnings:
         print_notice(warning)
     return result
@@ -170,18 +190,81 @@ def _registered_module(job: type[Job] | str) -> Iterator[None]:
         sys.modules.pop(job.__module__, None)
 
 
-def _run_to_temporary_folder(request: Request) -> Result:
+def _run_to_temporary_folder(request: Request, lists: list[list[Any]]) -> Result:
     if request.is_on_spark and request.scratch and is_url(request.scratch):
         folder = f"{request.scratch.rstrip('/')}/{RESULT_PREFIX}{os.urandom(8).hex()}"
         request = request._replace(scratch=None)
     else:
         folder = make_temporary_output(request.scratch)
     try:
-        return Result(client.run(request._replace(out=folder, output_format="pairs")), folder)
+        return Result(
+            _run_with(request._replace(out=folder, output_format="pairs"), lists, can_resume=False),
+            folder,
+        )
     except BaseException:
         with suppress(EngineError):
             _remove_folder(folder, os.getpid())
         raise
+
+
+def _run_with(request: Request, lists: list[list[Any]], can_resume: bool = True) -> Summary:
+    """Run a request with the results of `_inputs_of` as its inputs."""
+    names = tuple(one for some in lists for one in some)
+    if Records in map(type, names):
+        from engine.mapreduce.memory_inputs import saved_inputs
+
+        with saved_inputs(request, lists, can_resume) as saved:
+            return _run_with(request, saved)
+    by_argument = tuple(map(tuple, lists)) if len(lists) > 1 else ()
+    try:
+        return client.run(request._replace(inputs=names, input_lists=by_argument))
+    except (NotFoundError, UsageError) as error:
+        for some in lists:
+            is_named = len(some) > 1 and any(name in str(error) for name in some)
+            if is_named and not any(is_url(name) or os.path.exists(name) for name in some):
+                error.add_note("If these texts are the records and not paths, pass Records(texts).")
+        raise
+
+
+def _inputs_of(given: Any) -> list[Any]:
+    """Return the names and `Records` in an argument of `run`. No file decides what it is."""
+    if isinstance(given, Iterable) and not isinstance(given, Mapping) and not _is_input(given):
+        records = Records(given)
+        if (given := records.data) and not any(map(_may_name_inputs, given)):
+            return [records]
+    return list(_named_inputs(given))
+
+
+def _named_inputs(given: Any) -> Iterator[str | Records]:
+    if isinstance(given, Records) or _is_table(given):
+        yield given if isinstance(given, Records) else Records(given)
+    elif _is_input(given):
+        yield from input_names([given])
+    elif isinstance(given, Iterable):
+        for item in given:
+            yield from _named_inputs(item)
+    else:
+        raise UsageError(
+            f"An input is a path or a URL, not {given!r:.80}; "
+            "for data in memory, pass a table or Records(items)."
+        )
+
+
+def _is_table(data: Any) -> bool:
+    return hasattr(type(data), "columns") and any(is_instance(data, *name) for name in _TABLES)
+
+
+def _is_input(item: Any) -> bool:
+    return isinstance(item, str | bytes | os.PathLike | Result | Records) or _is_table(item)
+
+
+def _may_name_inputs(item: Any) -> bool:
+    """Return whether an item of a list can stand for paths, also by mistake, as None can."""
+    if type(item) in (int, float) or isinstance(item, dict):
+        return False
+    if item is None or _is_input(item) or isinstance(item, Iterator):
+        return True
+    return isinstance(item, Iterable) and all(map(_may_name_inputs, item))
 
 
 def input_names(inputs: Iterable[Any]) -> tuple[str, ...]:

@@ -36,6 +36,7 @@ from engine.mapreduce.inputs.records.record_formats import (
     BINARY,
     FORMATS,
     LINES,
+    MEMORY_SUFFIXES,
     RAW,
     RECORD_BYTES_MAX,
     TEXT,
@@ -92,6 +93,8 @@ class DocumentReader:
 
     def format_of(self, name: str, head: bytes) -> str:
         """Return the format of a document with this name, whose text begins with `head`."""
+        if name.endswith(MEMORY_SUFFIXES):
+            return name.rpartition(".")[2]
         if self.reading.has_step_files and name.endswith(".pairs"):
             return "pairs"
         if self.reading.records != AUTO:
@@ -171,7 +174,8 @@ class DocumentReader:
         """
         path, _, location, is_spooled = entry
         names, notes = (path, path.rpartition("/")[2], display_name), _Notes()
-        is_raw = self._is_raw or (is_spooled and is_store_url(path))
+        is_raw = self._is_raw or path.endswith(MEMORY_SUFFIXES)
+        is_raw = is_raw or (is_spooled and is_store_url(path))
         unpacker = self._unpacker(notes, min(size, BUNDLE_BYTES_MAX) if bundles else 0)
 
         def files() -> Iterator[OpenInput]:
@@ -281,6 +285,8 @@ class DocumentReader:
         """
         name = self._plain_format
         if not name or not 0 < len(data) <= size or 0 in data or not is_plain_file(names[0], data):
+            return None
+        if names[0].endswith(MEMORY_SUFFIXES):
             return None
         if _is_pairs(names[0], data) or (b"\n" not in data and b"\r" in data):
             return None

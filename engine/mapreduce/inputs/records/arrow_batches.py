@@ -47,7 +47,7 @@ class BatchReader:
         """Return the batch of a block, without the records that are unreadable."""
         partitions = partitions_of(block.document.path) if reader.reading.partition_columns else {}
         types = {name: kind for name, kind in self._types.items() if name not in partitions}
-        read = getattr(self, f"_read_{block.document.format}", self._read_records)
+        read = getattr(self, f"_read_{block.document.format}".replace("-", "_"), self._read_records)
         table, indexes = read(reader, block, types, on_unreadable)
         for name in types if block.document.format in ("jsonl", "json") and indexes else ():
             reader.reading.note(InputNote(BATCH_FIELD, name, len(table) - table[name].null_count))
@@ -123,6 +123,15 @@ class BatchReader:
         table = without_views(pa.Table.from_batches([batch_of(block)]))
         return self._with_types(block, table, types), range(table.num_rows)
 
+    def _read_engine_table(
+        self, reader: Any, block: Block, types: Types, on_unreadable: OnUnreadable
+    ) -> Batch:
+        if not (names := batch_of(block).schema.names):  # an empty list
+            return pa.schema(types).empty_table(), ()
+        self._check_names(block, types, names)
+        table = pa.Table.from_batches([reader.batch(block)])
+        return self._with_types(block, table, types), range(table.num_rows)
+
     def _read_records(
         self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
     ) -> Batch:
@@ -162,6 +171,16 @@ class BatchReader:
                 f"{self._job}: the column {name!r} of {block.document.path} cannot be read as "
                 f"{kind} ({error}); change its type in batch_columns."
             ) from error
+
+
+def table_of_list(records: list[Any], format_name: str) -> Any:
+    """Return a table of the fields of dicts, of the two items of pairs, or of one column."""
+    if format_name == "pairs":
+        return pa.table({"key": [key for key, _ in records], "value": [one for _, one in records]})
+    if not all(isinstance(record, dict) for record in records):
+        return pa.table({_ONE_COLUMN.get(format_name, "record"): records})
+    names = {name: None for record in records for name in record}
+    return pa.table({name: [record.get(name) for record in records] for name in names})
 
 
 def _readable_records(

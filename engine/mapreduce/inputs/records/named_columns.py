@@ -17,7 +17,7 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.partitions import partitions_of
-from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS
+from engine.mapreduce.inputs.records.record_formats import AUTO, FORMATS, MEMORY_SUFFIXES
 from engine.mapreduce.inputs.task_input import BLOCK_BYTES, read_whole
 
 _LISTED_CHARACTERS = 1000
@@ -34,6 +34,8 @@ def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) 
     partitions: dict[str, Any] = {}
     missing = list(reading.parquet_columns)
     for path in chain((entry.path for entry in inputs), _open_all(inputs, documents)):
+        if path.endswith(MEMORY_SUFFIXES):  # its records lack a misspelt column, which shows it
+            return
         partitions |= partitions_of(path)
         missing = [one for one in missing if one not in partitions and one not in parquet.columns]
         if not missing and (partitions or not reading.partition_columns):

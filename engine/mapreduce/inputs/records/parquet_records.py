@@ -133,7 +133,7 @@ class ParquetReader(FieldReader):
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
         """Return the rows as dicts, with None for the `parquet_columns` that their file lacks."""
         batch = batch_of(block)
-        records = _convert(batch, on_unreadable)
+        records = readable_rows(batch, on_unreadable)
         if not self._selected:
             return records
         names = dict.fromkeys(_top_column(name, block.document.layout) for name in self._selected)
@@ -299,7 +299,8 @@ def batch_of(block: Block) -> Any:
     return pyarrow.ipc.open_stream(block.data).read_next_batch()
 
 
-def _convert(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
+def readable_rows(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
+    """Return the rows of a batch, with "" for those that Python cannot represent."""
     try:
         return rows_of(batch)
     except (ValueError, OverflowError):  # such as a date after the year 9999

@@ -39,6 +39,9 @@ LINES, WORDS, AUTO, EXTRACTED = "lines", "words", "auto", "documents"
 WHOLE_TEXTS = ("files", EXTRACTED)
 TEXTS = (LINES, WORDS, *WHOLE_TEXTS)
 """Formats of running text, into which documents such as HTML can be extracted."""
+MEMORY_LIST, MEMORY_TABLE = "engine-list", "engine-table"
+MEMORY_SUFFIXES = (f".{MEMORY_LIST}", f".{MEMORY_TABLE}")
+"""Ends of the files of data in memory, which have their format whatever `Job.records` is."""
 FORMATS = {
     LINES: RecordFormat("line_records:LineReader", has_lines=True),
     "files": RecordFormat("line_records:FileReader"),
@@ -50,8 +53,10 @@ FORMATS = {
     "fixed": RecordFormat("binary_records:FixedReader", content=RAW),
     "pairs": RecordFormat("binary_records:PairReader", (".pairs",), BINARY),
     WORDS: RecordFormat("word_records:WordReader"),  # only for the kernel of the word count
+    MEMORY_LIST: RecordFormat("memory_records:ListReader", content=RAW),
+    MEMORY_TABLE: RecordFormat("memory_records:TableReader", content=RAW),
 }
-RECORD_TYPES = (*(name for name in FORMATS if name != WORDS), AUTO)
+RECORD_TYPES = (*(name for name in FORMATS if name not in (WORDS, MEMORY_LIST, MEMORY_TABLE)), AUTO)
 """Values of `Job.records`."""
 
 _BY_SUFFIX = {suffix: name for name, row in FORMATS.items() for suffix in row.suffixes}

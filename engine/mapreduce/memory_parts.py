@@ -1,0 +1,119 @@
+"""Encodes a list or a table as files, which are the tasks of a job. They depend only on the data.
+
+`inputs.records.memory_records` reads them. A built-in job gets lines, JSON lines or Parquet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from io import BytesIO
+from typing import Any
+
+from engine.errors import UsageError
+from engine.extras import install_advice
+from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE
+from engine.mapreduce.job import Job, has_method
+from engine.mapreduce.outputs.pair_files import pair_encoder
+
+PARTS = 32
+"""Parts of a small input, so that all workers get some even of a few slow records."""
+PART_BYTES = 2 << 20
+
+Parts = Iterator[tuple[int, bytes]]
+"""The index of the first record of each part, and its bytes."""
+
+
+def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[str, bytes]]:
+    """Yield the names and contents of at least one file for an input. Raises UsageError."""
+    modules = [base.__module__ for job in readers for base in job.__mro__]
+    is_built_in = any(module.startswith(f"{__package__}.apps.") for module in modules)
+    in_batches = [job for job in readers if has_method(job, "map_batch") and job.map is Job.map]
+    if type(data) is list and 0 < len(in_batches) < len(readers):
+        raise UsageError(f"Steps with map and with map_batch read {name}; pass it as a table.")
+    if type(data) is not list or in_batches:  # all batches of a list get one schema
+        suffix = "parquet" if is_built_in else MEMORY_TABLE
+        parts = _table_parts(_as_table(data, name, readers[0].records), is_built_in)
+    elif not is_built_in:
+        suffix, parts = MEMORY_LIST, _list_parts(data, name, partial(pair_encoder(), None))
+    elif data and isinstance(data[0], dict):
+        from engine.mapreduce.outputs.output_rows import json_bytes
+
+        suffix, parts = "jsonl", _list_parts(data, name, json_bytes)
+    else:
+        suffix, parts = "txt", _list_parts(data, name, _line_of)
+    if is_built_in:  # which may number the lines of a document
+        yield f"{name}.{suffix}", b"".join(content for _, content in parts)
+    else:
+        yield from ((f"{name}.{first:012}.{suffix}", content) for first, content in parts)
+
+
+def _line_of(text: Any) -> bytes:
+    if not isinstance(text, str):
+        raise TypeError("a built-in job takes texts, or dicts and the option `field`")
+    return text.removesuffix("\n").encode()
+
+
+def _list_parts(items: list[Any], name: str, encode: Callable[[Any], bytes]) -> Parts:
+    first, part, most = 0, bytearray(), -(-len(items) // PARTS)
+    for index, item in enumerate(items):
+        if index - first == most or len(part) >= PART_BYTES:
+            yield first, bytes(part)
+            first, part = index, bytearray()
+        try:
+            part += encode(item) + b"\n"
+        except (TypeError, ValueError, RecursionError) as error:
+            raise UsageError(
+                f"The record {item!r:.80} at index {index} of {name} cannot be sent to workers "
+                f"({error}); convert it first."
+            ) from error
+    yield first, bytes(part)
+
+
+def _as_table(data: Any, name: str, records: str) -> Any:
+    try:
+        import pyarrow as pa
+    except ImportError as error:
+        raise UsageError(f"A table as input needs pyarrow; {install_advice('parquet')}") from error
+    from engine.mapreduce.columns import to_arrow
+    from engine.mapreduce.inputs.records.arrow_batches import table_of_list
+    from engine.mapreduce.outputs.arrow_types import without_views
+
+    try:
+        table = table_of_list(data, records) if type(data) is list else pa.table(to_arrow(data))
+        return without_views(table.replace_schema_metadata())
+    except (pa.ArrowException, TypeError, ValueError, OverflowError) as error:
+        reason = "; ".join(map(str, error.args))
+        raise UsageError(
+            f"{name} does not fit a table of Arrow ({reason:.300}); give each column one type and "
+            "a name of its own, or pass a list of dicts to a job with map."
+        ) from error
+
+
+def _table_parts(table: Any, as_parquet: bool) -> Parts:
+    import pyarrow as pa
+
+    from engine.mapreduce.outputs.parquet_values import ipc_bytes
+
+    if as_parquet:
+        from pyarrow import parquet
+
+        parquet.write_table(table, file := BytesIO(), row_group_size=1 << 16)
+        yield 0, file.getvalue()
+    elif not len(table):
+        yield (
+            0,
+            ipc_bytes(
+                pa.record_batch(
+                    [pa.nulls(0, one.type) for one in table.schema], schema=table.schema
+                )
+            ),
+        )
+    else:
+        # Each part repeats the dictionaries, such as the categories of pandas.
+        most = (table.nbytes + PART_BYTES) * 2 // (table.slice(0, 1).nbytes + 1)
+        rows = -(-len(table) // min(max(PARTS, table.nbytes // PART_BYTES), most))
+        for first in range(0, len(table), rows):
+            for batch in table.slice(first, rows).combine_chunks().to_batches():
+                yield first, ipc_bytes(batch)
+                first += len(batch)
