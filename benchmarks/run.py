@@ -18,6 +18,7 @@ MODULES = {
     "extraction": "jobs.extraction",
     "python_jobs": "jobs.python_jobs",
     "everyday": "jobs.everyday",
+    "tables": "jobs.tables",
     "sort": "jobs.sort",
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",

@@ -75,12 +75,17 @@ def row_group(index: int, rows: int = GROUP_ROWS) -> Any:
     )
 
 
+def group_rows(size: int) -> int:
+    """Return the rows of each row group in a file of this size."""
+    return max(1, min(GROUP_ROWS, size // 400))
+
+
 def write_lineitem(path: Path, size: int) -> int:
     """Write a `.csv` or `.parquet` file of at least `size` bytes. Return the number of rows."""
     import pyarrow as pa
     from pyarrow import csv, parquet
 
-    rows = max(1, min(GROUP_ROWS, size // 400))
+    rows = group_rows(size)
     schema = row_group(0, 1).schema
     with pa.OSFile(str(path), "wb") as file:
         if path.suffix == ".csv":

@@ -134,6 +134,13 @@ def everyday(table: Table) -> Iterable[Target]:
         yield Target(text, ratio(find(table, "engine", name), peer), bound, "x")
 
 
+def batches(table: Table) -> Iterable[Target]:
+    peers = (row for row in table.rows if row.kind == "peer" and not row.failed)
+    best = min(peers, key=lambda row: row.wall, default=None)
+    text = f"{table.title} beside the faster pyarrow script"
+    yield Target(text, ratio(find(table, "engine"), best), 1.5, "x")
+
+
 def sort(table: Table) -> Iterable[Target]:
     gnu = find(table, "peer", "GNU sort")
     for row in table.rows:
@@ -155,5 +162,6 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "killed cardinal": killed(1.4),
     "python job": python_job,
     "everyday": everyday,
+    "tables": batches,
     "sort": sort,
 }

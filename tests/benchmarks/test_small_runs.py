@@ -98,6 +98,14 @@ def test_everyday_checks_every_output(tmp_path):
     assert answers == ["equal"] * (2 * len(jobs) + 1)
 
 
+def test_tables_checks_every_output(tmp_path):
+    import_or_skip("pandas", "test-extras")
+    ran = benchmark("tables", tmp_path, "--quick", "--jobs", "convert,filter")
+    assert ran.code == 0, ran.err
+    tables = json.loads((tmp_path / "tables.json").read_text())["tables"]
+    assert [row["answer"] for table in tables for row in table["rows"]] == ["equal"] * 6
+
+
 def test_extraction_finds_the_counts_of_the_plain_text(tmp_path):
     import_or_skip("resiliparse", "text")
     ran = benchmark("extraction", tmp_path, "--rounds", "0", "--scale", "0.01")

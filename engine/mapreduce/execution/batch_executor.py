@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextvars import Context
 from functools import cache, partial
+from itertools import pairwise
 from typing import Any
 
 from engine.mapreduce import progress
 from engine.mapreduce.batch_pairs import pairs_of_columns
+from engine.mapreduce.columns import to_arrow
 from engine.mapreduce.execution.executor import AttemptFailed
 from engine.mapreduce.execution.ordered_executor import OrderedExecutor
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.arrow_batches import BatchReader
-from engine.mapreduce.job import Job, MapFunction, Pair
+from engine.mapreduce.inputs.records.parquet_records import batch_of
+from engine.mapreduce.job import Job, MapFunction, Pair, has_method
 from engine.mapreduce.loading.job_errors import describe_cause, explain_error, user_traceback
+from engine.mapreduce.loading.step_classes import place_of
 from engine.mapreduce.messages import JobConfig, Map, Scanned
-from engine.mapreduce.outputs.output_notes import NANOSECONDS, notes_of
+from engine.mapreduce.outputs.arrow_types import follows_from_values
+from engine.mapreduce.outputs.output_notes import LOST_TYPE, NANOSECONDS, notes_of
 from engine.mapreduce.outputs.parquet_values import ON_CUT
 
 ARROW_FACTOR = 4
@@ -48,6 +54,9 @@ class BatchExecutor(PythonExecutor):
 
     def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
         return pairs_of_columns(yielded, self.job)
+
+    def _final_pairs(self) -> Iterator[Pair]:
+        return self._pairs_of(self._hooks.end_split())
 
     def _read_block(self, task: Map, block: Block) -> None:
         reader = self.documents.reader(block.document.format)
@@ -84,13 +93,20 @@ class BatchExecutor(PythonExecutor):
             self._current = self._halves.pop()
             self._map_records(task, block, [self._current[0]], 0, 1)
 
+    def _record(self, block: Block, index: int) -> Any:
+        """Return a record for a message, whose nanoseconds need no warning."""
+        if block.document.format != "parquet":
+            return self._record_texts()[index]
+        row = block._replace(data=batch_of(block).slice(index, 1))
+        return Context().run(self.documents.reader("parquet").records, row, lambda *_: None)[0]
+
     def _on_bad_record(self, block: Block, bad: int, record: Any, error: BaseException) -> None:
         (batch, indexes), report = self._current, self._report
         if report.can_skip and (half := len(indexes) // 2):
             self._halves += [(batch[half:], indexes[half:]), (batch[:half], indexes[:half])]
         elif report.can_skip:
             reason = f"map_batch: {describe_cause('map_batch', error)}"
-            report.skip(block, indexes[0], self._record_texts()[indexes[0]], reason)
+            report.skip(block, indexes[0], self._record(block, indexes[0]), reason)
         else:
             subject = report.describe_rows(block, indexes[0], indexes[-1])
             text = explain_error(self.job, "map_batch", subject, error)
@@ -99,3 +115,22 @@ class BatchExecutor(PythonExecutor):
 
 class OrderedBatchExecutor(BatchExecutor, OrderedExecutor):
     """Executor of jobs with `map_batch` and without `reduce`."""
+
+    def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
+        is_valid = isinstance(yielded, Iterator | list)
+        return super()._pairs_of(map(self._prepare, yielded) if is_valid else yielded)
+
+    def _prepare(self, item: Any) -> Any:
+        """Return (keys, values), and note a type that the batches of the next step will lack."""
+        if isinstance(item, tuple) and len(item) == 2 and _next_step_infers_types(self.job):
+            fields = getattr(to_arrow(item[1]), "schema", ())
+            if lost := next((one for one in fields if not follows_from_values(one.type)), None):
+                column = f"{lost.name!r:.80} that {type(self.job).__name__} yields"
+                notes_of(self.job)[f"{LOST_TYPE}{column} as {lost.type!s:.80}"] = 1
+        return item
+
+
+def _next_step_infers_types(job: Job) -> bool:
+    steps = place.written if (place := place_of(job)) else ()
+    later = (second for first, second in pairwise(steps) if type(job).__base__ is first)
+    return any(has_method(step, "map_batch") and not step.batch_columns for step in later)

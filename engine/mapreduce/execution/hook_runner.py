@@ -17,7 +17,6 @@ from engine.mapreduce.job import (
     is_join,
     job_counters,
     restore_counters,
-    takes_batches,
 )
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.messages import TEARDOWN
@@ -81,10 +80,6 @@ class HookRunner:
     def final_pairs(self) -> Iterable[Pair]:
         """Return the items of `end_split` in the form of the pairs of `bind_input`."""
         job: Any = self._job
-        if takes_batches(job):
-            from engine.mapreduce.batch_pairs import pairs_of_columns
-
-            return pairs_of_columns(self.end_split(), job)
         if is_join(type(job)):
             from engine.mapreduce.join import with_side
 

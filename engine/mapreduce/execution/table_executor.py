@@ -6,6 +6,7 @@ else the job yields. A piece of a table has a third item: whether it is the last
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from itertools import groupby
 from typing import Any
@@ -13,12 +14,13 @@ from typing import Any
 import pyarrow as pa
 
 from engine.kernels.shuffle import MapLoop
+from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce import progress
 from engine.mapreduce.columns import to_arrow
 from engine.mapreduce.execution.batch_executor import OrderedBatchExecutor
 from engine.mapreduce.execution.executor import MergedPart
 from engine.mapreduce.execution.ordered_executor import PIECE_BYTES
-from engine.mapreduce.job import Job, Pair
+from engine.mapreduce.job import Job
 from engine.mapreduce.messages import Reduce
 from engine.mapreduce.outputs import arrow_output
 from engine.mapreduce.outputs.output_formats import RowFunction, measure_file
@@ -26,6 +28,8 @@ from engine.mapreduce.outputs.output_rows import row_builder
 from engine.mapreduce.outputs.pair_files import decode_pairs
 from engine.mapreduce.outputs.parquet_values import numbered
 from engine.storage.sorted_runs import SegmentRange
+
+_is_arrow_dtype = re.compile(r"[<|]([biuf][1248]|[mM]8\[[mun]?s]|M8\[D])").fullmatch
 
 
 class _Encoded:
@@ -49,11 +53,7 @@ class TableExecutor(OrderedBatchExecutor):
 
         return MapLoop(row_or_table, object)
 
-    def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
-        is_valid = isinstance(yielded, Iterator | list)
-        return super()._pairs_of(map(self._encode, yielded) if is_valid else yielded)
-
-    def _encode(self, item: Any) -> Any:
+    def _prepare(self, item: Any) -> Any:
         form = self.output_format
         has_types = form.name == "parquet" and isinstance(self.job.output_columns, Mapping)
         if (has_types and self.job.output_columns) or (table := _table_of(self.job, item)) is None:
@@ -106,14 +106,17 @@ def _table_of(job: Job, item: Any) -> Any:
     if not isinstance(item, tuple) or len(item) != 2:
         return None
     keys, values = item
+    table = _typed(values)
+    if isinstance(getattr(table, "type", None), pa.StructType):  # its fields are the columns
+        if table.null_count:
+            return None
+        table = pa.Table.from_arrays(table.flatten(), schema=pa.schema(table.type))
     if isinstance(values, Mapping):
         table = _table_of_columns(values)
-    elif hasattr(table := _typed(values), "schema"):
+    elif hasattr(table, "schema"):
         names = numbered(table.schema.names)
         fields = (field.with_name(name) for field, name in zip(table.schema, names, strict=True))
         table = pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
-    elif table is not None and pa.types.is_struct(table.type):  # its fields are the columns
-        return None
     else:
         columns = {"key": keys, "value": values if table is None else table}
         return None if job.output_columns else _table_of_columns(columns)
@@ -130,8 +133,13 @@ def _table_of(job: Job, item: Any) -> Any:
 
 def _typed(data: Any) -> Any:
     """Return a column or table in Arrow; None for anything else, and for objects of NumPy."""
-    is_numpy = type(data).__module__.startswith("numpy")
-    return None if is_numpy and data.dtype.kind not in "biufmM" else to_arrow(data)
+    if not is_instance(data, "numpy", "ndarray"):
+        return to_arrow(data)
+    if not _is_arrow_dtype(data.dtype.str):
+        return None
+    if data.ndim == 2 and data.shape[1]:  # such as embeddings
+        return pa.FixedSizeListArray.from_arrays(pa.array(data.reshape(-1)), data.shape[1])
+    return to_arrow(data)
 
 
 def _table_of_columns(given: Mapping[Any, Any]) -> Any:

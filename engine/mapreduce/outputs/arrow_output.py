@@ -45,6 +45,11 @@ def encode_table(table: Any, form: OutputFormat) -> memoryview:
 
 def _storable(table: Any) -> Any:
     """Return a table as Parquet gives it back. Of a type that Parquet lacks, the values count."""
+    for index, field in enumerate(table.schema):
+        if pa.types.is_run_end_encoded(field.type):
+            from pyarrow.compute import run_end_decode
+
+            table = table.set_column(index, field.name, run_end_decode(table.column(index)))
     schema, lacking = _stored_schema(table.schema.serialize().to_pybytes())
     for index in lacking:
         name, chunks = schema.names[index], table.column(index).chunks

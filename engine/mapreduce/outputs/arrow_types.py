@@ -58,6 +58,14 @@ def is_text(kind: Any) -> bool:
     return bool(types.is_string(kind) or types.is_large_string(kind))
 
 
+def follows_from_values(kind: Any) -> bool:
+    """Return whether pyarrow infers a type, or one like it, from its values in Python."""
+    if types.is_struct(kind) or _is_list(kind):
+        return all(follows_from_values(kind.field(at).type) for at in range(kind.num_fields))
+    plain = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.binary(), pa.date32())
+    return kind in plain or is_text(kind) or getattr(kind, "unit", "") == "us"
+
+
 # --- the common schema ---------------------------------------------------------------------------
 
 

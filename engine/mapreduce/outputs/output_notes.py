@@ -45,6 +45,8 @@ KEY_TYPES = f"{NOTE_PREFIX}key types "
 """The types that an item of the keys had in one batch. `LINE.ITEM:TYPE,TYPE` follows."""
 TWO_TUPLES = f"{NOTE_PREFIX}two tuples"
 """`map_batch` has yielded two tuples of constants that are equally long."""
+LOST_TYPE = f"{NOTE_PREFIX}lost type "
+"""A column has another type in the batches of the next step. Its name, job and type follow."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
@@ -107,6 +109,11 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
         yield (
             f"the column {name!r:.80} has times of day, a type that Spark refuses by default; "
             "declare it in output_columns as str for Spark, or as time to keep it."
+        )
+    if column := min(_details(notes, LOST_TYPE), default=""):
+        yield (
+            f"the column {column} reaches the next step without that type; give that step "
+            'batch_columns = {"value": pyarrow.struct(…)}, or do both in one map_batch.'
         )
     if column := min(_details(notes, NANOSECONDS), default=""):
         yield (

@@ -18,6 +18,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from shutil import copyfileobj
 from struct import Struct
 from typing import Any, BinaryIO
@@ -60,6 +61,7 @@ ROW_GROUP_BYTES = 16 << 20
 READ_BATCH_ROWS = 1024
 _TRAILER, _ROWS_MARK = Struct("<Q4s"), b"ROWS"
 _OF_TABLES = {b"engine.types": b"arrow"}
+_SAMPLE_ROWS = 8192
 _CHUNK_BYTES = 512
 """Memory of a column of a table, without its values."""
 
@@ -124,7 +126,41 @@ def table_of(rows: list[Row]) -> Any:
 
 def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compression: str) -> None:
     """Write Arrow tables of one schema."""
-    _write_groups(tables, target, schema.with_metadata(_OF_TABLES), compression, _CHUNK_BYTES)
+    groups = chain.from_iterable(map(_with_one_dictionary, _row_groups(tables, _CHUNK_BYTES)))
+    first = next(groups, None)
+    with _writer(target, schema.with_metadata(_OF_TABLES), compression, _encodings(first)) as file:
+        for group in chain([first], groups) if first else ():
+            file.write_table(group)
+
+
+def _with_one_dictionary(group: Any) -> list[Any]:
+    """Return a row group, or its parts if their categories together exceed the index's type."""
+    import pyarrow
+
+    try:
+        return [group.unify_dictionaries()]
+    except (pyarrow.ArrowInvalid, pyarrow.ArrowNotImplementedError):
+        return [pyarrow.Table.from_batches([batch]) for batch in group.to_batches()]
+
+
+def _encodings(group: Any) -> dict[str, Any]:
+    """Return the writer's options for a file that begins with this row group, or with None.
+
+    By default it builds a dictionary even of values that never repeat, which costs time and space.
+    """
+    from pyarrow import types
+
+    def has_repeats(column: Any) -> bool:
+        try:
+            return len(column[:_SAMPLE_ROWS].unique()) < 0.9 * _SAMPLE_ROWS
+        except NotImplementedError:
+            return True
+
+    if not group or len(group) < _SAMPLE_ROWS:
+        return {}
+    if any(types.is_nested(kind) or types.is_dictionary(kind) for kind in group.schema.types):
+        return {}
+    return {"use_dictionary": [name for name in group.schema.names if has_repeats(group[name])]}
 
 
 def has_schema(columns: Columns) -> bool:
@@ -286,23 +322,26 @@ def _to_table(rows: list[Row], columns: Columns) -> Any:
 def _write(
     batches: Iterable[list[Row]], target: BinaryIO, columns: Columns, compression: str
 ) -> None:
-    tables = (_to_table(batch, columns) for batch in batches)
-    _write_groups(tables, target, _schema_of(columns), compression)
+    with _writer(target, _schema_of(columns), compression, {}) as file:
+        for group in _row_groups((_to_table(batch, columns) for batch in batches), 0):
+            file.write_table(group)
 
 
-def _write_groups(
-    tables: Iterable[Any], target: BinaryIO, schema: Any, compression: str, chunk_bytes: int = 0
-) -> None:
-    import pyarrow
+def _writer(target: BinaryIO, schema: Any, compression: str, options: dict[str, Any]) -> Any:
     from pyarrow import parquet
 
-    with parquet.ParquetWriter(target, schema, compression=compression or "snappy") as writer:
-        group, size = [], 0
-        for table in tables:
-            group.append(table)
-            size += table.nbytes + chunk_bytes * table.num_columns
-            if size >= ROW_GROUP_BYTES:
-                writer.write_table(pyarrow.concat_tables(group))
-                group, size = [], 0
-        if group:
-            writer.write_table(pyarrow.concat_tables(group))
+    return parquet.ParquetWriter(target, schema, compression=compression or "snappy", **options)
+
+
+def _row_groups(tables: Iterable[Any], chunk_bytes: int) -> Iterator[Any]:
+    import pyarrow
+
+    group, size = [], 0
+    for table in tables:
+        group.append(table)
+        size += table.nbytes + chunk_bytes * table.num_columns
+        if size >= ROW_GROUP_BYTES:
+            yield pyarrow.concat_tables(group)
+            group, size = [], 0
+    if group:
+        yield pyarrow.concat_tables(group)

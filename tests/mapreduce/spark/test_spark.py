@@ -284,6 +284,7 @@ def test_second_round_for_the_columns_with_a_hidden_manifest(cluster, project):
     [
         ("Large", "csv"),
         ("BatchTotals", "text"),
+        ("Tables", "parquet"),
         ("Largest", "jsonl"),
         ("Report", "text"),
         *ci_or_full([], [("Large", "parquet"), ("Means", "text"), ("Customers", "text")]),

@@ -13,7 +13,7 @@ import os
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import accumulate
 from typing import Any, BinaryIO
 
@@ -118,7 +118,8 @@ class ParquetReader(FieldReader):
         document = cursor.document._replace(layout=cursor.layout)
         batches: Iterable[Any] = self._filled(cursor.read(row, last, is_one_block))
         if is_one_block and (batches := list(batches)):  # their sizes depend on earlier ranges
-            batches = pyarrow.Table.from_batches(batches).combine_chunks().to_batches()
+            with suppress(pyarrow.ArrowInvalid):  # more categories than their index can have
+                batches = pyarrow.Table.from_batches(batches).combine_chunks().to_batches()
         for batch in batches:
             share = (row + batch.num_rows) * size // rows - row * size // rows
             yield Block(document, batch if is_one_block else ipc_bytes(batch), row, share, 0)

@@ -3,6 +3,7 @@
 import os
 import signal
 import time
+from contextlib import suppress
 
 from engine.mapreduce import (
     CountDistinct,
@@ -58,6 +59,21 @@ class BatchTotals(Job):
         table = pyarrow.table(batch).group_by("city", use_threads=False)
         sums = table.aggregate([("amount", "sum")])
         yield sums["city"], sums["amount_sum"]
+
+
+class Tables(Job):
+    """Has a column only in its late batches. If the file `victim` exists, one kills its worker."""
+
+    records = "auto"
+
+    def map_batch(self, document, batch):
+        ids = batch["id"].cast("int32")
+        if 7000 in ids.to_pylist() and os.path.exists("victim"):
+            with suppress(FileNotFoundError):  # a backup attempt was faster
+                os.remove("victim")
+            os.kill(os.getpid(), signal.SIGKILL)
+        late = {"amount": batch["amount"].cast("float32")} if ids[0].as_py() > 8000 else {}
+        yield None, {"id": ids, "city": batch["city"].dictionary_encode()} | late
 
 
 class Gated(Totals):
