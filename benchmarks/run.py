@@ -19,6 +19,7 @@ MODULES = {
     "python_jobs": "jobs.python_jobs",
     "everyday": "jobs.everyday",
     "tables": "jobs.tables",
+    "tpch": "jobs.tpch",
     "sort": "jobs.sort",
     "faults": "jobs.faults",
     "hyperfine": "jobs.against_hyperfine",

@@ -23,6 +23,7 @@ EVERYDAY_BOUNDS = {
     "cities": {", by record": 5.0, ", in batches": 1.5},
     "filter": {"": 1.2},
     "spark": {"": 0.333},
+    "TPC-H Q1": {"": 2.5},
 }
 """Time relative to the peer, by job and end of the name of engine's row."""
 

@@ -106,6 +106,14 @@ def test_tables_checks_every_output(tmp_path):
     assert [row["answer"] for table in tables for row in table["rows"]] == ["equal"] * 6
 
 
+def test_tpch_checks_both_outputs(tmp_path):
+    import_or_skip("duckdb", "test-extras")
+    ran = benchmark("tpch", tmp_path, "--size", "500K", "--rounds", "0")
+    assert ran.code == 0, ran.err
+    (table,) = json.loads((tmp_path / "tpch.json").read_text())["tables"]
+    assert [row["answer"] for row in table["rows"]] == ["equal", "equal"]
+
+
 def test_extraction_finds_the_counts_of_the_plain_text(tmp_path):
     import_or_skip("resiliparse", "text")
     ran = benchmark("extraction", tmp_path, "--rounds", "0", "--scale", "0.01")

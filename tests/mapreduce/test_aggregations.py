@@ -13,7 +13,19 @@ from support import ci_or_full, engine
 
 from engine.errors import JobFailed, UsageError
 from engine.kernels.shuffle import GroupReader, GroupTable, sort_key
-from engine.mapreduce import Count, CountDistinct, Distinct, Job, Max, Mean, Min, Sum, Top, run
+from engine.mapreduce import (
+    Aggregate,
+    Count,
+    CountDistinct,
+    Distinct,
+    Job,
+    Max,
+    Mean,
+    Min,
+    Sum,
+    Top,
+    run,
+)
 
 pytestmark = pytest.mark.forked_programs
 
@@ -85,6 +97,24 @@ def test_results_are_exact_wherever_values_are_merged(pairs, cuts):
             assert repr(next(aggregation(key, values))[1]) == wanted
 
 
+@given(PAIRS, CUTS)
+@settings(max_examples=ci_or_full(30, 2000))
+def test_columns_have_the_results_of_their_own_aggregations(pairs, cuts):
+    columns = [Count(), *(aggregation for aggregation, _ in REFERENCES)]
+    alone = [through_tables(aggregation, pairs, {}) for aggregation in columns]
+    found = through_tables(Aggregate(*columns), [(key, [one] * 8) for key, one in pairs], cuts)
+    assert repr(found) == repr({key: tuple(one[key] for one in alone) for key in alone[0]})
+    for aggregation, wanted in zip(columns[1:3], alone[1:3], strict=True):
+        found = through_tables(aggregation, [(key, (one, {"n": one})) for key, one in pairs], cuts)
+        assert repr(found) == repr({key: (one, {"n": one}) for key, one in wanted.items()})
+
+
+def test_dicts_are_added_by_their_names():
+    pairs = [("k", {"b": 1}), ("k", {}), ("k", {"a": 2, "b": 3})]
+    for cuts in ({}, {1: "write"}, {2: "combine"}):
+        assert repr(through_tables(Sum(), pairs, cuts)) == repr({"k": {"b": 4, "a": 2}})
+
+
 @pytest.mark.parametrize("aggregation", [Sum(), Count(), Mean(), Max(), Top(3), Distinct()])
 def test_numbers_need_neither_python_nor_memory(aggregation):
     table = GroupTable(1, 1 << 20, "any", aggregation)
@@ -120,6 +150,8 @@ def test_other_types_than_plain_numbers():
     [
         (Sum(), "12.5", r"line 2: '1'.*Sum takes numbers, but a value is '12.5' of type str"),
         (Mean(), (1, "2"), "line 2: .*Mean takes numbers"),
+        (Sum(), (1, 2), "for key 'key': its values are both tuples of 2 and single numbers"),
+        (Aggregate(Sum()), (1,), "line 1: .*Aggregate has 1 columns, but a value is of type float"),
         (Top(2), {"a": 1}, "line 2: .*give it a function"),
         (Distinct(), {"a": 1}, "line 2: .*yield a tuple"),
         (

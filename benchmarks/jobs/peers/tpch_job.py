@@ -27,5 +27,5 @@ class PricingSummary(Job):
         yield keys, (quantity, price, net, charge, quantity, price, discount, 1)
 
     def line(self, key, values):
-        means = (f"{mean:.6f}" for mean in values[4:7])
+        means = (f"{float(mean):.6f}" for mean in values[4:7])
         return " ".join(map(str, (*key, *values[:4], *means, values[7])))
