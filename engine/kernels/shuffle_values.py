@@ -146,7 +146,7 @@ def _find_dataclass(name: str) -> type:
     qualified = name.partition("(")[0]
     found = [
         cls
-        for cls in _all_classes()
+        for cls in all_classes()
         if cls.__qualname__ == qualified
         and hasattr(cls, "__dataclass_fields__")
         and dataclass_layout(cls)[0] == name
@@ -160,7 +160,8 @@ def _find_dataclass(name: str) -> type:
     return (named or found)[-1]
 
 
-def _all_classes() -> Iterator[type]:
+def all_classes() -> Iterator[type]:
+    """Yield the classes of this process."""
     seen, pending = set[int](), [object]
     for cls in pending:
         for subclass in type.__subclasses__(cls):

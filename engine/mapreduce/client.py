@@ -14,6 +14,7 @@ that Spark's executors write to object storage themselves (`spark.object_storage
 from __future__ import annotations
 
 import os
+import sys
 from time import monotonic
 
 from engine.errors import EngineError, JobFailed, UsageError
@@ -68,6 +69,10 @@ def run(request: Request) -> Summary:
         out = public_name(request.out) if is_url(request.out) else os.path.abspath(request.out)
         where = error.filename or out
         raise JobFailed(f"{where}: {error.strerror or error}.") from error
+    finally:
+        processes = sys.modules.get("engine.runtime.workers.fresh_process")
+        if processes and not request.fork:  # a command has no further job
+            processes.stop_zygote()
 
 
 def _run_on_spark(request: Request) -> Summary:
@@ -143,7 +148,7 @@ def _run_job(request: Request) -> Summary:
                 return summary
         from engine.mapreduce.runners import choose_runner
 
-        runner, request = choose_runner(request, small=bool(small))
+        runner = choose_runner(request, small=bool(small))
 
         def run_once(request: Request, is_first: bool) -> Summary:
             if not is_first:

@@ -1,6 +1,6 @@
 """`run`: runs a job inside a program, a notebook or a test, and returns its result as objects.
 
-The workers are forked from the caller, so they have the job's class and everything it refers to.
+Workers get the job's class and everything it refers to through `loading.program_state`.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import takewhile
 
 import msgpack  # type: ignore[import-untyped]
@@ -45,7 +46,7 @@ from engine.mapreduce.manifest import describe_output, letters_table
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
 from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
-from engine.mapreduce.request import Request, default_memory
+from engine.mapreduce.request import NotForWorkers, Request, default_memory
 from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
@@ -154,14 +155,15 @@ class PlanReader:
         """Return the function that cuts large files."""
         return documents.cut
 
-    def sample_ranges(
-        self, draft: Plan, documents: DocumentReader, places: Any
-    ) -> tuple[bytes, ...]:
+    def sample_ranges(self, draft: Plan, output: OutputDirectory, places: Any) -> tuple[bytes, ...]:
         """Return the ranges of a job with `total_order` for the result of `choose_places`."""
-        from engine.mapreduce.execution.total_order import sample_ranges
+        from engine.mapreduce.execution.total_order import sample_inline, sample_ranges
 
-        request = draft.request
-        return sample_ranges(draft.job, documents, places, request.reducers, request.record_timeout)
+        request, config = draft.request, make_job_config(draft, output)
+        if request.on != "inline":
+            with suppress(NotForWorkers):  # the workers will report that
+                return sample_ranges(config, places, request.record_timeout)
+        return sample_inline(config, places, draft.job)
 
 
 def make_plan(
@@ -248,6 +250,10 @@ def make_plan(
         return make_plan(
             request, output, False, workers, seeded=seeded, state=state, kept=kept, reader=reader
         )
+    if state is not None:
+        from engine.mapreduce.loading.program_state import write_state
+
+        write_state(output.state_path, state)
     if records:
         planned = records[0]
     else:
@@ -257,7 +263,7 @@ def make_plan(
             from engine.mapreduce.execution.total_order import choose_places
 
             places = list(choose_places(job, inputs, names.name_of)) if request.reducers > 1 else []
-            ranges = reader.sample_ranges(draft, documents, places) if places else ()
+            ranges = reader.sample_ranges(draft, output, places) if places else ()
             extra["ranges"] = "".join(f",{key.hex()}" for key in ranges)
         number = int.from_bytes(os.urandom(8), "little")
         scratch = _scratch_path(request, output, number)

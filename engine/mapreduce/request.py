@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from engine.errors import JobFailed
+from engine.errors import JobFailed, UsageError
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any, Mapping
 
@@ -22,6 +22,17 @@ WARNINGS_MAX = 10
 
 class ClusterFailed(JobFailed):
     """Spark has failed, and not the job. A pipeline keeps its finished steps for `--resume`."""
+
+
+class NotForWorkers(UsageError):
+    """Workers cannot get a job that the program itself could run. `cause` follows "The job"."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(cause)
+        self.cause = cause
+
+    def __str__(self) -> str:
+        return f"The job {self.cause}, or run the job with --on inline."
 
 
 class Request(Record):
@@ -65,7 +76,7 @@ class Request(Record):
     spark_settings: tuple[tuple[str, str], ...] = ()
     """Configuration of the Spark session."""
     fork: bool = False
-    """Fork the workers from this process, so that they need not import the job."""
+    """The caller is a program, whose zygote forks the workers and stays for its further jobs."""
     step: tuple[int, int] = (1, 1)
     """Number of this step of a pipeline, and the number of its steps."""
     monitor: Any = None

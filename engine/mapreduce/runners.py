@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from time import monotonic
 
 from engine.errors import JobFailed, UsageError
@@ -13,12 +12,12 @@ from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs import chunk_files
 from engine.mapreduce.inputs.document_counts import document_counts, skip_warnings
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
-from engine.mapreduce.job import has_method, hooks_of, is_join, is_map_only
-from engine.mapreduce.loading.job_loader import JOB_PREFIX, find_job_class, is_native
+from engine.mapreduce.job import hooks_of, is_join, is_map_only
+from engine.mapreduce.loading.job_loader import find_job_class, is_native
 from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
-from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, Request, Summary
+from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, NotForWorkers, Request, Summary
 from engine.runtime.limits import own_peak_memory, usable_cores
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING
@@ -28,7 +27,6 @@ from engine.terminal import print_notice
 
 if TYPE_CHECKING:
     from engine.mapreduce.environments.job_environment import JobEnvironment
-    from engine.mapreduce.job import Job
     from engine.mapreduce.loading.program_state import ProgramState
     from engine.mapreduce.scheduling.scheduler import JobResult
     from engine.mapreduce.spark.cluster_job import Destination
@@ -44,96 +42,44 @@ NO_LEASE = 1 << 62
 SPARK_PLANNED_WORKERS = 64
 """Workers for which the splits of a job on Spark are cut, while its session is still starting. The
 splits are then grouped into tasks for the cores that the cluster really has."""
-_POLARS_NOTICE = (
-    "the job runs on one core, since Polars has been used here and would hang in forked workers; "
-    "save the job in a .py file to use all cores."
+ZYGOTE_MODULES = (
+    "engine.mapreduce.execution.forked_worker",
+    "engine.mapreduce.loading.program_state",
 )
 
 
 # --- the job's class -----------------------------------------------------------------------------
 
 
-def import_obstacle(cls: type[Job]) -> str:
-    """Return the reason why workers cannot import a program's class, as a clause, or ""."""
-    if "<locals>" in cls.__qualname__:
-        return f"{cls.__name__} is defined inside a function; move it to the top level of its file"
-    file = getattr(sys.modules[cls.__module__], "__file__", None)
-    if not file or not os.path.isfile(file):
-        return (
-            f"{cls.__name__} is defined in a notebook, in `python -c` or on standard input; "
-            "save it in a .py file"
-        )
-    return ""
-
-
-def _capture_state(request: Request, *, has_source: bool = False) -> ProgramState | None:
+def _capture_state(request: Request) -> ProgramState | None:
     """Return the state that workers need to use a program's class as the program does."""
-    cls = request.job
+    cls = request.job or (request.loaded if request.fork else None)
     if cls is None or request.app in BUILT_IN:
         return None
-    if not has_source and (reason := import_obstacle(cls)):
-        raise UsageError(f"Workers import the job again, but {reason}, or run it with --on inline.")
-    from engine.mapreduce.loading.program_state import (
-        ProgramState,
-        capture_settings,
-        capture_values,
-    )
+    from engine.mapreduce.loading.capture import capture_state
 
-    spec = getattr(sys.modules[cls.__module__], "__spec__", None)
-    module = "" if spec is None or cls.__module__.startswith(JOB_PREFIX) else spec.name
-    return ProgramState(module, capture_values(cls), capture_settings())
+    return capture_state(cls, is_command=not request.fork, on_spark=request.is_on_spark)
 
 
 # --- choice of the runner ------------------------------------------------------------------------
 
 
-def choose_runner(request: Request, *, small: bool) -> tuple[Runner, Request]:
-    """Return the function that runs the job, and the request with the job's class if loaded.
+def choose_runner(request: Request, *, small: bool) -> Runner:
+    """Return the function that runs the job.
 
     `small`: the request does not say where the job runs, and its inputs are small.
     """
     if request.is_on_spark:
-        return run_spark, request
+        return run_spark
     if request.spark_settings:
         raise UsageError("--conf configures a Spark session; add --on spark://HOST:PORT.")
     if request.on == "inline":
-        return run_inline, request
-    if request.fork and request.on in ("", "local"):
-        from engine.runtime.interpreter import has_pidfd
-
-        if request.job and has_method(request.job, "map_batch") and _polars_has_threads():
-            if not import_obstacle(request.job):
-                return run_local, request
-            print_notice(_POLARS_NOTICE)
-            return run_inline, request
-        return (run_forked if sys.platform == "linux" and has_pidfd() else run_inline), request
+        return run_inline
     if not small:
-        return run_local, request
+        return run_forked if request.fork else run_local
     cls = request.job or request.loaded or find_job_class(request.app)
-    request = request._replace(job=cls)
-    if is_native(cls):  # only the cost of a kernel is known from the size of its input
-        return run_inline, request
-    from engine.mapreduce.environments.forked_environment import can_fork
-
-    if can_fork():
-        return run_forked, request
-    if import_obstacle(cls):
-        return run_inline, request
-    return run_local, request._replace(workers=1)
-
-
-def _polars_has_threads() -> bool:
-    """Return whether Polars has started its pool, for which a forked process would wait forever."""
-    if "polars" not in sys.modules:
-        return False
-    from contextlib import suppress
-    from glob import glob
-
-    for path in glob("/proc/self/task/*/comm"):
-        with suppress(OSError), open(path) as file:
-            if file.read().removeprefix("polars-").strip().isdigit():
-                return True
-    return False
+    # Only the cost of a kernel is known from the size of its input.
+    return run_inline if is_native(cls) else run_forked
 
 
 # --- runners -------------------------------------------------------------------------------------
@@ -141,34 +87,56 @@ def _polars_has_threads() -> bool:
 
 def run_inline(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
     """Run the job in this process. An exception of the job's code is the cause of `JobFailed`."""
-    return _run_plan_inline(make_plan(request, output, resume, workers=1), output, start)
+    plan = make_plan(request, output, resume, workers=1)
+    with _open_journal(plan, output) as journal:
+        return _run_plan_inline(plan, journal, output, start)
 
 
-def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summary:
+def _run_plan_inline(
+    plan: Plan, journal: Journal, output: OutputDirectory, start: float
+) -> Summary:
     from engine.mapreduce.environments.inline_environment import InlineEnvironment
 
-    with _open_journal(plan, output) as journal:
-        environment = InlineEnvironment(plan, journal, output)
-        result = _run_scheduler(environment, workers=1, lease=NO_LEASE)
+    environment = InlineEnvironment(plan, journal, output)
+    result = _run_scheduler(environment, workers=1, lease=NO_LEASE)
     return _summary(environment, result, start, workers=1)
 
 
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job in child processes that are forked from this one; without `fork`, in one."""
-    from engine.mapreduce.environments.forked_environment import ForkedEnvironment, can_fork
-    from engine.mapreduce.execution import python_executor  # noqa: F401  # before the fork
+    """Run the job in processes that a zygote forks; without `fork`, in one.
+
+    A job that these cannot get runs in this process, unless the request needs workers.
+    """
+    from engine.runtime.workers.fresh_process import start_zygote
+
+    if request.app not in BUILT_IN:
+        has_state = request.fork or request.job is not None
+        start_zygote(ZYGOTE_MODULES if has_state else ZYGOTE_MODULES[:-1])
+    from engine.mapreduce.environments.forked_environment import ForkedEnvironment
 
     workers = (request.workers or usable_cores()) if request.fork else 1
-    plan = make_plan(request, output, resume, workers)
-    if not request.fork and not can_fork():  # a child would lack the threads of the job's __init__
-        return _run_plan_inline(plan, output, start)
+    try:
+        state = _capture_state(request)
+    except NotForWorkers as error:
+        _allow_inline(request, error)
+        return run_inline(request._replace(on="inline"), output, resume, start)
+    plan = make_plan(request, output, resume, workers, seeded=True, state=state)
     with _open_journal(plan, output) as journal:
-        environment = ForkedEnvironment(plan, journal, output)
         try:
-            result = _run_scheduler(environment, workers, int(LEASE_SECONDS * SECOND))
-        finally:
-            environment.close()
-    return _summary(environment, result, start, workers)
+            with closing(ForkedEnvironment(plan, journal, output)) as environment:
+                result = _run_scheduler(environment, workers, int(LEASE_SECONDS * SECOND))
+        except NotForWorkers as error:
+            _allow_inline(request, error)
+        else:
+            return _summary(environment, result, start, workers)
+        return _run_plan_inline(plan, journal, output, start)
+
+
+def _allow_inline(request: Request, error: NotForWorkers) -> None:
+    """Say that a job runs in this process, or raise the reason if only workers would do."""
+    if request.record_timeout is not None:
+        raise error
+    print_notice(f"the job runs on one core, in this process, since it {error.cause}.")
 
 
 def run_local(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
@@ -235,9 +203,6 @@ def run_spark(
 
     With a `destination`, the output directory only serves the planner.
     """
-    from engine.mapreduce.loading.definitions import standalone_source
-    from engine.mapreduce.loading.job_sources import uses_hash
-    from engine.mapreduce.loading.program_state import encode_state
     from engine.mapreduce.spark.archive import JobArchive
     from engine.mapreduce.spark.cluster_job import SparkJob, in_shared_folder
     from engine.mapreduce.spark.session import open_session
@@ -245,16 +210,13 @@ def run_spark(
     if request.listen is not None:
         raise UsageError("On Spark the executors are the workers, so others cannot join.")
     cls = request.job or request.loaded or find_job_class(request.app)
-    source = standalone_source(cls) if request.job else ""
-    state = _capture_state(request, has_source=bool(source))
+    state = _capture_state(request)
     # The default of a local job depends on the memory of this computer.
     request = request._replace(loaded=cls, memory=request.memory or MEMORY_BYTES)
-    archive = JobArchive(cls, b"" if state is None else encode_state(state), source)
+    archive = JobArchive(cls, state)
     with open_session(request) as session:
         destination = destination or in_shared_folder(output)
         job = SparkJob(session, request, output, archive.write(session.folder), destination)
-        is_own = request.app not in BUILT_IN
-        job.calls_hash = is_own and ("hash(" in source or uses_hash(sys.modules[cls.__module__]))
         workers = SPARK_PLANNED_WORKERS
         plan = make_plan(request, output, resume, workers, seeded=True, state=state, reader=job)
         with _open_journal(plan, output):
@@ -299,10 +261,6 @@ def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
         os.makedirs(scratch, mode=0o700, exist_ok=True)
         chunk_files.remove_all(scratch)
         os.makedirs(output.parts_path, mode=0o700, exist_ok=True)
-        if plan.program_state is not None:
-            from engine.mapreduce.loading.program_state import write_state
-
-            write_state(output.state_path, plan.program_state)
         yield journal
     finally:
         journal.close()
@@ -366,6 +324,11 @@ def _summary_of(
         from engine.mapreduce.loading.name_checks import name_warnings
 
         warnings += name_warnings(plan.job)
+    for name in plan.program_state.generators if plan.program_state and workers > 1 else ():
+        warnings += (
+            f"each worker has a copy of {name}, and so draws the same random numbers; create it "
+            "in the job's setup, or seed one with each record.",
+        )
     job_counters = result.job_counters
     if is_join(type(plan.job)):
         from engine.mapreduce.join import JoinJob, join_report

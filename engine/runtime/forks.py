@@ -6,9 +6,6 @@ import os
 
 _generation = 0
 
-fork_safe_threads: set[int] = set()
-"""Identifiers of running threads that hold nothing that a forked child would need."""
-
 
 def process_identity() -> int:
     """Return a number that differs between this process and each of its ancestors.
@@ -22,7 +19,6 @@ def process_identity() -> int:
 def _count_fork() -> None:
     global _generation
     _generation += 1 << 32
-    fork_safe_threads.clear()
 
 
 os.register_at_fork(after_in_child=_count_fork)

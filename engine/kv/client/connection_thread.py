@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from engine.errors import ConnectionFailed, UsageError
 from engine.kv.client.connection import CLOSED, FORKED, StoreConnection, Task, signals_blocked
 from engine.runtime.environment import WAIT_MS_MAX
-from engine.runtime.forks import fork_safe_threads, process_identity
+from engine.runtime.forks import process_identity
 from engine.runtime.termination import is_main_thread
 from engine.sansio import Nanos, earliest
 
@@ -136,7 +136,6 @@ class ConnectionThread:
 
     def _run(self) -> None:
         connection = self.connection
-        fork_safe_threads.add(threading.get_ident())
         try:
             while not connection.failure:
                 self._iterate()
@@ -145,7 +144,6 @@ class ConnectionThread:
         finally:
             while self._calls:
                 self._calls, _ = self._resume(self._calls)
-            fork_safe_threads.discard(threading.get_ident())
             self._wakeup = None
             self._refuse_queued_calls()
             connection.close()

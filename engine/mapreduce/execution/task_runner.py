@@ -106,12 +106,8 @@ def tune_gc() -> None:
     gc.enable()
 
 
-def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None = None) -> Executor:
-    """Return the executor of `job`, or of the job named in `config`, which is then loaded."""
-    if job is None:
-        from engine.mapreduce.loading.job_loader import load_job
-
-        job = load_job(config.app, config.options, config.state_path, config.earlier)
+def configure_job(job: Job, config: messages.JobConfig) -> None:
+    """Give a job what the planner has read or decided for it."""
     if config.stop_words:
         from engine.mapreduce.apps.wordcount import set_stop_words
 
@@ -120,6 +116,15 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
         from engine.mapreduce.join import set_sides
 
         set_sides(job, config.join_sides)
+
+
+def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None = None) -> Executor:
+    """Return the executor of `job`, or of the job named in `config`, which is then loaded."""
+    if job is None:
+        from engine.mapreduce.loading.job_loader import load_job
+
+        job = load_job(config.app, config.options, config.state_path, config.earlier)
+    configure_job(job, config)
     if job.native:
         return _native_executor_class(config.app, job)(config, job, page)
     from engine.mapreduce.apps.stream import Stream

@@ -1,7 +1,7 @@
 """Total order: samples the keys of `map` and chooses the range of keys of each partition.
 
 The sample is taken at fixed places of the inputs, so the ranges, and with them the output files, do
-not depend on the workers. It runs in a child process, since a record may crash or hang.
+not depend on the workers. It runs in a process of its own, since a record may crash or hang.
 """
 
 from __future__ import annotations
@@ -10,15 +10,20 @@ import os
 import select
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import islice, pairwise
+from contextlib import redirect_stderr, redirect_stdout, suppress
+from itertools import groupby, islice, pairwise
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import EngineError, JobFailed
 from engine.kernels.shuffle import encode_key
-from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.execution.forked_worker import create_again
+from engine.mapreduce.execution.hook_runner import HookRunner
+from engine.mapreduce.execution.task_runner import configure_job
+from engine.mapreduce.inputs.blocks import Block, reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import InputList
@@ -26,8 +31,15 @@ from engine.mapreduce.inputs.records.record_formats import WHOLE_TEXTS
 from engine.mapreduce.inputs.splits import SPLITS_PER_WORKER, split_size
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
+from engine.mapreduce.loading.job_loader import create_job
+from engine.mapreduce.messages import JobConfig
+from engine.mapreduce.request import NotForWorkers
+from engine.mapreduce.scheduling.failure_tracker import was_killed
 from engine.record import Record
+from engine.runtime.interpreter import import_name
+from engine.runtime.workers.fresh_process import FreshProcess
 from engine.storage.files import write_all
+from engine.wire.codec import decode, encode
 
 PLACES = 100
 """Number of places in the inputs at which records are sampled."""
@@ -47,8 +59,6 @@ RETRIES = 20
 
 Sample = list[tuple[bytes, int]]
 """Encoded keys, each with the number of keys that it stands for."""
-_Sampling = Callable[[Callable[[], None]], Iterator[Sample]]
-"""(function that shows progress) -> sample of each place"""
 
 
 class Places(Record):
@@ -63,29 +73,35 @@ class Places(Record):
 
 
 def sample_ranges(
-    job: Job,
-    documents: DocumentReader,
-    places: list[Places],
-    partitions: int,
-    timeout: float | None,
+    config: JobConfig, places: list[Places], timeout: float | None
 ) -> tuple[bytes, ...]:
     """Return the first encoded key of each partition but the first; fewer if the sample is empty.
 
-    The record `timeout` is the limit for one place.
+    The record `timeout` is the limit for one place. Raises NotForWorkers.
     """
     total = sum(len(some.numbers) for some in places)
-    limit = -(-RECORDS_PER_PARTITION * partitions // max(total, 1))
-    sampler = _Sampler(job, documents, limit)
     sample: Sample = []
     kills = done = 0
     while done < total:
-        found, killed = _sample_in_child(partial(sampler.sample, places, done), timeout)
+        found, killed = _sample_in_child(config, places, done, timeout)
+        if found is None:
+            return ()  # the workers will report why the job does not start
         sample += [(key, weight) for keys in found for key, weight in keys]
         kills += killed
         if kills > RETRIES:
             raise JobFailed(f"The process that samples the keys was killed {kills} times.")
         done += len(found) + (not killed)  # without the place that crashed or hung
-    return _quantiles(sorted(sample), partitions)
+    return _quantiles(sorted(sample), config.partitions)
+
+
+def sample_inline(config: JobConfig, places: list[Places], job: Job) -> tuple[bytes, ...]:
+    """Return the result of `sample_ranges` from another object of a job, in this process."""
+    sample: Sample = []
+    with open(os.devnull, "w") as null, redirect_stdout(null), redirect_stderr(null):
+        sampler = _Sampler(create_job(type(job), config.app, config.options), config, places)
+        with suppress(AttemptFailed):
+            sample = [key for keys in sampler.sample(0) for key in keys]
+    return _quantiles(sorted(sample), config.partitions)
 
 
 def choose_places(job: Job, inputs: InputList, name_of: Callable[[str], str]) -> Iterator[Places]:
@@ -119,19 +135,31 @@ def _quantiles(sample: Sample, partitions: int) -> tuple[bytes, ...]:
 
 
 class _Sampler:
-    """Maps the first `limit` records at each place."""
+    """Maps the first records at each place. `beat` is called after `setup`, and while reading."""
 
-    def __init__(self, job: Job, documents: DocumentReader, limit: int) -> None:
-        self._job, self._documents, self._limit = job, documents, limit
+    def __init__(
+        self,
+        job: Job,
+        config: JobConfig,
+        places: list[Places],
+        beat: Callable[[], None] = lambda: None,
+    ) -> None:
+        configure_job(job, config)
+        self._job, self._places, self._beat, self._hooks = job, places, beat, HookRunner(job)
+        reading = reading_of(job, config.encoding)._replace(beat=beat)
+        self._documents = DocumentReader(reading, config.several_inputs)
+        total = sum(len(some.numbers) for some in places)
+        self._limit = -(-RECORDS_PER_PARTITION * config.partitions // max(total, 1))
 
-    def sample(self, places: list[Places], done: int, beat: Callable[[], None]) -> Iterator[Sample]:
-        """Yield the sample of each place after the first `done`. `beat` is called while reading."""
-        reading = self._documents.reading._replace(beat=beat)
-        self._documents = DocumentReader(reading, self._documents.several)
-        for some in places:
+    def sample(self, done: int) -> Iterator[Sample]:
+        """Yield the sample of each place after the first `done`. Raises AttemptFailed."""
+        self._hooks.set_up()
+        self._beat()
+        for some in self._places:
             skipped, done = min(done, len(some.numbers)), max(0, done - len(some.numbers))
             if skipped < len(some.numbers):
                 yield from map(self._sample_blocks, self._read_places(some)[skipped:])
+        self._hooks.tear_down()
 
     def _read_places(self, places: Places) -> list[Iterable[Block]]:
         """Return the blocks of each place; none where its task will report an error."""
@@ -159,8 +187,8 @@ class _Sampler:
         )
         try:
             pairs = (pair for block in blocks for pair in islice(self._records(block), share))
-            for block, record in islice(pairs, self._limit):
-                keys += self._keys_of(block, record)
+            for document, some in groupby(islice(pairs, self._limit), lambda one: one[0].document):
+                keys += self._keys_of_split(document, [record for _, record in some])
         except (EngineError, OSError):
             return []  # the task of this split reports it
         step = max(1, -(-len(keys) // KEYS_PER_PLACE))
@@ -177,10 +205,16 @@ class _Sampler:
         read = reader.field_values if reader.reading.field else reader.records
         return ((block, record) for record in read(block, lambda index, reason: None))
 
-    def _keys_of(self, block: Block, record: Any) -> list[bytes]:
-        function, document = bind_input(self._job, *block.document[:3])
+    def _keys_of_split(self, document: Any, records: list[Any]) -> list[bytes]:
+        function, name = bind_input(self._job, *document[:3])
+        with suppress(AttemptFailed):
+            self._hooks.start_split(document.path)
+        keys = [key for record in records for key in self._keys_of(function, name, record)]
+        return keys + self._keys_of(self._hooks.final_pairs)
+
+    def _keys_of(self, function: Callable[..., Any], *arguments: Any) -> list[bytes]:
         try:
-            pairs = function(document, record)
+            pairs = function(*arguments)
             return [encode_key(self._job.keys, key)[:KEY_BYTES_MAX] for key, _ in pairs]
         except (Exception, SystemExit):
             return []  # the task of this split reports or skips the record
@@ -198,37 +232,61 @@ def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
     return kept
 
 
-def _sample_in_child(places: _Sampling, timeout: float | None) -> tuple[list[Sample], bool]:
-    """Return the samples that a child process has sent, and whether it was killed from outside."""
-    from engine.mapreduce.scheduling.failure_tracker import was_killed
-    from engine.runtime.supervised_fork import SupervisedFork
+def _sample_in_child(
+    config: JobConfig, places: list[Places], done: int, timeout: float | None
+) -> tuple[list[Sample] | None, bool]:
+    """Return the samples that a process has sent, and whether it was killed from outside.
 
+    In place of samples there is None if the job has failed before its first record.
+    """
     reader, writer = os.pipe()
-
-    def send_samples() -> None:
-        for stream in (1, 2):
-            os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
-        for keys in places(lambda: write_all(writer, msgpack.packb(None))):
-            write_all(writer, msgpack.packb(keys))
-
-    # The output of `map` appears when its task runs.
-    child = SupervisedFork("engine: sampler", send_samples)
+    with open(os.devnull, "wb") as null:  # the output of `map` appears when its task runs
+        child = FreshProcess(
+            import_name(_send_samples),
+            (writer,),
+            (encode(config), places, done),
+            title="engine: sampler",
+            streams=(null.fileno(), null.fileno()),
+            may_copy=config.app in BUILT_IN,
+        )
     os.close(writer)
-    unpacker = msgpack.Unpacker()
+    unpacker = msgpack.Unpacker(unicode_errors="surrogatepass")
     found: list[Sample] = []
-    ended = False
+    left = sum(len(some.numbers) for some in places) - done
+    has_begun = ended = False
     try:
         poll = select.poll()
         poll.register(reader, select.POLLIN)
-        milliseconds = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
-        while not ended and poll.poll(milliseconds):
-            data = os.read(reader, 1 << 20)
-            unpacker.feed(data)
-            found += (keys for keys in unpacker if keys is not None)
-            ended = not data
+        poll.register(child.sentinel, select.POLLIN)  # a pool of the job may keep the pipe open
+        limit = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
+        while not ended and (
+            ready := poll.poll(limit if has_begun and len(found) < left else None)
+        ):
+            unpacker.feed(data := os.read(reader, 1 << 20) if reader in dict(ready) else b"")
+            for keys in unpacker:
+                if isinstance(keys, str):
+                    raise NotForWorkers(keys)
+                found += [] if keys is None else [keys]
+            has_begun, ended = has_begun or bool(data), not data
     finally:
         os.close(reader)
         if not ended:
             child.kill()
-        code = child.reap()
-    return found, ended and was_killed(code)
+        killed = was_killed(child.reap()) and ended
+    return found if has_begun or killed else None, killed
+
+
+def _send_samples(writer: int, message: tuple[int, bytes], fields: Any, done: int) -> None:
+    """Send the sample of each place, None for progress, or the cause of a `NotForWorkers`."""
+
+    def send(item: Sample | str | None = None) -> None:
+        write_all(writer, msgpack.packb(item, unicode_errors="surrogatepass"))
+
+    config = decode(*message)
+    assert isinstance(config, JobConfig)
+    places = [Places(InputFile(*entry), *rest) for entry, *rest in fields]
+    try:
+        for keys in _Sampler(create_again(config), config, places, send).sample(done):
+            send(keys)
+    except NotForWorkers as error:
+        send(error.cause)

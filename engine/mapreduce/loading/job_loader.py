@@ -1,8 +1,8 @@
 """Finds a job by its name: a built-in job, `module:Class`, or a Python file with a `Job` in it.
 
-Each process that runs a job imports it by name; code is never sent. A job file is imported under
-another name than `__main__`, so the code under its `if __name__ == "__main__"` does not run again.
-Values that the program has set before the job follow as data: `program_state`.
+A job file is imported under another name than `__main__`, so the code under its
+`if __name__ == "__main__"` does not run again. A program adds its values, and the code that cannot
+be imported: `program_state`.
 """
 
 from __future__ import annotations
@@ -44,19 +44,31 @@ def load_job(
     before it in a pipeline. Raises NotFoundError, UsageError or, if importing the job's module
     fails, JobFailed.
     """
-    if not state_path:
-        cls = find_job_class(app)
-    else:
-        from engine.mapreduce.loading.program_state import read_state
-
-        program = read_state(state_path)
-        cls = _import_named(program.module, app) if program.module else find_job_class(app)
-        program.apply(sys.modules[cls.__module__])
+    cls = _restore_class(app, state_path) if state_path else find_job_class(app)
     if earlier:
         from engine.mapreduce.earlier_steps import EarlierSteps
 
         cls._engine_earlier = EarlierSteps(cls, earlier)
     return create_job(cls, app, options)
+
+
+def _restore_class(app: str, state_path: str) -> type[Job]:
+    """Return the class of a job in the state that it has in its program."""
+    from engine.mapreduce.loading.program_state import read_state
+
+    program, (whole, step) = read_state(state_path), _split_step(app)
+    path, _, name = whole.rpartition(":") if not whole.endswith(".py") else (whole, "", "")
+    program.create_modules()
+    if program.runs_file:
+        _import_file(path)
+    if program.module not in program.rebuilt:
+        module = _import_module(program.module, app) if program.module else _import_file(path)
+    elif "__file__" in vars(module := sys.modules[program.module]) and os.path.isabs(path):
+        module.__file__ = path  # on Spark it has another place
+    if cls := program.apply(module):
+        return cls
+    cls = _select_job_class(module, name, whole)
+    return step_classes(cls, whole)[step - 1] if step else cls
 
 
 def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -> Job:
@@ -197,7 +209,7 @@ def find_job_class(app: str) -> type[Job]:
         raise NotFoundError(
             f"No job is called {app!r}: give a built-in ({known}), module:Class, or a .py file."
         )
-    return _import_named(app.partition(":")[0], app)
+    return _select_job_class(_import_module(app.partition(":")[0], app), name, app)
 
 
 def _split_step(app: str) -> tuple[str, int]:
@@ -246,13 +258,6 @@ def job_name_of(job: type[Job]) -> str:
     return f"{file}:{job.__qualname__}"
 
 
-def _import_named(module: str, app: str) -> type[Job]:
-    """Return the class of `app` from `module`."""
-    app, step = _split_step(app)
-    cls = _select_job_class(_import_module(module, app), _split_name(app)[1], app)
-    return step_classes(cls, app)[step - 1] if step else cls
-
-
 def _import_module(module: str, app: str) -> ModuleType:
     if module == "__main__":
         raise UsageError(f"{app}: __main__ is not imported again; name the job by its file.")
@@ -264,19 +269,19 @@ def _import_module(module: str, app: str) -> ModuleType:
 
 def _import_file(path: str) -> ModuleType:
     import importlib.util
+    from importlib.machinery import SourceFileLoader
 
     if not os.path.isfile(path):
         raise NotFoundError(f"{path}: no such file; name a job by the path of its Python file.")
     name = JOB_PREFIX + os.path.splitext(os.path.basename(path))[0]
-    spec = importlib.util.spec_from_file_location(name, path)
+    loader = SourceFileLoader(name, os.path.abspath(path))  # a script may have no suffix
+    spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None
-    assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     folder = os.path.dirname(os.path.abspath(path))
     if folder not in sys.path:  # for modules beside the job's file
         sys.path.append(folder)
-    loader = spec.loader
     try:
         _run_import(name, path, lambda: loader.exec_module(module))
     except _ImportEnded:

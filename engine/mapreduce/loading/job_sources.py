@@ -72,7 +72,7 @@ def _imported_names(module: ModuleType) -> Iterator[str]:
     import ast
 
     try:
-        tree = ast.parse(_read_source(module))
+        tree = ast.parse(read_source(module))
     except SyntaxError:  # edited after the import
         return
     for node in ast.walk(tree):
@@ -88,7 +88,7 @@ def _imported_names(module: ModuleType) -> Iterator[str]:
             yield from (f"{parent}.{alias.name}" for alias in node.names)
 
 
-def _read_source(module: ModuleType) -> bytes:
+def read_source(module: ModuleType) -> bytes:
     """Return the source of a module, or b"" if there is none or it was deleted."""
     path = getattr(module, "__file__", None) or ""
     if not path.endswith(".py"):
@@ -108,11 +108,11 @@ def source_checksums(module: ModuleType) -> tuple[tuple[str, str], ...]:
     """Return checksums for the journal: `source` of the job's file, `modules` of the others."""
     from engine.kernels.checksum import crc32c
 
-    own = crc32c(_read_source(module))
+    own = crc32c(read_source(module))
     others = 0
     for name, other in sorted(user_modules(module).items()):
         if other is not module:
-            others = crc32c(name.encode() + b"\0" + _read_source(other), others)
+            others = crc32c(name.encode() + b"\0" + read_source(other), others)
     return ("source", f"{own:08x}"), ("modules", f"{others:08x}")
 
 
@@ -141,4 +141,6 @@ def shipped_checksum(paths: Iterable[str]) -> str:
 
 def uses_hash(module: ModuleType) -> bool:
     """Return whether a job's sources call `hash`, whose results differ between processes."""
-    return any(b"hash(" in _read_source(one) for one in user_modules(module).values())
+    sources = (read_source(one) for one in user_modules(module).values())
+    before = (part[-1:] for source in sources for part in source.split(b"hash(")[:-1])
+    return any(not letter.isalnum() and letter != b"_" for letter in before)

@@ -1,426 +1,330 @@
-"""Codec for Python objects that a job's workers need: values, and functions and classes by name.
+"""Codec for the Python objects that a job's workers need, with shared objects and cycles.
 
-It encodes data: the types of msgpack, standard library types that hold data (`_DATA_MODULES`),
-NumPy arrays, functions and classes by name, and objects of the user's own classes. Other objects,
-such as open files, are only described (`NOT_SENT`). Equal objects have equal bytes in every
-process, so two processes can compare their values by bytes.
+A value is a sequence of msgpack items for a stack machine: an array is an `Op` with its operands,
+and any other item is pushed. Equal objects have equal bytes in every process, so two processes can
+compare their values by bytes. Decoding follows `recipes`, and so calls constructors: the bytes must
+be as trustworthy as the user's source files.
 
-Each value is a separate msgpack; a type that msgpack lacks is an array that begins with a `_Tag`.
-Decoding calls constructors of the user's classes, so the bytes must be as trustworthy as the user's
-source files.
+`Encoder` gives functions and classes by name, for a worker that imports their module.
 """
 
 from __future__ import annotations
 
-import copyreg
-import functools
 import sys
-from collections import deque
-from collections.abc import Callable
-from enum import IntEnum
-from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleType
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
+from importlib import import_module
+from io import BytesIO
+from itertools import chain
+from types import FunctionType, ModuleType
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
-from engine.mapreduce.loading.job_sources import is_user_file
-
-NOT_SENT = b"\xc1"
-"""Begins the description of an object that the worker must create itself; invalid as msgpack."""
-SENT_BYTES_MAX = 64 << 20
-"""A larger value is not sent; the worker must create an equal one."""
-LocalObjects = dict[str, list[Any]]
-"""Objects that cannot be sent, by their `_definition_place`."""
-MISSING = object()
-"""Returned if there is no such attribute."""
-_METHODS = (MethodType, BuiltinMethodType)
-_CONTAINERS = (dict, list, set, frozenset, tuple, deque)
-_NAMESPACES = ("argparse", "types")
-_DATA_MODULES = (
-    *("array", "builtins", "collections", "datetime", "decimal", "fractions", "functools"),
-    *("ipaddress", "logging", "numpy", "numpy.dtypes", "operator", "pathlib", "pathlib._local"),
-    *("re", "statistics", "string", "time", "urllib.parse", "uuid", "zoneinfo"),
-    *_NAMESPACES,
+from engine.mapreduce.loading.introspection import (
+    MISSING,
+    definition_place,
+    find_by_name,
+    global_name,
+    instance_attributes,
+    is_namespace,
+    is_random_generator,
+    is_user_module,
+    unwrap_cache,
 )
-"""Modules of the types whose objects are sent. Objects of other types may differ in each process
-although no code has set them, such as an unseeded `random.Random`."""
+from engine.mapreduce.loading.recipes import Recipe, object_recipe
+
+DEPTH_MAX = 1_000_000
+"""Limit for objects whose recipes make new objects without end."""
+LocalObjects = dict[str, list[Any]]
+"""Objects that cannot be sent, by their `definition_place`."""
+Parts = Iterator[Any]
+"""A generator that writes one object, and yields each of its parts for the caller to write."""
+_ATOMS = {type(None), bool, int, float, str, bytes}
+_CONTAINERS: tuple[Any, ...] = (tuple, frozenset, list, set, dict)
+_TRANSPARENT = ("builtins", "collections", "functools")
+"""Modules whose objects are sent even if some of their items are not."""
+_STREAMS = ("stdout", "stderr", "__stdout__", "__stderr__")
 
 
-class _Tag(IntEnum):
-    """First item of an array that represents a value of another type."""
+class Op:
+    """Operations of the stack machine. Those that make an object also add it to the memo."""
 
-    TUPLE = 1
-    SET = 2
-    FROZENSET = 3
-    INTEGER = 4
-    """An integer of more than 64 bits, in hexadecimal digits."""
-    NAME = 5
-    """Module and qualified name of a function, class or other object, and its `_definition_place`.
-    """
-    MODULE = 6
-    OBJECT = 7
-    """Constructor, arguments, state, items and pairs, as `__reduce_ex__` returns them."""
-    LOCAL = 8
-    """Place and index of an object that cannot be sent; the worker uses its own."""
-
-
-_TAGS = {tag.value: tag for tag in _Tag}
-_EXTENSIONS = {tag: msgpack.ExtType(tag, b"") for tag in _Tag}
-_TUPLE = _EXTENSIONS[_Tag.TUPLE]
-
-
-# --- functions, modules and attributes -----------------------------------------------------------
-
-
-def is_user_module(module: str | None) -> bool:
-    """Return whether a module with this name is imported and is the user's own, or a notebook."""
-    file = getattr(sys.modules.get(module or ""), "__file__", None)
-    return is_user_file(file) or (module == "__main__" and not file)
-
-
-def find_by_name(module: str, path: str) -> Any:
-    """Return the object with this name in an imported module, or `MISSING`."""
-    found: Any = sys.modules.get(module, MISSING)
-    for name in path.split("."):
-        found = getattr(found, name, MISSING)
-    return found
-
-
-def wrapped_functions(value: Any) -> list[Any]:
-    """Return the functions that a decorator or a descriptor has wrapped."""
-    if isinstance(value, (staticmethod, classmethod)):
-        return [value.__func__]
-    if isinstance(value, property):
-        return [one for one in (value.fget, value.fset, value.fdel) if one is not None]
-    attributes = instance_attributes(value)
-    return [attributes[name] for name in ("__wrapped__", "func") if name in attributes]
-
-
-def instance_attributes(value: Any) -> dict[str, Any]:
-    """Return the attributes of an object itself, without those of its class."""
-    try:
-        return dict(object.__getattribute__(value, "__dict__"))
-    except AttributeError:
-        return {}
-
-
-def closure_cells(function: FunctionType) -> dict[str, CellType]:
-    """Return the closure variables of a function that have a value."""
-    cells = {}
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        try:
-            cell.cell_contents  # noqa: B018
-        except ValueError:
-            continue
-        if name != "__class__":  # for `super()`
-            cells[name] = cell
-    return cells
-
-
-def is_namespace(value: Any) -> bool:
-    """Return whether an object only has attributes, such as the parsed arguments of a program."""
-    return type(value).__module__ in _NAMESPACES and hasattr(value, "__dict__")
-
-
-def has_sendable_attributes(value: Any) -> bool:
-    """Return whether the attributes of an object can be sent one by one if it cannot be sent
-    itself.
-
-    They must be its whole content, which is not the case for a subclass of `dict` with items, or a
-    class with slots.
-    """
-    kind = type(value)
-    if not is_user_module(kind.__module__):
-        return kind.__module__ in _NAMESPACES
-    if issubclass(kind, _CONTAINERS):
-        return getattr(value, "__dict__", None) is value
-    return not any(vars(base).get("__slots__") for base in kind.__mro__)
-
-
-def get_attribute(owner: Any, name: str) -> Any:
-    """Return an attribute without calling descriptors, or a closure variable; or `MISSING`."""
-    if isinstance(owner, (staticmethod, classmethod)):
-        owner = owner.__func__
-    if isinstance(owner, FunctionType) and name in closure_cells(owner):
-        return closure_cells(owner)[name].cell_contents
-    return getattr(owner, "__dict__", {}).get(name, MISSING)
-
-
-def set_attribute(owner: Any, name: str, value: Any) -> None:
-    """Set an attribute, or a closure variable of a function."""
-    if isinstance(owner, (staticmethod, classmethod)):
-        owner = owner.__func__
-    if isinstance(owner, FunctionType) and name in closure_cells(owner):
-        closure_cells(owner)[name].cell_contents = value
-    else:
-        setattr(owner, name, value)
-
-
-# --- encoder and decoder -------------------------------------------------------------------------
+    FLAT = 0
+    """Makes the container with this index in `_CONTAINERS` of the operand's items."""
+    COLLECT = 1
+    """Makes such a container of a number of items from the stack."""
+    FILL = 2
+    """Moves a number of items from the stack into the container below them."""
+    CALL = 3
+    """Makes the result of a function with a number of arguments, all from the stack."""
+    STEP = 4
+    """Calls such a function with the object below it as its first argument."""
+    GET = 5
+    """Drops a number of items, and pushes the object with an index of the memo."""
+    NAME = 6
+    """Makes the object with a module, a qualified name and a `definition_place`."""
+    LOCAL = 7
+    """Makes the worker's own object with a place and an index, for one that cannot be sent."""
 
 
 class Encoder:
-    """Encodes values. `own_module` is the name of the job's module in this process.
+    """Encodes values, which may share objects. `own_module` is the name of the job's module here.
 
-    `on_reference` is called with the functions and classes to which the values refer.
+    `on_reference` is called with the modules, functions and classes to which the values refer.
     """
 
     def __init__(
         self, own_module: str, on_reference: Callable[[Any], None] = lambda value: None
     ) -> None:
-        self._own_module = own_module
-        self._on_reference = on_reference
-        self._local_objects: dict[str, dict[int, tuple[int, Any]]] = {}
-        """Objects in the value that cannot be sent: by place and `id`, with a number for each."""
-        self._encoded_names: dict[int, tuple[Any, list[Any]]] = {}
-        """Functions and classes in the value, by `id`, with their arrays: many objects refer to
-        them."""
+        self.local_objects: LocalObjects = {}
+        self._own_module, self._on_reference = own_module, on_reference
+        self._memo: dict[int, tuple[int, Any]] = {}
+        """Index and object by `id`. The reference keeps the `id` from being used again."""
+        self._chunks: list[bytes] = []
+        self._stack: list[tuple[Parts, Any, int, int]] = []
+        """The unfinished objects, each with the sizes of `_chunks` and `_memo` at its start."""
+        self._label = ""
+        self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
+        self._globals_of, self._is_library_type = cache(_globals_of), cache(self._is_of_library)
 
-    def encode(self, value: Any) -> bytes:
-        """Return the bytes of a value, or a description that begins with `NOT_SENT`."""
-        return self.encode_with_locals(value)[0]
+    def encode(self, value: Any) -> list[bytes]:
+        """Return the bytes of a value in pieces, since they may be gigabytes."""
+        self._chunks, self._label = [], ""
+        stack = self._stack = [(iter([value]), None, 0, len(self._memo))]
+        while stack:
+            try:
+                for part in stack[-1][0]:
+                    if self._begin(part):
+                        break
+                else:
+                    stack.pop()
+            except Exception as error:  # the object's own methods may raise anything
+                self._on_failure(error)
+        return self._chunks
 
-    def encode_with_locals(self, value: Any) -> tuple[bytes, LocalObjects]:
-        """Return the result of `encode`, and the objects in the value that cannot be sent."""
-        outer, self._local_objects = self._local_objects, {}  # `on_reference` may call this method
-        self._encoded_names = {}
-        packer = msgpack.Packer(**self._packer_options, autoreset=False)
-        try:
-            # msgpack would convert these two types to bytes.
-            packer.pack(self._to_array(value) if type(value) in (bytearray, memoryview) else value)
-            data = packer.getbuffer()  # without a copy, since it may have gigabytes
-        except Exception:  # a cycle, or text or data that is too long
-            data = memoryview(b"")
-        found, self._local_objects = self._local_objects, outer
-        local_objects = {place: [one for _, one in same.values()] for place, same in found.items()}
-        if not local_objects and 0 < len(data) <= SENT_BYTES_MAX:
-            return bytes(data), local_objects
-        if (local_objects or not data) and has_sendable_attributes(value):
-            return self.describe(value), local_objects
-        if not 0 < len(data) <= SENT_BYTES_MAX:
-            return self.describe(value, _digest(data)), local_objects
-        return self.describe(value, b"", data), local_objects
-
-    def describe(self, value: Any, *more: bytes | memoryview) -> bytes:
-        """Return the description of an object whose attributes are sent one by one.
-
-        For other objects, `more` is a digest, or b"" and the object's bytes without the parts that
-        cannot be sent.
-        """
+    def _begin(self, value: Any) -> bool:
+        """Write an object without parts, or put it on the stack and return True."""
         kind = type(value)
-        home = "" if kind.__module__ == self._own_module else kind.__module__
-        return NOT_SENT + self._pack([home, kind.__qualname__, *more])
+        if kind is bytes and len(value) >> 16:  # a buffer, which is not copied
+            self._chunks += b"\xc6" + len(value).to_bytes(4), value
+        elif kind in _ATOMS and (kind is not int or value.bit_length() < 64):
+            self._chunks.append(self._pack(value))
+        elif id(value) in self._memo:
+            self._write(Op.GET, 0, self._memo[id(value)][0])
+        elif kind not in _CONTAINERS or not self._write_flat(value):
+            if len(self._stack) > DEPTH_MAX:
+                raise RecursionError
+            parts = self._container(value) if kind in _CONTAINERS else self._object(value)
+            self._stack.append((parts, value, len(self._chunks), len(self._memo)))
+            return True
+        return False
 
-    def _pack(self, value: Any) -> bytes:
-        data: bytes = msgpack.packb(value, **self._packer_options)
-        return data
+    def _write(self, *operation: Any) -> None:
+        self._chunks.append(self._pack(operation))
 
-    @property
-    def _packer_options(self) -> dict[str, Any]:
-        return {"default": self._to_array, "strict_types": True, "unicode_errors": "surrogatepass"}
+    def _made(self, value: Any, pushed: int, *operation: Any) -> bool:
+        """Write the operation that makes an object, unless a cycle has made that meanwhile."""
+        if id(value) in self._memo:
+            self._write(Op.GET, pushed, self._memo[id(value)][0])
+            return False
+        self._write(*operation)
+        self._memo[id(value)] = len(self._memo), value
+        return True
 
-    def _to_array(self, value: Any) -> list[Any]:
-        """Return a value that msgpack lacks as an array that begins with its tag."""
-        if type(value) is tuple:  # fast path: there may be millions
-            return [_TUPLE, *value]
-        if id(value) in self._encoded_names:
-            return self._encoded_names[id(value)][1]
-        try:
-            tag, *items = self._to_tagged_items(value)
-        except RecursionError:  # a cycle: give up at once, or each level would try again
-            raise
-        except Exception:  # the object's own methods may raise anything
-            place = _definition_place(value)
-            same = self._local_objects.setdefault(place, {})
-            number, _ = same.setdefault(id(value), (len(same), value))
-            return [_EXTENSIONS[_Tag.LOCAL], place, number]
-        array = [_EXTENSIONS[tag], *items]
-        if tag is _Tag.NAME:
-            self._encoded_names[id(value)] = value, array
-        return array
+    # --- containers ---
 
-    def _to_tagged_items(self, value: Any) -> tuple[Any, ...]:
+    def _write_flat(self, value: Any) -> bool:
         kind = type(value)
-        if kind in (set, frozenset):
-            return (_Tag.SET if kind is set else _Tag.FROZENSET, *self._sorted_items(value))
-        if kind is int:
-            return _Tag.INTEGER, hex(value)
-        if isinstance(value, ModuleType):
-            return _Tag.MODULE, "" if value.__name__ == self._own_module else value.__name__
-        if isinstance(value, (FunctionType, type)):
-            return self._object_by_name(value, value.__qualname__)
-        if isinstance(value, _METHODS) and isinstance(value.__self__, type):
-            return self._method_by_name(value.__self__, value)
-        if kind in (staticmethod, classmethod):
-            return _Tag.OBJECT, kind, [value.__func__], None, [], []
-        if kind.__module__ not in _DATA_MODULES and not is_user_module(kind.__module__):
-            raise TypeError("not known as data")
-        reduce = copyreg.dispatch_table.get(kind)
-        made: Any = reduce(value) if reduce else value.__reduce_ex__(4)
-        if isinstance(made, str):
-            return self._object_by_name(value, made)
-        make, arguments, *rest = made
-        state, items, pairs, setter = (*rest, None, None, None, None)[:4]
-        if setter is not None:
-            raise TypeError("an object with a function that sets its state")
-        return _Tag.OBJECT, make, list(arguments), state, list(items or ()), list(pairs or ())
+        is_flat = _ATOMS.issuperset(map(type, value))
+        if not is_flat or (kind is dict and not _ATOMS.issuperset(map(type, value.values()))):
+            return False
+        items = self._sorted(value) if kind in (set, frozenset) else value
+        # Python shares some equal tuples, which must not change the bytes.
+        key = object() if kind is tuple and len(value) < 64 else value
+        try:
+            return self._made(key, 0, Op.FLAT, _CONTAINERS.index(kind), items)
+        except OverflowError:
+            return False
 
-    def _sorted_items(self, values: Any) -> list[Any]:
+    def _container(self, value: Any) -> Parts:
+        kind = type(value)
+        items: Iterable[Any] = chain.from_iterable(value.items()) if kind is dict else value
+        items = self._sorted(value) if kind in (set, frozenset) else list(items)
+        if kind in (tuple, frozenset):
+            yield from items
+            self._made(value, len(items), Op.COLLECT, _CONTAINERS.index(kind), len(items))
+        else:
+            self._made(value, 0, Op.COLLECT, _CONTAINERS.index(kind), 0)
+            yield from items
+            self._write(Op.FILL, len(items))
+
+    def _sorted(self, values: Any) -> list[Any]:
         """Return the items of a set in an order that does not depend on the hash seed."""
-        if set(map(type, values)) in ({str}, {int}, {bytes}):
-            return sorted(values)
-        try:
-            return sorted(values, key=self._pack)
-        except ValueError as error:  # nested more deeply than msgpack allows
-            raise RecursionError from error
+        is_plain = set(map(type, values)) in ({str}, {int}, {bytes})
+        return sorted(values) if is_plain else sorted(values, key=repr)
 
-    def _method_by_name(self, cls: type, value: Any) -> tuple[Any, ...]:
-        self._on_reference(cls)
-        name = f"{cls.__qualname__}.{value.__name__}"
-        if find_by_name(cls.__module__, name) != value:
-            raise LookupError(name)
-        return _Tag.NAME, "" if cls.__module__ == self._own_module else cls.__module__, name
+    # --- other objects ---
 
-    def _object_by_name(self, value: Any, name: str) -> tuple[Any, ...]:
+    def _object(self, value: Any) -> Parts:
+        recipe = self._recipe(value)
+        if not isinstance(recipe, Recipe):
+            module, path = recipe
+            inner = unwrap_cache(value)
+            is_own = type(inner) is FunctionType and is_user_module(module)
+            place = definition_place(inner) if is_own else ""
+            self._made(value, 0, Op.NAME, "" if module == self._own_module else module, path, place)
+            return
+        yield recipe.make
+        yield from recipe.arguments
+        if self._made(value, len(recipe.arguments) + 1, Op.CALL, len(recipe.arguments)):
+            outer = self._label
+            for step in recipe.steps:
+                self._label = step.label or outer
+                yield step.function
+                yield from step.arguments
+                self._write(Op.STEP, len(step.arguments))
+            self._label = outer
+
+    def _recipe(self, value: Any) -> Recipe | tuple[str, str]:
+        """Return the recipe of an object, or its module and its name there."""
+        kind = type(value)
+        if issubclass(kind, ModuleType):
+            return self._name(value, "", value.__name__)
+        if issubclass(kind, FunctionType | type):
+            return self._name(value, value.__qualname__)
+        for name in _STREAMS if hasattr(kind, "write") else ():
+            if value is getattr(sys, name):
+                return "sys", name
+        if name_in_module := self._singleton(value):
+            return name_in_module
+        recipe = self._copy(value)
+        return self._name(value, recipe) if isinstance(recipe, str) else recipe
+
+    def _copy(self, value: Any) -> Recipe | str:
+        if (type(value) is object or is_random_generator(value)) and not self._library_depth():
+            raise TypeError("each import makes its own")
+        return object_recipe(value)
+
+    def _singleton(self, value: Any) -> tuple[str, str] | None:
+        """Return the name of an object that is part of its library, such as `os.environ`."""
+        module = type(value).__module__
+        if self._is_library_type(type(value)) and (name := self._globals_of(module).get(id(value))):
+            return module, name
+        return None
+
+    def _name(self, value: Any, path: str, module: str = "") -> tuple[str, str]:
         self._on_reference(value)
-        module = getattr(value, "__module__", None) or "builtins"
-        if find_by_name(module, name) is not value:
-            raise LookupError(name)
-        place = "" if isinstance(value, type) else _definition_place(_unwrap_cache(value))
-        return _Tag.NAME, "" if module == self._own_module else module, name, place
+        module = module or getattr(value, "__module__", None) or type(value).__module__
+        found = find_by_name(module, path) if path else sys.modules.get(module)
+        if found is value:
+            return module, path
+        if getattr(found, "__func__", None) is value:
+            return module, f"{path}.__func__"
+        if not is_user_module(module):
+            others = () if isinstance(value, FunctionType | type) else sorted(sys.modules)
+            libraries = (name for name in others if not is_user_module(name))
+            if name := global_name(value, chain([module, "types"], libraries)):
+                return name
+        raise LookupError(path)
+
+    # --- objects that cannot be sent ---
+
+    def _is_of_library(self, kind: type) -> bool:
+        module = kind.__module__
+        return module not in _TRANSPARENT and module in sys.modules and not is_user_module(module)
+
+    def _library_depth(self) -> int:
+        """Return the place on the stack of the outermost object of a library, or 0."""
+        for depth, (_, value, _, _) in enumerate(self._stack[:-1]):
+            is_object = not isinstance(value, type) and not is_namespace(value)
+            if is_object and self._is_library_type(type(value)):
+                return depth
+        return 0
+
+    def _undo(self, depth: int) -> Any:
+        """Remove all that was written of an unfinished object, and return that."""
+        _, value, chunks, memo = self._stack[depth]
+        del self._stack[depth:], self._chunks[chunks:]
+        while len(self._memo) > memo:
+            self._memo.popitem()
+        return value
+
+    def _on_failure(self, error: Exception) -> None:
+        """Leave the object to the worker. That of a library is never mixed of both processes."""
+        value = self._undo(self._library_depth() or len(self._stack) - 1)
+        same = self.local_objects.setdefault(place := definition_place(value), [])
+        self._made(value, 0, Op.LOCAL, place, len(same))
+        same.append(value)
 
 
-def _digest(data: memoryview) -> bytes:
-    from hashlib import blake2b
-
-    return blake2b(data, digest_size=16).digest()
-
-
-def _unwrap_cache(value: Any) -> Any:
-    """Return the function inside a `functools.cache`, which has the same results."""
-    return value.__wrapped__ if type(value) is type(functools.cache(len)) else value
-
-
-def _last_column(function: FunctionType) -> int:
-    """Return the last column of a function's code, since a line may have several lambdas."""
-    return max(column or 0 for _, _, column, _ in function.__code__.co_positions())
-
-
-def _definition_place(value: Any) -> str:
-    """Return a description of an object that is equal in all processes.
-
-    For a function, it has the position in its source file.
-    """
-    functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
-    places = [
-        f"{one.__qualname__}:{one.__code__.co_firstlineno}:{_last_column(one)}"
-        for one in functions
-        if isinstance(one, FunctionType)
-    ]
-    return " ".join([type(value).__qualname__, *places])
+def _globals_of(module: str) -> dict[int, str]:
+    return {id(value): name for name, value in instance_attributes(sys.modules[module]).items()}
 
 
 class LocalObjectMissing(LookupError):
     """An object cannot be sent, and this process has none of its own."""
 
 
-def encoded_value(data: bytes) -> bytes:
-    """Return the part of an encoded value for `Decoder.decode`; b"" if it is only a description."""
-    if not data.startswith(NOT_SENT):
-        return data
-    _, _, *more = msgpack.unpackb(data.removeprefix(NOT_SENT), unicode_errors="surrogatepass")
-    return bytes(more[1]) if len(more) == 2 else b""
-
-
 class Decoder:
-    """Decodes the values of an `Encoder`; `job` is the job's own module in this process."""
+    """Decodes the values of one `Encoder` in their order; `job` is the job's own module here.
 
-    def __init__(self, job: ModuleType) -> None:
-        self._job = job
-        self._local_objects: LocalObjects = {}
+    `local_objects` has this process's own objects in place of those that could not be sent.
+    """
 
-    def module(self, name: str) -> ModuleType:
-        """Return the module with that name; "" is the job's own."""
-        import importlib
+    def __init__(self, job: ModuleType, local_objects: LocalObjects | None = None) -> None:
+        self._job, self._local_objects = job, local_objects or {}
+        self._memo: list[Any] = []
+        self._stack: list[Any] = []
 
-        return importlib.import_module(name) if name else self._job
+    def decode(self, data: bytes) -> Any:
+        """Return the next value. Raises `LocalObjectMissing`, or what a constructor raises."""
+        options = {"strict_map_key": False, "unicode_errors": "surrogatepass"}
+        for item in msgpack.Unpacker(BytesIO(data), max_buffer_size=len(data) + 1, **options):
+            if type(item) is list:
+                self._run(*item)
+            else:
+                self._stack.append(item)
+        return self._stack.pop()
 
-    def find_named(self, module: str, path: str, definition_place: str = "") -> Any:
-        """Return the function, class or other object with that name, after checking its place."""
-        found: Any = self.module(module)
-        for name in path.split("."):
-            found = getattr(found, name, MISSING)
-            if found is MISSING:
-                raise LookupError(f"{path} is not defined when the file is imported")
-        if definition_place and _definition_place(_unwrap_cache(found)) != definition_place:
+    def _pop(self, count: int) -> list[Any]:
+        items = self._stack[len(self._stack) - count :]
+        del self._stack[len(self._stack) - count :]
+        return items
+
+    def _run(self, operation: int, *operands: Any) -> None:
+        if operation == Op.GET:
+            self._stack[len(self._stack) - operands[0] :] = [self._memo[operands[1]]]
+        elif operation == Op.STEP:
+            function, *arguments = self._pop(operands[0] + 1)
+            function(self._stack[-1], *arguments)
+        elif operation == Op.FILL:
+            items, made = self._pop(operands[0]), self._stack[-1]
+            add = made.extend if type(made) is list else made.update
+            add(zip(items[::2], items[1::2], strict=True) if type(made) is dict else items)
+        else:
+            self._stack.append(made := self._make(operation, *operands))
+            self._memo.append(made)
+
+    def _make(self, operation: int, first: Any, second: Any = None, place: str = "") -> Any:
+        if operation == Op.FLAT:
+            return second if type(second) is _CONTAINERS[first] else _CONTAINERS[first](second)
+        if operation == Op.COLLECT:
+            return _CONTAINERS[first](self._pop(second))
+        if operation == Op.CALL:
+            function, *arguments = self._pop(first + 1)
+            return function(*arguments)
+        if operation == Op.NAME:
+            return self._find(first, second, place)
+        if second >= len(self._local_objects.get(first, ())):
+            raise LocalObjectMissing(first)
+        return self._local_objects[first][second]
+
+    def _find(self, module: str, path: str, place: str) -> Any:
+        found: Any = import_module(module) if module else self._job
+        for name in filter(None, path.split(".")):
+            if (found := getattr(found, name, MISSING)) is MISSING:
+                raise LookupError(f"{path} is not defined when {module or 'the file'} is imported")
+        if place and definition_place(unwrap_cache(found)) != place:
             raise LookupError(f"{path} is different when the file is imported")
         return found
-
-    def find_owner(self, module: str, path: str) -> Any:
-        """Return the object that has the attribute or closure variable `path`."""
-        found: Any = self.module(module)
-        for name in path.split(".")[:-1]:
-            found = get_attribute(found, name)
-            if found is MISSING:
-                raise LookupError(f"{path} is not defined when the file is imported")
-        return found
-
-    def decode(self, data: bytes, local_objects: LocalObjects | None = None) -> Any:
-        """Return the decoded value.
-
-        `local_objects` has this process's own objects in place of those that could not be sent.
-        Raises `LocalObjectMissing` if one is missing.
-        """
-        self._local_objects = local_objects or {}
-        return msgpack.unpackb(
-            data,
-            list_hook=self._from_array,
-            ext_hook=lambda code, _: _TAGS[code],
-            strict_map_key=False,
-            unicode_errors="surrogatepass",
-        )
-
-    def _from_array(self, items: list[Any]) -> Any:
-        if not items or type(items[0]) is not _Tag:
-            return items
-        tag, *rest = items
-        if tag is _Tag.TUPLE:
-            return tuple(rest)
-        if tag == _Tag.OBJECT:
-            return _rebuild_object(*rest)
-        if tag == _Tag.NAME:
-            return self.find_named(*rest)
-        if tag == _Tag.MODULE:
-            return self.module(rest[0])
-        if tag == _Tag.INTEGER:
-            return int(rest[0], 16)
-        if tag == _Tag.LOCAL:
-            place, number = rest
-            if number >= len(self._local_objects.get(place, ())):
-                raise LocalObjectMissing(place)
-            return self._local_objects[place][number]
-        return set(rest) if tag == _Tag.SET else frozenset(rest)
-
-
-def _rebuild_object(
-    make: Callable[..., Any],
-    arguments: list[Any],
-    state: Any,
-    items: list[Any],
-    pairs: list[tuple[Any, Any]],
-) -> Any:
-    """Return the object that `__reduce_ex__` has described, as `copy.copy` does."""
-    made = make(*arguments)
-    if state is not None and hasattr(type(made), "__setstate__"):
-        made.__setstate__(state)
-    elif state is not None:
-        attributes, slots = state if isinstance(state, tuple) else (state, {})
-        if attributes:
-            vars(made).update(attributes)
-        for name, value in slots.items():
-            setattr(made, name, value)
-    for item in items:
-        made.append(item)
-    for key, value in pairs:
-        made[key] = value
-    return made

@@ -6,7 +6,11 @@ globals of its file. They are part of the state that workers get.
 
 from __future__ import annotations
 
+import fcntl
+import os
 import sys
+import warnings
+from contextlib import suppress
 from typing import Any
 
 _DIALECT_PARAMETERS = (
@@ -34,15 +38,25 @@ def get_settings() -> dict[str, Any]:
         found["decimal"].clear_flags()  # they are results of earlier calculations
     if logging := sys.modules.get("logging"):
         known = {"": logging.getLogger(), **logging.root.manager.loggerDict}
+        loggers = {name: one for name, one in sorted(known.items()) if hasattr(one, "level")}
         found["log_levels"] = {
-            name: logger.level for name, logger in sorted(known.items()) if hasattr(logger, "level")
+            name: one.level for name, one in loggers.items() if one.level or not name
         }
         found["log_handlers"] = [
-            (target, handler.level, handler.formatter)
-            for handler in logging.getLogger().handlers
+            (name, target, handler.level, handler.formatter)
+            for name, logger in loggers.items()
+            for handler in logger.handlers
             if (target := _handler_target(logging, handler))
             and type(handler.formatter) in (type(None), logging.Formatter)
         ]
+        found["log_ends"] = [
+            name for name, *_ in found["log_handlers"] if not loggers[name].propagate
+        ]
+        if found["log_levels"] == {"": logging.WARNING} and not found["log_handlers"]:
+            del found["log_levels"]  # which saves workers the import
+    if locale := sys.modules.get("_locale"):
+        found["locale"] = locale.setlocale(locale.LC_ALL)
+    found["warnings"] = [one for one in warnings.filters if one[2].__module__ == "builtins"]
     return found
 
 
@@ -50,8 +64,11 @@ def _handler_target(logging: Any, handler: Any) -> str:
     """Return the target of a handler: "stdout", "stderr", a path, or "" if workers lack it."""
     if type(handler) is logging.StreamHandler:
         return {id(sys.stdout): "stdout", id(sys.stderr): "stderr"}.get(id(handler.stream), "")
-    appends = type(handler) is logging.FileHandler and handler.mode == "a"
-    return handler.baseFilename if appends else ""
+    if not isinstance(handler, logging.FileHandler) or handler.baseFilename == os.devnull:
+        return ""
+    if stream := handler.stream:  # in the mode "w", it would overwrite what workers append
+        fcntl.fcntl(stream, fcntl.F_SETFL, fcntl.fcntl(stream, fcntl.F_GETFL) | os.O_APPEND)
+    return str(handler.baseFilename)
 
 
 def apply_settings(settings: dict[str, Any]) -> None:
@@ -69,18 +86,27 @@ def apply_settings(settings: dict[str, Any]) -> None:
 
         decimal.setcontext(settings["decimal"])
     if "log_levels" in settings:
-        _apply_logging(settings["log_levels"], settings["log_handlers"])
+        _apply_logging(settings["log_levels"], settings["log_handlers"], settings["log_ends"])
+    if "locale" in settings:
+        import _locale
+
+        with suppress(_locale.Error):  # another host may lack it
+            _locale.setlocale(_locale.LC_ALL, settings["locale"])
+    known: Any = warnings.filters
+    known[:] = [*(one for one in known if one not in settings["warnings"]), *settings["warnings"]]
 
 
-def _apply_logging(levels: dict[str, int], handlers: list[tuple[str, int, Any]]) -> None:
+def _apply_logging(levels: dict[str, int], handlers: list[Any], ends: list[str]) -> None:
     import logging
 
     for name, level in levels.items():
         logging.getLogger(name).setLevel(level)
-    root = logging.getLogger()
-    if root.handlers:  # configured by the job's file
-        return
-    for target, level, formatter in handlers:
+    # The job's file may have configured a logger itself.
+    for name, target, level, formatter in [
+        one for one in handlers if not logging.getLogger(one[0]).handlers
+    ]:
+        if not os.path.isdir(os.path.dirname(target) or "."):  # on another host
+            target = "stderr"
         handler = (
             logging.StreamHandler(getattr(sys, target))
             if target in ("stdout", "stderr")
@@ -88,4 +114,5 @@ def _apply_logging(levels: dict[str, int], handlers: list[tuple[str, int, Any]])
         )
         handler.setLevel(level)
         handler.setFormatter(formatter)
-        root.addHandler(handler)
+        logging.getLogger(name).addHandler(handler)
+        logging.getLogger(name).propagate = name not in ends

@@ -5,7 +5,7 @@
     lib/engine, lib/msgpack    the engine with its compiled kernels, and what its tasks import
     lib/isal, lib/backports    the decoders of gzip and zstd, if they are installed here
     files/ABSOLUTE/PATH        the job's file, the user's modules that it imports, its shipped files
-    state                      values that the job's program has set, if it has one
+    state                      code and values of the job's program, if it has one
     paths                      working directory and import path, as on the driver
 
 Files keep their absolute paths below `files`, so their places relative to each other are the same
@@ -33,13 +33,13 @@ from engine.mapreduce.loading.job_sources import (
     shipped_checksum,
     user_modules,
 )
+from engine.mapreduce.loading.program_state import ProgramState, encode_state
 from engine.mapreduce.spark.messages import ArchiveFile, pack, unpack
 
 if TYPE_CHECKING:
     from engine.mapreduce.messages import JobConfig
 
 _LIBRARIES = ("engine", "msgpack", "isal", "backports.zstd")
-NOTEBOOK = "__notebook__.py"
 _MODULE_SUFFIXES = (".py", ".so")
 
 
@@ -49,10 +49,8 @@ _MODULE_SUFFIXES = (".py", ".so")
 class JobArchive:
     """The contents of a job's archive. Raises UsageError or NotFoundError for shipped files."""
 
-    def __init__(self, cls: type[Job], state: bytes, source: str = "") -> None:
-        """`source` replaces the job's file, or stands for a notebook: see `loading.definitions`."""
-        own = os.path.abspath(getattr(sys.modules[cls.__module__], "__file__", None) or NOTEBOOK)
-        modules, roots = _job_modules(cls, own, source)
+    def __init__(self, cls: type[Job], state: ProgramState | None) -> None:
+        modules, roots = _job_modules(cls, state or ProgramState("", {}))
         self._files = {f"files{path}": path for path in (*modules, *_shipped_files(cls))}
         for name in _LIBRARIES:
             for folder in _locations(name)[:1]:
@@ -60,10 +58,10 @@ class JobArchive:
                 for path in _modules_below(folder):
                     if not path.startswith(f"{ENGINE_FOLDER}testing{os.sep}"):
                         self._files[target + path.removeprefix(folder)] = path
-        self._data = {"paths": pack((os.getcwd(), roots)), "state": state}
-        if source:
-            self._files.pop(f"files{own}", None)
-            self._data[f"files{own}"] = source.encode()
+        self._data = {
+            "paths": pack((os.getcwd(), roots)),
+            "state": encode_state(state) if state else b"",
+        }
 
     def write(self, folder: str) -> ArchiveFile:
         """Write the archive into `folder` unless an equal one is there."""
@@ -105,7 +103,7 @@ def _shipped_files(cls: type[Job]) -> Iterator[str]:
             yield from (os.path.normpath(os.path.join(folder, one)) for one in folders + names)
 
 
-def _job_modules(cls: type[Job], own: str, source: str) -> tuple[list[str], list[str]]:
+def _job_modules(cls: type[Job], state: ProgramState) -> tuple[list[str], list[str]]:
     """Return the files of the job's modules, and the folders from which they are imported.
 
     Imports inside functions count, although they have not run yet. Packages are shipped whole.
@@ -113,11 +111,14 @@ def _job_modules(cls: type[Job], own: str, source: str) -> tuple[list[str], list
     module = sys.modules[cls.__module__]
     if is_built_in(module):
         return [], []
-    tops = {own: None}
+    tops: dict[str, None] = {}
+    names = {name.partition(".")[0] for name in state.imports if name != module.__name__}
     if getattr(module, "__spec__", None) is not None and module.__package__:
         tops = dict.fromkeys(_locations(module.__package__.partition(".")[0]))
-    names = {name.partition(".")[0] for name in user_modules(module) if name != module.__name__}
-    names |= set(_imported_packages([source]))
+    file = getattr(module, "__file__", None)
+    if file and (state.runs_file or module.__name__ not in state.rebuilt):
+        tops = tops or {os.path.abspath(file): None}
+        names |= {one.partition(".")[0] for one in user_modules(module) if one != module.__name__}
     seen = {"__main__", "engine_cmd", "engine_datasets", *_LIBRARIES, *sys.stdlib_module_names}
     files: dict[str, None] = {}
     while True:
@@ -155,7 +156,7 @@ def _read_file(path: str) -> bytes:
         return file.read()
 
 
-def _imported_packages(sources: Iterable[str | bytes]) -> Iterator[str]:
+def _imported_packages(sources: Iterable[bytes]) -> Iterator[str]:
     """Yield the top-level names of the absolute imports in sources."""
     for source in sources:
         try:
@@ -186,11 +187,7 @@ class UnpackedArchive:
         os.makedirs(self._files + directory, exist_ok=True)
         os.chdir(self._files + directory)
         sys.path[1:1] = [self._files + root for root in roots]
-        if ENGINE_FOLDER.startswith(os.path.dirname(self._root) + os.sep):  # and not installed
-            sys.path.insert(0, os.path.dirname(ENGINE_FOLDER.rstrip(os.sep)))  # for the decoders
         app = config.app
-        if app.startswith("__main__:"):
-            app = os.path.join(directory, NOTEBOOK) + app.removeprefix("__main__")
         app = self._files + app if os.path.isabs(app) else app
         state = os.path.join(self._root, "state") if config.state_path else ""
         return config._replace(app=app, state_path=state)

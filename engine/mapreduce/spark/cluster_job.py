@@ -138,9 +138,7 @@ class SparkJob(PlanReader):
 
         return cut
 
-    def sample_ranges(
-        self, draft: Plan, documents: DocumentReader, places: Any
-    ) -> tuple[bytes, ...]:
+    def sample_ranges(self, draft: Plan, output: OutputDirectory, places: Any) -> tuple[bytes, ...]:
         return self._assist(SAMPLE, draft, [places])[0]
 
     # --- running ---

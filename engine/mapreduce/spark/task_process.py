@@ -118,10 +118,8 @@ class _Work:
             for (path, found, *more), *_ in argument
         ]
         places = [Places(entry, *one[1:]) for entry, one in zip(entries, argument, strict=True)]
-        executor, timeout = self._make_executor(self._folder), self._settings.record_timeout
-        return sample_ranges(
-            executor.job, executor.documents, places, self._config.partitions, timeout
-        )
+        config = self._archive.enter(self._config)
+        return sample_ranges(config, places, self._settings.record_timeout)
 
     def columns(self, argument: Any) -> tuple[Any, ...]:
         self._archive.enter(self._config)

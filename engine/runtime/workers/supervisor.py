@@ -19,7 +19,7 @@ from engine.closeable import Closeable
 from engine.errors import UsageError
 from engine.record import Record
 from engine.runtime.child_setup import Target, parent_pipe
-from engine.runtime.interpreter import has_exited, has_hash_seed, has_pidfd, pidfd_send_signal
+from engine.runtime.interpreter import has_exited, has_pidfd, pidfd_send_signal
 from engine.runtime.limits import peak_memory_of
 from engine.runtime.workers.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
 from engine.runtime.workers.zygote import ZygoteStarter, can_fork
@@ -42,10 +42,10 @@ class Supervisor(Closeable):
     here. Create the supervisor before threads and sockets. `ps` shows `name` (of the job).
     `address` may be set later, for workers still to be started.
 
-    With `hash_seed`, `hash("word")` is the same in all workers, replacements included. Unless this
-    interpreter has that seed, a fresh one forks the workers: it starts in the background, and the
-    threads and sockets of this process do not matter. `modules` are imported once, where workers
-    are forked, and shared by them.
+    With `hash_seed`, `hash("word")` is the same in all workers, replacements included. A fresh
+    interpreter then forks the workers: it starts in the background, and has none of the threads,
+    files and modules of this process. `modules` are imported once, where workers are forked, and
+    shared by them.
     """
 
     def __init__(
@@ -61,8 +61,8 @@ class Supervisor(Closeable):
     ) -> None:
         if method not in ("", "fork", "spawn"):
             raise UsageError(f"Unknown start method {method!r}: use fork or spawn.")
-        forkable = can_fork() and (hash_seed is None or has_hash_seed(hash_seed))
-        fresh = not forkable and hash_seed is not None and has_pidfd()
+        forkable = can_fork() and hash_seed is None
+        fresh = hash_seed is not None and has_pidfd()
         if method == "fork" and not (forkable or fresh):
             raise UsageError("fork needs Linux 5.3 and a process with one thread: use spawn.")
         self.address, self.arguments = address, arguments

@@ -158,23 +158,6 @@ def test_requests_import_no_module(deployment: Deployment, tag: str) -> None:
     assert run_program(IMPORTS, deployment.cluster, tag) == "[]\n"
 
 
-JOB = """
-import sys
-from engine.kv.client import Store
-from engine.mapreduce.environments.forked_environment import can_fork
-
-with Store(sys.argv[1], timeout=None) as store:
-    before = can_fork()
-    with store.watch("key"):
-        print(can_fork() == before)
-"""
-
-
-@only("plain_folder")
-def test_watch_does_not_keep_mapreduce_from_forking(deployment: Deployment) -> None:
-    assert run_program(JOB, deployment.cluster) == "True\n"
-
-
 WEB_APPLICATION = """
 import os
 from engine.kv.client import Store

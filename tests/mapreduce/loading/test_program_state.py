@@ -24,10 +24,10 @@ import pytest
 from mapreduce.corpora import write
 
 from engine.errors import UsageError
-from engine.mapreduce.loading import object_codec
+from engine.mapreduce.loading import object_codec, program_state
+from engine.mapreduce.loading.collector import Collector
 from engine.mapreduce.loading.program_state import (
     ProgramState,
-    capture_values,
     encode_state,
     read_state,
     write_state,
@@ -101,6 +101,12 @@ def program(tmp_path, monkeypatch):
 def worker(program, monkeypatch):
     """New import of the program's module, as in a worker."""
     return import_job(monkeypatch, "state_worker")
+
+
+def capture_values(cls):
+    collector = Collector(cls.__module__, lambda module: False)
+    collector.add_class(cls, by_name=True)
+    return collector.values
 
 
 def transfer_state(program, worker) -> None:
@@ -215,16 +221,18 @@ def test_globals_of_decorated_functions_are_captured(program, worker, wrap):
     assert worker.FLOOR == 7
 
 
-def test_objects_that_refer_to_each_other_are_left_to_the_worker(program, worker):
+def test_objects_that_refer_to_each_other_are_sent(program, worker):
     for module in (program, worker):
         module.args = types.SimpleNamespace(n=1)
         points = [module.Point(x) for x in range(2000)]
         for before, after in itertools.pairwise(points):
             before.next, after.others = after, {Key(before), Key(after)}
         module.VALUE = points[0]
-    own = worker.VALUE
+    program.VALUE.next.x = -1
     transfer_state(program, worker)
-    assert worker.VALUE is own
+    first = worker.VALUE
+    assert first.next.x == -1
+    assert {id(key.value) for key in first.next.others} == {id(first), id(first.next)}
 
 
 class Key:
@@ -294,7 +302,7 @@ def test_a_changed_value_that_cannot_be_sent_is_refused(program, worker, monkeyp
     program.VALUE[1] = threading.Lock()
     with pytest.raises(UsageError, match=r"uses VALUE.*type list"):
         transfer_state(program, worker)
-    monkeypatch.setattr(object_codec, "SENT_BYTES_MAX", 10)
+    monkeypatch.setattr(program_state, "SENT_BYTES_MAX", 10)
     program.VALUE, worker.VALUE = "long" * 10, "long" * 10
     transfer_state(program, worker)
     program.VALUE = "longer" * 10
@@ -366,14 +374,14 @@ def test_equal_values_have_equal_bytes(program):
     assert encode_state(ProgramState("", capture_values(program.Own))) == first
 
 
-def test_a_large_value_is_copied_once(monkeypatch):
-    """A global may use most of the memory, and msgpack allocates twice its size already."""
-    monkeypatch.setattr(object_codec, "SENT_BYTES_MAX", 1 << 20)
+def test_a_large_value_is_not_copied(monkeypatch):
+    """A global may use most of the memory."""
+    monkeypatch.setattr(program_state, "SENT_BYTES_MAX", 1 << 20)
     value = bytes(8 << 20)
     tracemalloc.start()
     try:
-        assert object_codec.Encoder("job").encode(value).startswith(object_codec.NOT_SENT)
-        assert tracemalloc.get_traced_memory()[1] < 2.5 * len(value)
+        assert program_state.encode_variable(value, "job")[0].digest
+        assert tracemalloc.get_traced_memory()[1] < 0.5 * len(value)
     finally:
         tracemalloc.stop()
 

@@ -207,7 +207,9 @@ raise SystemExit(code)
     assert keys() == LONG
     assert (folder / "starts").read_text() == "x"
     ran = script(folder, text, "--workers", "1")
-    assert ran.code == 1
+    assert (ran.code, keys(), (folder / "starts").read_text()) == (0, LONG, "xx")
+    ran = engine("mr", "run", "job.py", "in.txt", "--out", "other")
+    assert ran.code == 2
     assert 'if __name__ == "__main__"' in ran.err
     assert "bug" not in ran.err
 
@@ -216,12 +218,15 @@ CODE = f"from engine.mapreduce import Job, main\nLEAST = 3\n{COUNT}\n"
 
 
 @pytest.mark.parametrize("where", ["-c", "-", "function"])
-def test_a_class_without_a_file_runs_in_one_process(folder, where):
+def test_a_class_without_a_file_runs_on_workers(folder, where):
     code = CODE
     if where == "function":
         body = "\n".join("    " + line for line in CODE.splitlines())
         code = f"LEAST = 3\ndef make():\n{body}\n    return Count\nCount = make()\n"
-    for arguments in (["in.txt", "--out", "out"], ["in.txt", "--out", "out2", "--workers", "2"]):
+    for arguments in (
+        ["in.txt", "--out", "out"],
+        ["in.txt", "--out", "out", "--force", "--workers", "2"],
+    ):
         call = f"{code}\nraise SystemExit(main(Count, {arguments}))\n"
         if where == "-":
             (folder / "piped").write_text(call)
@@ -231,11 +236,7 @@ def test_a_class_without_a_file_runs_in_one_process(folder, where):
         else:
             (folder / "made.py").write_text("from engine.mapreduce import main\n" + call)
             ran = run([sys.executable, "made.py"])
-        if "--workers" not in arguments:
-            assert (ran.code, keys()) == (0, LONG), ran.err
-        else:
-            assert ran.code == 2
-            assert "--on inline" in ran.err
+        assert (ran.code, ran.err, keys()) == (0, "", LONG)
 
 
 def test_arguments_may_be_paths_and_numbers(folder):

@@ -26,7 +26,6 @@ from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import job_counters, restore_counters
 from engine.mapreduce.request import Request, Summary
-from engine.runtime import interpreter
 from engine.sansio import Event, Received, Send, Write
 from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
 from engine.testing.kill_tests.job_chaos.side_files import record_side_files
@@ -82,7 +81,6 @@ def run_coordinator(request: Request, channel: int, variation: Variation | None)
         record_side_files(folder)
     else:
         vars(runners)["HASH_SEED"] = variation.hash_seed
-        interpreter._seed = None  # forked workers would have the job's modules with the real clock
     result: dict[str, Any] = {"error": None}
     try:
         client.run(request)

@@ -1,0 +1,114 @@
+"""Captures the `ProgramState` of a job: chooses which modules workers import, and which not."""
+
+from __future__ import annotations
+
+import sys
+from types import ModuleType
+
+from engine.kernels.shuffle_values import all_classes
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.collector import Collector
+from engine.mapreduce.loading.introspection import find_by_name, is_user_module
+from engine.mapreduce.loading.job_loader import JOB_PREFIX
+from engine.mapreduce.loading.object_codec import Encoder
+from engine.mapreduce.loading.process_settings import get_settings
+from engine.mapreduce.loading.program_state import ProgramState, not_sendable
+from engine.mapreduce.loading.reimport import Script, is_importable
+from engine.mapreduce.loading.step_classes import STEP_MARK
+from engine.mapreduce.request import NotForWorkers
+
+STATE_BYTES_MAX = 2 << 30
+"""Limit of the values of rebuilt modules, of which each worker has a copy."""
+
+
+def capture_state(cls: type[Job], *, is_command: bool, on_spark: bool = False) -> ProgramState:
+    """Return what workers need of this program. Raises NotForWorkers.
+
+    A script is rebuilt, unless it `is_command` through `main`, or only its import makes an object.
+    """
+    module = sys.modules.get(cls.__module__) or sys.modules["builtins"]
+    if module.__name__.startswith(JOB_PREFIX) or not must_rebuild(module.__name__):
+        return _state(_collect(cls, module, imports_module=True), module)
+    script = Script(module)
+    can_run = script.can_run_in_worker and script.defines(cls.__qualname__.partition(STEP_MARK)[0])
+    is_safe = can_run and script.is_guarded
+    if is_safe and is_command:
+        return _state(_collect(cls, module, imports_module=True), module)
+    found = _collect(cls, module, imports_module=False)
+    own = [name for name, _ in found.failures] + found.generators * is_safe
+    if own and (is_safe or (can_run and on_spark)):  # an executor's import stops at `run`
+        used = [label for label, _ in found.assignments]
+        if not any(script.may_change(name, used) for name in own):
+            return _state(_collect(cls, module, imports_module=True), module)
+    runs_file = module.__name__ == "__main__" and script.can_run_in_worker and script.is_guarded
+    return _state(found, module)._replace(runs_file=runs_file and bool(script.effects))
+
+
+def must_rebuild(name: str) -> bool:
+    """Return whether workers cannot import the module with this name as this process has it."""
+    if (module := sys.modules.get(name)) is None:
+        return False
+    if is_user_module(name):
+        return not is_importable(module)
+    is_bare = not getattr(module, "__spec__", None) and not getattr(module, "__file__", None)
+    # Compiled libraries also make modules by hand, but inside their packages.
+    return name == "__main__" or (is_bare and "." not in name and not name.startswith("_"))
+
+
+def _collect(cls: type[Job], module: ModuleType, *, imports_module: bool) -> Collector:
+    own = module.__name__
+    found = Collector(own, lambda name: not imports_module if name == own else must_rebuild(name))
+    whole, _, step = cls.__qualname__.partition(STEP_MARK)
+    named = find_by_name(own, whole)
+    by_name = imports_module and isinstance(named, type) and (named is cls or bool(step))
+    if not by_name and (step or cls.records in ("pairs", "auto")):  # pairs name their dataclasses
+        held = set(map(id, vars(module).values()))
+        for other in all_classes():
+            if "__dataclass_fields__" in vars(other):
+                is_local = other.__module__ == own and "<locals>" in other.__qualname__
+                if is_local or id(other) in held:
+                    found.add_if_possible(other)
+    found.add_class(named if by_name else cls, by_name=by_name)
+    return found
+
+
+def _state(found: Collector, module: ModuleType) -> ProgramState:
+    for name, kind in found.failures:
+        if kind.__module__.startswith(("pyspark", "py4j")):
+            raise NotForWorkers(
+                f"uses {name}, an object of Spark that exists only in this program; give the job "
+                "plain data, as from toPandas()"
+            )
+        raise not_sendable(name, kind.__qualname__)
+    sizes = [(sum(map(len, chunks)), name) for name, chunks in found.assignments]
+    if sum(size for size, _ in sizes) > STATE_BYTES_MAX:
+        raise NotForWorkers(
+            f"uses {max(sizes)[1]}, and with it over {STATE_BYTES_MAX >> 30} GiB of values that "
+            "each worker would get; read them from a file in the job's setup"
+        )
+    rebuilt = {
+        name: {
+            key: text
+            for key in ("__file__", "__package__")
+            if (text := vars(sys.modules[name]).get(key))
+        }
+        for name in found.modules
+        if found.is_rebuilt(name)
+    }
+    return ProgramState(
+        module.__name__ if module.__name__ in rebuilt else _import_name(module),
+        found.values,
+        b"".join(Encoder("").encode(get_settings())),
+        rebuilt,
+        [(name, b"".join(chunks)) for name, chunks in found.assignments],
+        imports=sorted(found.modules.keys() - rebuilt.keys()),
+        generators=list(dict.fromkeys(found.generators)),
+    )
+
+
+def _import_name(module: ModuleType) -> str:
+    """Return the name by which workers import a module, or "" for the path of its file."""
+    spec = module.__spec__
+    if spec is None or module.__name__.startswith(JOB_PREFIX):
+        return ""
+    return spec.name if spec.parent or not must_rebuild(module.__name__) else ""

@@ -1,0 +1,134 @@
+"""Encoder for code that workers do not import: functions and classes are sent as values."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from re import Pattern
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from typing import Any
+
+from engine.mapreduce.loading import recipes
+from engine.mapreduce.loading.code_references import references_of
+from engine.mapreduce.loading.introspection import (
+    find_by_name,
+    global_name,
+    is_random_generator,
+    is_user_module,
+    module_of,
+)
+from engine.mapreduce.loading.object_codec import Encoder
+from engine.mapreduce.loading.recipes import Recipe
+
+_CLASS_MAKERS = ("builtins", "types", "abc", "enum")
+"""Modules that a class may name if `exec` or a function has made it."""
+_EARLY = (type(None), bool, int, float, str, Pattern, BuiltinFunctionType, FunctionType, ModuleType)
+"""Types of the globals that are set with their function, which decoding may call. The others follow
+when all classes are complete."""
+_IMMUTABLE_TYPE = 1 << 8
+
+
+class CannotSend(Exception):
+    """An object cannot be sent; `label` names the innermost variable that has it, or is ""."""
+
+    def __init__(self, value: Any, label: str) -> None:
+        super().__init__(label)
+        self.kind, self.label = type(value), label
+
+
+class DefinitionEncoder(Encoder):
+    """Encodes the definitions of modules for which `is_rebuilt` holds, and those without a name.
+
+    Raises CannotSend. With `for_digest`, it describes such objects, and leaves out where code is.
+    """
+
+    def __init__(
+        self,
+        own_module: str,
+        on_reference: Callable[[Any], None],
+        is_rebuilt: Callable[[str], bool],
+        *,
+        for_digest: bool = False,
+    ) -> None:
+        super().__init__(own_module, on_reference)
+        self.generators: list[str] = []
+        """Labels of the generators of random numbers that were copied."""
+        self._is_rebuilt, self._for_digest = is_rebuilt, for_digest
+        self._spaces: dict[int, dict[str, Any]] = {}
+        """Dicts in place of globals that belong to no module, by their `id`."""
+
+    def space_of(self, function: FunctionType) -> Any:
+        """Return the module of a function, or the dict that stands for its globals."""
+        space = function.__globals__
+        empty = {name: space[name] for name in ("__name__", "__package__") if name in space}
+        return module_of(function) or self._spaces.setdefault(id(space), empty)
+
+    def has_sent(self, function: FunctionType) -> bool:
+        """Return whether a function was encoded."""
+        return id(function) in self._memo
+
+    def _recipe(self, value: Any) -> Recipe | tuple[str, str]:
+        kind = type(value)
+        if isinstance(value, Recipe):
+            return value
+        if kind is CodeType:
+            return recipes.code_recipe(value, has_positions=not self._for_digest)
+        if kind is FunctionType and not self._is_imported(value):
+            self._on_reference(value)
+            return recipes.function_recipe(value, self.space_of(value), self._early_globals(value))
+        if issubclass(kind, type) and self._is_defined_here(value):
+            self._on_reference(module := sys.modules.get(value.__module__))
+            is_named = getattr(module, value.__name__, None) is value
+            is_named = is_named and self._is_rebuilt(value.__module__)
+            return recipes.class_recipe(value, module if is_named else None)
+        if recipe := recipes.part_recipe(value):
+            is_member = hasattr(kind, "_member_type_")
+            if self._is_defined_here(kind) if is_member else not self._is_imported(value):
+                return recipe
+        return super()._recipe(value)
+
+    def _is_imported(self, value: Any) -> bool:
+        module = getattr(value, "__module__", None) or ""
+        name = getattr(value, "__qualname__", None) or getattr(value, "__name__", "")
+        return not self._is_rebuilt(module) and find_by_name(module, name) is value
+
+    def _is_defined_here(self, cls: type) -> bool:
+        if cls.__flags__ & _IMMUTABLE_TYPE or self._is_imported(cls):
+            return False
+        module = cls.__module__
+        return module in _CLASS_MAKERS or self._is_rebuilt(module) or not self._is_of_library(cls)
+
+    def _early_globals(self, function: FunctionType) -> list[str]:
+        module, space = module_of(function), function.__globals__
+        if module is not None and not self._is_rebuilt(module.__name__):
+            return []
+        names = dict.fromkeys(chain[0] for chain in references_of(function.__code__).chains)
+        used = {name: space[name] for name in names if name in space}
+        return [
+            name
+            for name, value in used.items()
+            if type(value) in _EARLY or (isinstance(value, type) and self._is_imported(value))
+        ]
+
+    def _singleton(self, value: Any) -> tuple[str, str] | None:
+        if type(value) is not object:
+            return super()._singleton(value)
+        others = (name for name in sorted(sys.modules) if name not in ("__mp_main__", "__main__"))
+        found = global_name(value, (name for name in others if not self._is_rebuilt(name)))
+        if found and is_user_module(found[0]):
+            self._on_reference(sys.modules[found[0]])
+        return found
+
+    def _copy(self, value: Any) -> Recipe | str:
+        if is_random_generator(value) and not self._library_depth():
+            self.generators.append(self._label)
+        if (lock := recipes.lock_recipe(value)) and not self._library_depth():
+            return lock
+        return recipes.object_recipe(value)
+
+    def _on_failure(self, error: Exception) -> None:
+        if self._for_digest:
+            return super()._on_failure(error)
+        value = self._stack[self._library_depth() or -1][1]
+        self._undo(0)
+        raise CannotSend(value, self._label) from error

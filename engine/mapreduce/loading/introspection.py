@@ -1,0 +1,159 @@
+"""Finds, describes and sets the objects of a program: attributes, closures, wrapped functions."""
+
+from __future__ import annotations
+
+import functools
+import io
+import os
+import sys
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from types import CellType, FunctionType, ModuleType
+from typing import Any
+
+from engine.mapreduce.loading.job_sources import is_user_file
+
+MISSING = object()
+"""Returned if there is no such attribute."""
+CACHED_FUNCTION = type(functools.cache(len))
+_CONTAINERS = (dict, list, set, frozenset, tuple, deque)
+_NAMESPACES = (("argparse", "Namespace"), ("types", "SimpleNamespace"))
+
+
+def is_user_module(module: str | None) -> bool:
+    """Return whether a module with this name is imported and is the user's own, or a notebook."""
+    file = getattr(sys.modules.get(module or ""), "__file__", None)
+    return is_user_file(file) or (module == "__main__" and not file)
+
+
+def find_by_name(module: str, path: str) -> Any:
+    """Return the object with this name in an imported module, or `MISSING`."""
+    found: Any = sys.modules.get(module, MISSING)
+    for name in path.split("."):
+        found = getattr(found, name, MISSING)
+    return found
+
+
+def wrapped_functions(value: Any) -> list[Any]:
+    """Return the functions that a decorator or a descriptor has wrapped."""
+    if isinstance(value, (staticmethod, classmethod)):
+        return [value.__func__]
+    if isinstance(value, property):
+        return [one for one in (value.fget, value.fset, value.fdel) if one is not None]
+    attributes = instance_attributes(value)
+    return [attributes[name] for name in ("__wrapped__", "func") if name in attributes]
+
+
+def instance_attributes(value: Any) -> dict[str, Any]:
+    """Return the attributes of an object itself, without those of its class."""
+    try:
+        return dict(object.__getattribute__(value, "__dict__"))
+    except (AttributeError, TypeError):
+        return {}
+
+
+def closure_cells(function: FunctionType) -> dict[str, CellType]:
+    """Return the closure variables of a function that have a value."""
+    cells = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        try:
+            cell.cell_contents  # noqa: B018
+        except ValueError:
+            continue
+        if name != "__class__":  # for `super()`
+            cells[name] = cell
+    return cells
+
+
+def is_namespace(value: Any) -> bool:
+    """Return whether an object only has attributes, such as the parsed arguments of a program."""
+    return (type(value).__module__, type(value).__name__) in _NAMESPACES
+
+
+def has_sendable_attributes(value: Any) -> bool:
+    """Return whether the attributes of an object can be sent one by one if it cannot be sent
+    itself.
+
+    They must be its whole content, which is not the case for a subclass of `dict` with items, or a
+    class with slots.
+    """
+    kind = type(value)
+    if not is_user_module(kind.__module__):
+        return is_namespace(value)
+    if issubclass(kind, _CONTAINERS):
+        return getattr(value, "__dict__", None) is value
+    return not any(vars(base).get("__slots__") for base in kind.__mro__)
+
+
+def get_attribute(owner: Any, name: str) -> Any:
+    """Return an attribute without calling descriptors, or a closure variable; or `MISSING`."""
+    if isinstance(owner, (staticmethod, classmethod)):
+        owner = owner.__func__
+    if isinstance(owner, FunctionType) and name in closure_cells(owner):
+        return closure_cells(owner)[name].cell_contents
+    return (owner if type(owner) is dict else getattr(owner, "__dict__", {})).get(name, MISSING)
+
+
+def set_attribute(owner: Any, name: str, value: Any) -> None:
+    """Set an attribute, or a closure variable of a function."""
+    if isinstance(owner, (staticmethod, classmethod)):
+        owner = owner.__func__
+    if isinstance(owner, FunctionType) and name in closure_cells(owner):
+        closure_cells(owner)[name].cell_contents = value
+    elif type(owner) is dict:  # the globals of `exec`
+        owner[name] = value
+    else:
+        setattr(owner, name, value)
+
+
+def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
+    """Return the first of these modules that has this object as a global, and its name there."""
+    for module in modules:
+        for name, other in instance_attributes(sys.modules.get(module)).items():
+            if other is value and name != "_":  # the last result of an interactive Python
+                return module, name
+    return None
+
+
+def is_random_generator(value: Any) -> bool:
+    """Return whether an object is the state of Python's or NumPy's random numbers."""
+    kinds = (("random", "Random"), ("numpy.random", "Generator"), ("numpy.random", "RandomState"))
+    return any(type(value) is getattr(sys.modules.get(one), name, None) for one, name in kinds)
+
+
+def unwrap_cache(value: Any) -> Any:
+    """Return the function inside a `functools.cache`, which has the same results."""
+    return value.__wrapped__ if type(value) is CACHED_FUNCTION else value
+
+
+def _last_column(function: FunctionType) -> int:
+    """Return the last column of a function's code, since a line may have several lambdas."""
+    return max(column or 0 for _, _, column, _ in function.__code__.co_positions())
+
+
+def definition_place(value: Any) -> str:
+    """Return a description of an object that is equal in all processes.
+
+    For a function, it has the position in its source file, and for a file or a SQLite database that
+    holds data for the job, which one it is.
+    """
+    functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
+    places = [
+        f"{one.__qualname__}:{one.__code__.co_firstlineno}:{_last_column(one)}"
+        for one in functions
+        if isinstance(one, FunctionType)
+    ]
+    if isinstance(value, io.IOBase) and getattr(value, "mode", "") in ("r", "rb"):
+        places.append(os.path.basename(str(getattr(value, "name", ""))))
+    elif (sqlite := sys.modules.get("sqlite3")) and isinstance(value, sqlite.Connection):
+        with suppress(sqlite.Error):  # it is closed, or of another thread
+            path = sqlite.Cursor(value).execute("pragma database_list").fetchall()[0][2]
+            places.append(os.path.basename(os.fsdecode(path)) or str(value.total_changes))
+    return " ".join([type(value).__qualname__, *places])
+
+
+def module_of(function: FunctionType) -> ModuleType | None:
+    """Return the module that has the globals of a function; None if `exec` got a plain dict."""
+    module = sys.modules.get(function.__globals__.get("__name__", ""))
+    return module if getattr(module, "__dict__", None) is function.__globals__ else None

@@ -1,0 +1,283 @@
+"""Recipes: the calls with which another process makes an equal object.
+
+An object says that itself with `__reduce_ex__`, as it does for `copy.deepcopy`. The frames and
+arrays of NumPy, pandas, Arrow and Polars give their buffers that way. This module adds the types of
+Python that say nothing, and makes functions and classes from their parts.
+"""
+
+from __future__ import annotations
+
+import _thread
+import builtins
+import copyreg
+import functools
+import linecache
+import os
+import struct
+import sys
+import types
+import typing
+import weakref
+from abc import ABCMeta
+from collections.abc import Callable, Iterable
+from enum import Enum
+from types import CellType, CodeType, FunctionType
+from typing import Any
+
+from engine.mapreduce.loading.introspection import (
+    CACHED_FUNCTION,
+    instance_attributes,
+    is_user_module,
+)
+from engine.record import Record
+
+_CODE_FIELDS = (
+    *("argcount", "posonlyargcount", "kwonlyargcount", "nlocals", "stacksize", "flags", "code"),
+    *("consts", "names", "varnames", "filename", "name", "qualname", "firstlineno", "linetable"),
+    *("exceptiontable", "freevars", "cellvars"),
+)
+"""Arguments of `CodeType`. Workers have the same minor version of Python, and so its bytecode."""
+_FUNCTION_FIELDS = ("name", "qualname", "module", "doc", "defaults", "kwdefaults", "dict")
+_LEFT_OUT = (
+    *("__dict__", "__weakref__", "__slots__", "__slotnames__", "__firstlineno__", "_abc_impl"),
+    *("__annotate_func__", "__annotations_cache__", "__annotations__", "_engine_earlier"),
+)
+"""Attributes of a class that each process makes itself, or that are sent in another form."""
+
+
+class Step(Record):
+    """The call `function(made, *arguments)`, whose arguments may refer to the new object."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
+    label: str = ""
+    """The user's name for the variable that it sets."""
+
+
+class Recipe(Record):
+    """The call that makes an object, and the steps that complete it."""
+
+    make: Callable[..., Any]
+    arguments: tuple[Any, ...]
+    steps: Iterable[Step] = ()
+
+
+# --- objects -------------------------------------------------------------------------------------
+
+
+def object_recipe(value: Any) -> Recipe | str:
+    """Return the recipe of an object, or its name in its module. Raises any exception."""
+    kind = type(value)
+    if kind in _RECIPES:
+        return _RECIPES[kind](value)
+    if kind.__module__ == "unittest.mock" or _has_resource(kind):
+        raise TypeError("a copy would not do")
+    reduce = copyreg.dispatch_table.get(kind)
+    made: Any = reduce(value) if reduce else kind.__reduce_ex__(value, 4)
+    if isinstance(made, str):
+        return made
+    make, arguments, state, items, pairs, setter = (*made, None, None, None, None)[:6]
+    steps = [] if state is None else [Step(setter or set_state, (state,))]
+    if items is not None or pairs is not None:
+        flat = [one for pair in pairs or () for one in pair]
+        steps.append(Step(add_items, (list(items or ()), flat)))
+    return Recipe(make, tuple(arguments), steps)
+
+
+def _has_resource(kind: type) -> bool:
+    """Return whether objects free something at their end, and do not say how they are copied."""
+    names = ("__reduce_ex__", "__reduce__", "__getstate__")
+    return hasattr(kind, "__del__") and all(getattr(kind, n) is getattr(object, n) for n in names)
+
+
+def set_state(made: Any, state: Any) -> None:
+    if hasattr(type(made), "__setstate__"):
+        made.__setstate__(state)
+        return
+    attributes, slots = state if isinstance(state, tuple) else (state, {})
+    if attributes is made:  # a dict whose items are its attributes
+        made.__dict__ = made
+    elif attributes:
+        vars(made).update(attributes)
+    for name, value in slots.items():
+        object.__setattr__(made, name, value)
+
+
+def add_items(made: Any, items: list[Any], pairs: list[Any]) -> None:
+    for item in items:
+        made.append(item)
+    for key, value in zip(pairs[::2], pairs[1::2], strict=True):
+        made[key] = value
+
+
+def _with_attributes(value: Any, make: Callable[..., Any], *arguments: Any) -> Recipe:
+    attributes = instance_attributes(value)
+    for name in ("lock", "cache_parameters", "__annotations__", "__annotate__"):
+        attributes.pop(name, None)
+    return Recipe(make, arguments, [Step(set_state, (attributes,))])
+
+
+def _method_recipe(method: Any) -> Recipe:
+    owner, name = method.__self__, getattr(method, "__name__", "")
+    if getattr(owner, name, None) == method and not is_user_module(method.__module__):
+        return Recipe(getattr, (owner, name))
+    return Recipe(types.MethodType, (method.__func__, owner))  # its class may not be complete yet
+
+
+_RECIPES: dict[type, Callable[[Any], Recipe]] = {
+    int: lambda number: Recipe(int, (hex(number), 16)),
+    types.MappingProxyType: lambda view: Recipe(type(view), (dict(view),)),
+    types.MethodType: _method_recipe,
+    type({}.keys()): lambda view: Recipe(dict.keys, (dict.fromkeys(view),)),
+    type({}.values()): lambda view: Recipe(dict.values, (dict(enumerate(view)),)),
+    type({}.items()): lambda view: Recipe(dict.items, (dict(view),)),
+    staticmethod: lambda method: _with_attributes(method, staticmethod, method.__func__),
+    classmethod: lambda method: _with_attributes(method, classmethod, method.__func__),
+    property: lambda one: Recipe(property, (one.fget, one.fset, one.fdel, one.__doc__)),
+    functools.cached_property: lambda one: _with_attributes(one, type(one), one.func),
+    typing.ForwardRef: lambda name: Recipe(type(name), (name.__forward_arg__,)),
+    weakref.WeakKeyDictionary: lambda table: Recipe(type(table), (dict(table),)),
+    weakref.WeakValueDictionary: lambda table: Recipe(type(table), (dict(table),)),
+    struct.Struct: lambda layout: Recipe(type(layout), (layout.format,)),
+}
+
+
+# --- definitions ---------------------------------------------------------------------------------
+
+
+def part_recipe(value: Any) -> Recipe | None:
+    """Return the recipe of an object that the import of its module would otherwise make."""
+    kind = type(value)
+    if kind is CellType:
+        return Recipe(CellType, ())  # its function fills it
+    if kind is CACHED_FUNCTION:
+        return _with_attributes(value, make_cache, value.__wrapped__, value.cache_parameters())
+    if kind is typing.TypeVar:
+        return Recipe(kind, (value.__name__, *value.__constraints__))
+    if kind is typing.NewType:
+        return Recipe(kind, (value.__name__, value.__supertype__))
+    if isinstance(value, Enum):
+        base = kind._member_type_
+        arguments = (kind, base, None if base is object else value._value_)
+        return _with_attributes(value, vars(copyreg)["_reconstructor"], *arguments)
+    return None
+
+
+def lock_recipe(value: Any) -> Recipe | None:
+    """Return the recipe of a new lock or thread-local object in place of an unused one."""
+    if type(value) is _thread.LockType:
+        return Recipe(_thread.allocate_lock, ())
+    if type(value) is _thread.RLock or (type(value) is _thread._local and not vars(value)):
+        return Recipe(type(value), ())
+    return None
+
+
+def make_cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
+    return functools.lru_cache(**parameters)(function)
+
+
+def code_recipe(code: CodeType, *, has_positions: bool) -> Recipe:
+    """Return the recipe of code, with its lines for tracebacks."""
+    steps = []
+    if has_positions:
+        last = max(line or 0 for _, line, _, _ in code.co_positions())
+        lines = linecache.getlines(code.co_filename)[code.co_firstlineno - 1 : last]
+        steps = [Step(add_lines, (lines,))] if lines else []
+    else:
+        code = code.replace(co_filename="", co_firstlineno=1, co_linetable=b"")
+    return Recipe(CodeType, tuple(getattr(code, f"co_{name}") for name in _CODE_FIELDS), steps)
+
+
+def add_lines(code: CodeType, own: list[str]) -> None:
+    if not os.path.isfile(name := code.co_filename):
+        lines = linecache.cache.setdefault(name, (0, None, [], name))[2]  # type: ignore[misc]
+        first = code.co_firstlineno - 1
+        lines += ["\n"] * (first + len(own) - len(lines))
+        lines[first : first + len(own)] = own
+
+
+def function_recipe(function: FunctionType, space: Any, variables: Iterable[str]) -> Recipe:
+    """Return the recipe of a function, which sets some `variables` of its globals.
+
+    `space` is its module, or a dict that stands for its globals.
+    """
+    steps = [Step(set_global, (name, function.__globals__[name]), name) for name in variables]
+    code, closure = function.__code__, function.__closure__
+    for name, cell in zip(code.co_freevars, closure or (), strict=True):
+        if cell != CellType():  # which is empty
+            steps.append(Step(set_cell, (cell, cell.cell_contents), name))
+    fields = {name: getattr(function, f"__{name}__") for name in _FUNCTION_FIELDS}
+    fields["annotations"] = _annotations(function)
+    steps.append(Step(set_fields, (fields,), f"a default of {function.__qualname__}"))
+    return Recipe(make_function, (code, space, closure), steps)
+
+
+def _annotations(definition: Any) -> dict[str, Any]:
+    if isinstance(definition, type) and sys.version_info < (3, 14):
+        return dict(vars(definition).get("__annotations__", {}))
+    try:
+        return dict(definition.__annotations__)
+    except NameError:  # from Python 3.14 on, they are evaluated here
+        return {}
+
+
+def make_function(code: CodeType, space: Any, closure: Any) -> FunctionType:
+    variables = space if isinstance(space, dict) else vars(space)
+    variables.setdefault("__builtins__", vars(builtins))
+    return FunctionType(code, variables, closure=closure)
+
+
+def set_global(function: FunctionType, name: str, value: Any) -> None:
+    function.__globals__[name] = value
+
+
+def set_cell(function: FunctionType, cell: CellType, value: Any) -> None:
+    cell.cell_contents = value
+
+
+def set_fields(function: FunctionType, fields: dict[str, Any]) -> None:
+    for name, value in fields.items():
+        setattr(function, f"__{name}__", value)
+
+
+def class_recipe(cls: type, module: Any) -> Recipe:
+    """Return the recipe of a class; `module` is the one that has it under its name, or None."""
+    own = vars(cls)
+    head = {name: own[name] for name in ("__module__", "__slots__") if name in own}
+    head["__qualname__"] = cls.__qualname__
+    attributes = {
+        name: value
+        for name, value in own.items()
+        if name not in _LEFT_OUT and not isinstance(value, types.MemberDescriptorType)
+    }
+    attributes["__annotations__"] = _annotations(cls)
+    # Methods such as `__hash__` come first, since the other attributes may be objects of the class.
+    names = sorted(attributes, key=lambda name: not name.startswith("__"))
+    steps = [
+        Step(type.__setattr__, (name, attributes[name]), f"{cls.__name__}.{name}") for name in names
+    ]
+    return Recipe(make_class, (type(cls), cls.__name__, cls.__bases__, head, module), steps)
+
+
+def make_class(meta: Any, name: str, bases: tuple[type, ...], head: Any, module: Any) -> type:
+    """Return an empty class. The work of its metaclass and of `__init_subclass__` is not repeated,
+    since its attributes have their results."""
+    hooks = {
+        base: hook
+        for direct in bases
+        for base in direct.__mro__
+        if isinstance(hook := vars(base).get("__init_subclass__"), classmethod)
+    }
+    for base in hooks:
+        type.__setattr__(base, "__init_subclass__", classmethod(lambda cls: None))
+    try:
+        makers = (vars(one).get("__new__") for one in meta.__mro__)
+        compiled: Any = next(one for one in makers if isinstance(one, types.BuiltinFunctionType))
+        make = ABCMeta.__new__ if issubclass(meta, ABCMeta) else compiled
+        cls: type = make(meta, name, bases, head)
+    finally:
+        for base, hook in hooks.items():
+            type.__setattr__(base, "__init_subclass__", hook)
+    if module is not None:
+        setattr(module, name, cls)
+    return cls
