@@ -6,12 +6,14 @@ have no version.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.record import Record
+from engine.storage.files import read_at, write_at
 
 if TYPE_CHECKING:
     import socket
@@ -66,7 +68,7 @@ class TaskSettings(Record):
 
 
 class TaskCall(Record):
-    """The work for one process of a task."""
+    """The work of a task for its process."""
 
     root: str
     """Folder of the unpacked archive."""
@@ -143,6 +145,17 @@ def pack(value: Any) -> bytes:
 def unpack(data: bytes) -> Any:
     """Return the fields of a packed message."""
     return msgpack.unpackb(data, use_list=False, unicode_errors="surrogatepass")
+
+
+def write_message(descriptor: int, value: Any) -> None:
+    """Replace the contents of a file with a message."""
+    os.ftruncate(descriptor, 0)
+    write_at(descriptor, pack(value), 0)
+
+
+def read_message(descriptor: int) -> Any:
+    """Return the fields of the message in a file."""
+    return unpack(read_at(descriptor, os.fstat(descriptor).st_size, 0))
 
 
 def receive_all(connection: socket.socket) -> Iterator[Any]:

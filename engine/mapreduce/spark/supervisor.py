@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import mmap
 import os
+import select
+import socket
 import sys
+import threading
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic, monotonic_ns
 from typing import Any
@@ -20,13 +23,15 @@ import engine
 from engine.mapreduce import progress
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.scheduling.failure_tracker import FailureTracker, TrackedTask
-from engine.mapreduce.spark.messages import TaskCall, pack, unpack
+from engine.mapreduce.spark.messages import TaskCall, TaskSettings, read_message, write_message
 from engine.runtime.interpreter import has_exited
 from engine.runtime.unnamed_files import unnamed_file
 from engine.runtime.workers.fresh_process import FreshProcess, start_zygote
 from engine.runtime.workers.progress_pages import PAGE_BYTES
 
 PAGE_SAMPLE_MS = 50
+IDLE_SECONDS = 5.0
+"""Time for which a process waits for another task of its job, since imports may take seconds."""
 _MODULE = "engine.mapreduce.spark.task_process"
 
 Describe = Callable[[int, int | None], str]
@@ -50,28 +55,28 @@ class TaskSupervisor:
             if result := self._attempt(call):
                 break
             self.deaths += 1
-        fields, error, self.peak_memory = unpack(result)
+        fields, error, self.peak_memory = result
         if error:
             raise AttemptFailed(*error)
         return tuple(fields)
 
-    def _attempt(self, call: TaskCall) -> bytes:
-        """Return the packed result, or b"" if the process has died and another may try."""
-        with unnamed_file("page") as page_file, unnamed_file("result") as result:
-            page_file.truncate(PAGE_BYTES)
-            page = memoryview(mmap.mmap(page_file.fileno(), 0)).cast("Q")
-            files, title = (page_file.fileno(), result.fileno()), "engine: spark task"
-            with _engine_on_path():
-                child = FreshProcess(f"{_MODULE}:main", files, (pack(call),), title=title)
-            try:
-                hung = _wait(child, page, self._timeout)
-            finally:
-                child.kill()
-                code = child.reap()
-            result.seek(0)
-            if code == 0 and (data := result.read()):
-                return data
-        words = hung or tuple(page)
+    def _attempt(self, call: TaskCall) -> list[Any]:
+        """Return the answer, which is empty if the process has died and another may try."""
+        process = _process_for(call)
+        try:
+            answer, hung = process.run(call, self._timeout)
+        except BaseException:
+            process.close()
+            raise
+        if answer:
+            *result, is_last = answer
+            if is_last:
+                process.close()
+            else:
+                _keep_idle(process)
+            return result
+        code = process.close()
+        words = hung or tuple(process.page)
         item = words[progress.TASK]
         task = TrackedTask(call.kind, item, partial(self._describe, item))
         if hung:
@@ -80,7 +85,77 @@ class TaskSupervisor:
             failure = self._failures.on_exit(task, words, code, monotonic_ns())
         if failure:
             raise AttemptFailed("user", failure)
-        return b""
+        return []
+
+
+class _TaskProcess:
+    """A `task_process`. Calls and answers are in a file; a byte on a socket announces each."""
+
+    def __init__(self, job: object) -> None:
+        self.job = job
+        """Identity of the job whose tasks it runs."""
+        self._file, (self._channel, theirs) = unnamed_file("call"), socket.socketpair()
+        with unnamed_file("page") as page_file, theirs, _engine_on_path():
+            theirs.setblocking(True)  # also after `socket.setdefaulttimeout`
+            page_file.truncate(PAGE_BYTES)
+            self.page = memoryview(mmap.mmap(page_file.fileno(), 0)).cast("Q")
+            files = (page_file.fileno(), self._file.fileno(), theirs.fileno())
+            self.child = FreshProcess(f"{_MODULE}:main", files, title="engine: spark task")
+
+    def run(self, call: TaskCall, timeout: float | None) -> tuple[Any, tuple[int, ...]]:
+        """Return the answer if there is one, and the page if a method has exceeded the timeout."""
+        write_message(self._file.fileno(), call)
+        with suppress(ConnectionError):  # it has died
+            self._channel.send(b".")
+            if hung := self._wait(timeout):
+                return (), hung
+            self._channel.setblocking(False)  # a process that the job has forked may keep it open
+            with suppress(BlockingIOError):
+                if self._channel.recv(1):
+                    return read_message(self._file.fileno()), ()
+        has_exited(self.child.sentinel, -1)
+        return (), ()
+
+    def _wait(self, timeout: float | None) -> tuple[int, ...]:
+        poller, position, since = select.poll(), (0, 0, 0), monotonic()
+        for descriptor in (self._channel.fileno(), self.child.sentinel):
+            poller.register(descriptor, select.POLLIN)
+        while not poller.poll(None if timeout is None else PAGE_SAMPLE_MS):
+            page = tuple(self.page)
+            current = page[progress.TASK], page[progress.RECORD], page[progress.RECORD_STARTED_AT]
+            if current != position or not progress.is_timed(page):
+                position, since = current, monotonic()
+            elif timeout is not None and monotonic() - since >= timeout:
+                return page
+        return ()
+
+    def close(self) -> int:
+        """End the process, and return its exit code."""
+        self.child.kill()
+        self._channel.close()
+        self._file.close()
+        return self.child.reap()
+
+
+_idle: dict[_TaskProcess, threading.Timer] = {}
+"""The process of the last task. The thread that removes it from here owns it."""
+
+
+def _keep_idle(process: _TaskProcess) -> None:
+    timer = threading.Timer(IDLE_SECONDS, lambda: _idle.pop(process, None) and process.close())
+    timer.daemon, _idle[process] = True, timer
+    timer.start()
+
+
+def _process_for(call: TaskCall) -> _TaskProcess:
+    job = call.root, TaskSettings(*call.settings).job_config
+    for process in _idle.copy():
+        if timer := _idle.pop(process, None):
+            timer.cancel()
+            if process.job == job and not has_exited(process.child.sentinel):
+                return process
+            process.close()
+    return _TaskProcess(job)
 
 
 def prepare_processes() -> None:
@@ -99,16 +174,3 @@ def _engine_on_path() -> Iterator[None]:
         yield
     finally:
         sys.path[:] = before
-
-
-def _wait(child: FreshProcess, page: memoryview, timeout: float | None) -> tuple[int, ...]:
-    """Wait until the child has ended; return its page instead if a call exceeds the timeout."""
-    position, since = (0, 0, 0), monotonic()
-    while not has_exited(child.sentinel, -1 if timeout is None else PAGE_SAMPLE_MS):
-        words = tuple(page)
-        current = words[progress.TASK], words[progress.RECORD], words[progress.RECORD_STARTED_AT]
-        if current != position or not progress.is_timed(words):
-            position, since = current, monotonic()
-        elif timeout is not None and monotonic() - since >= timeout:
-            return words
-    return ()

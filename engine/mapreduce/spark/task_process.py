@@ -1,15 +1,17 @@
-"""The worker of one Spark task: a fresh process that creates the job and calls its methods.
+"""The worker of Spark's tasks: a fresh process that creates the job and calls its methods.
 
 A zygote imports this module, so it must import no library that starts threads, such as Arrow.
 """
 
 from __future__ import annotations
 
+import gc
 import mmap
 import os
 import socket
+import sys
 import tempfile
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from time import monotonic_ns
 from typing import Any
 
@@ -20,14 +22,22 @@ from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_
 from engine.mapreduce.execution.shuffle_reader import ShuffleReader
 from engine.mapreduce.execution.task_runner import make_executor, tune_gc
 from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
+from engine.mapreduce.job import Job, hooks_of
 from engine.mapreduce.loading import job_loader  # noqa: F401
 from engine.mapreduce.messages import NO_RUN, JobConfig, Map, Reduce
 from engine.mapreduce.outputs.output_formats import OutputFormat, TableLayout, measure_file
 from engine.mapreduce.outputs.output_notes import LAYOUT_FILE
 from engine.mapreduce.spark.archive import UnpackedArchive
-from engine.mapreduce.spark.messages import SHARED_STORAGE, TaskCall, TaskSettings, pack, unpack
+from engine.mapreduce.spark.messages import (
+    SHARED_STORAGE,
+    TaskCall,
+    TaskSettings,
+    read_message,
+    write_message,
+)
 from engine.mapreduce.spark.shared_folder import open_folder
 from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
+from engine.runtime.termination import flush_streams
 from engine.sansio import SECOND
 from engine.storage.external_merge import Merge
 from engine.storage.files import write_atomically
@@ -35,45 +45,62 @@ from engine.storage.sorted_runs import SegmentRange
 from engine.waiting import pause
 
 
-def main(page_file: int, result_file: int, packed_call: bytes) -> None:
-    """Run a `TaskCall`, and write (its result, its failure, the peak memory) to a file."""
+def main(page_file: int, call_file: int, channel: int) -> None:
+    """Run calls of one job until the channel ends; see `supervisor._TaskProcess`."""
     raise_descriptor_limit()
-    call = TaskCall(*unpack(packed_call))
-    pause(max(0, call.paused_until - monotonic_ns()) / SECOND)
-    fields: tuple[Any, ...] = ()
-    failure: tuple[Any, ...] = ()
-    try:
-        with debuggers_refused():
-            fields = _Work(call, memoryview(mmap.mmap(page_file, 0)).cast("Q")).run()
-    except AttemptFailed as error:
-        failure = (error.reason, error.text, error.run, error.detail)
-    except EngineError as error:
-        failure = ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
-    except (Exception, SystemExit) as error:
-        text = f"a worker failed with {type(error).__name__}: {error}"
-        failure = ("user", text, 0, format_traceback(error))
-    with open(result_file, "wb") as file:
-        file.write(pack((fields, failure, peak_memory_of(os.getpid()))))
+    page, job = memoryview(mmap.mmap(page_file, 0)).cast("Q"), None
+    while os.read(channel, 1):
+        work = _Work(TaskCall(*read_message(call_file)), page, job)
+        (fields, failure), job = work.outcome(), work.job
+        # No task is known to be the last, so these hooks surround each, in a process of its own.
+        is_last = bool(
+            failure or (job is not None and {"setup", "teardown"} & {*hooks_of(type(job))})
+        )
+        write_message(call_file, (fields, failure, peak_memory_of(os.getpid()), is_last))
+        flush_streams()
+        os.write(channel, b".")
+        if is_last:
+            return
+        sys.path[:] = dict.fromkeys(sys.path)  # each task enters the archive
+        del work
+        gc.unfreeze()
+        gc.collect()  # the executor, with its table
 
 
 class _Work:
     """The work of a task. Each kind has a method of its name, which gets the task's argument."""
 
-    def __init__(self, call: TaskCall, page: memoryview) -> None:
+    def __init__(self, call: TaskCall, page: memoryview, job: Job | None) -> None:
+        self.job = job
+        """The job of this process, once a task has created it."""
         self._call, self._page, self._folder = call, page, call.folder
         self._archive, self._settings = UnpackedArchive(call.root), TaskSettings(*call.settings)
         self._config = JobConfig(*self._settings.job_config)
         self._shared = open_folder(self._settings.shared_folder)
         self._skipped = dict(call.skipped)
         self._executor: Executor | None = None
+        self._cleanup = ExitStack()
 
-    def run(self) -> tuple[Any, ...]:
-        """Return the fields of the report, after the job's `teardown`."""
+    def outcome(self) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
+        """Return the fields of the report and those of an `AttemptFailed`, if there is one."""
+        pause(max(0, self._call.paused_until - monotonic_ns()) / SECOND)
         try:
-            fields: tuple[Any, ...] = getattr(self, self._call.kind)(self._call.argument)
+            with debuggers_refused():
+                return self._run(), ()
+        except AttemptFailed as error:
+            return (), (error.reason, error.text, error.run, error.detail)
+        except EngineError as error:
+            return (), ("user", str(error), 0, "\n".join(getattr(error, "__notes__", ())))
+        except (Exception, SystemExit) as error:
+            text = f"a worker failed with {type(error).__name__}: {error}"
+            return (), ("user", text, 0, format_traceback(error))
+
+    def _run(self) -> tuple[Any, ...]:
+        try:
+            with self._cleanup:
+                fields: tuple[Any, ...] = getattr(self, self._call.kind)(self._call.argument)
         except Exception:
             if self._executor is not None:
-                self._executor.abandon()
                 with suppress(AttemptFailed):  # the first error is the one to report
                     self._executor.tear_down()
             raise
@@ -97,6 +124,7 @@ class _Work:
         executor = self._make_executor(self._folder)
         if received:
             descriptor = os.open(received[0], os.O_RDONLY)
+            self._cleanup.callback(os.close, descriptor)
             segments = [(descriptor, start, size) for start, size in received[1]]
             executor.shuffle_reader = _ReceivedSegments(executor.config, segments)
         # The number makes the name of the part unique among all attempts on all computers.
@@ -140,8 +168,12 @@ class _Work:
         parts = self._shared.parts_folder(scratch)
         if self._settings.layout and parts == scratch:
             write_atomically(os.path.join(parts, LAYOUT_FILE), self._settings.layout, sync=False)
-        config = self._config._replace(scratch=scratch, parts_path=parts)
-        self._executor = make_executor(self._archive.enter(config), self._page)
+        timed = self.job is None and self._settings.record_timeout is not None  # once for each job
+        config = self._config._replace(scratch=scratch, parts_path=parts, timed=timed)
+        self._executor = make_executor(self._archive.enter(config), self._page, self.job)
+        self.job = self._executor.job
+        self._cleanup.callback(self._executor.documents.close)
+        self._cleanup.callback(self._executor.abandon)
         tune_gc()
         return self._executor
 

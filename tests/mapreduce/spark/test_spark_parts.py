@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -13,15 +14,16 @@ from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace
 
+import psutil
 import pytest
-from support import import_or_skip, run
+from support import eventually, import_or_skip, is_running, run
 
 from engine.errors import ConnectionFailed, NotFoundError, UsageError
 from engine.mapreduce import Job, client
 from engine.mapreduce.loading.job_loader import find_job_class
-from engine.mapreduce.messages import Map
+from engine.mapreduce.messages import Committed, JobConfig, Map
 from engine.mapreduce.request import Request
-from engine.mapreduce.spark import cluster_job
+from engine.mapreduce.spark import cluster_job, supervisor
 from engine.mapreduce.spark import messages as spark_messages
 from engine.mapreduce.spark.archive import JobArchive
 from engine.mapreduce.spark.messages import ClusterStatus, TaskReport, TaskSettings, pack, unpack
@@ -29,6 +31,7 @@ from engine.mapreduce.spark.session import session_settings
 from engine.mapreduce.spark.status import NOTICE_SECONDS, StatusLine
 from engine.mapreduce.spark.status_reader import StatusReader
 from engine.mapreduce.spark.submitter import explain_failure
+from engine.runtime.workers.fresh_process import stop_zygote
 
 JOB = """
 from engine.mapreduce import Job
@@ -268,6 +271,50 @@ def test_executor_without_the_shared_folder_says_so(tmp_path):
     report = TaskReport(*unpack(answer["report"][0].as_py()))
     assert report.kind == spark_messages.FAILED
     assert "cannot write to the output (No such file or directory); on Spark" in report.fields[0]
+
+
+COUNTED = """
+import os
+from engine.mapreduce import Job
+
+class Counted(Job):
+    calls = 0
+
+    def map(self, document, line):
+        self.calls += 1
+        for name, value in ("pid", os.getpid()), ("calls", self.calls):
+            self.increment(name, value)
+        yield line, 1
+"""
+
+
+@pytest.mark.processes
+def test_tasks_of_one_job_share_a_process_until_it_is_idle(no_master, tmp_path, monkeypatch):
+    Path("files").mkdir()
+    Path("files/job.py").write_text(COUNTED)
+    Path("paths").write_bytes(pack(("/", ())))
+    found, folder = os.stat("in.txt"), str(tmp_path)
+    split = Map(1, 0, f"{folder}/in.txt", 0, 4, (4, found.st_mtime_ns, found.st_ino), ())
+
+    def run_task(job):
+        config = JobConfig(job, "/job.py", (), 1, 1 << 20, "", "", "", 0, 0, "")
+        settings = TaskSettings(folder, "", job_config=config)
+        call = spark_messages.TaskCall(folder, settings, spark_messages.MAP, [split], folder)
+        task = supervisor.TaskSupervisor(lambda *_: "", 0, None)
+        counters = dict(Committed(*task.run(call, [0])).job_counters)
+        return counters["pid"], counters["calls"]
+
+    monkeypatch.setattr(supervisor, "IDLE_SECONDS", 3600)
+    first, _ = run_task(job=1)
+    assert run_task(job=1) == (first, 2)
+    second, calls = run_task(job=2)
+    assert (calls, is_running(first)) == (1, False)
+    os.kill(second, signal.SIGKILL)
+    monkeypatch.setattr(supervisor, "IDLE_SECONDS", 0)
+    third, calls = run_task(job=2)
+    assert calls == 1
+    eventually(lambda: not psutil.pid_exists(third), "the end of the idle process")
+    stop_zygote()
 
 
 # --- progress ------------------------------------------------------------------------------------

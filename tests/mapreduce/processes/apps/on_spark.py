@@ -169,7 +169,10 @@ class Gated(Job):
     """Logs its tasks in the folder `gates`. Maps wait for a second executor, reduces for `open`."""
 
     options = {"gates": ""}
-    has_waited = False
+
+    @hook
+    def setup(self):
+        self.has_waited = False
 
     def wait(self, task, is_open):
         gates = Path(self.settings["gates"])
