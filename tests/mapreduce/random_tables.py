@@ -66,10 +66,10 @@ def random_table(draw, kinds, rows, nanoseconds=True):
         return draw.choice([low, high, 0, 1, draw.randint(low, high), draw.randint(low, high)])
 
     def value(kind):
-        if types.is_fixed_size_list(kind):  # pyarrow cannot read a null one from Parquet
-            return [value(kind.value_type) for _ in range(kind.list_size)]
         if types.is_null(kind) or draw.random() < 0.15:
             return None
+        if types.is_fixed_size_list(kind):
+            return [value(kind.value_type) for _ in range(kind.list_size)]
         if types.is_struct(kind):
             return {field.name: value(field.type) for field in kind}
         if types.is_map(kind):

@@ -22,7 +22,7 @@ parquet = import_or_skip("pyarrow.parquet", "parquet")
 
 @pytest.fixture
 def tables():
-    pytest.importorskip("pyarrow", "21", "the oldest versions lack some types")
+    pytest.importorskip("pyarrow", "27", "older versions cannot store all of these types")
     from mapreduce import random_tables
 
     return random_tables
@@ -145,6 +145,7 @@ def test_frames_and_columns_keep_their_types():
         (polars.from_arrow(SMALL), SMALL),
         (SMALL.to_struct_array(), SMALL),
         ({"n": n.to_numpy(), "at": frame["at"], "c": "x"}, SMALL.append_column("c", [["x"] * 2])),
+        ({"e": n.to_numpy()[None]}, pa.table({"e": pa.array([[1, 2]], pa.list_(n.type, 2))})),
         ((n, at), SMALL.rename_columns(["key", "value"])),
         ((n, SMALL), SMALL.add_column(0, "key", n)),
         (pa.table([n, n, at], ["", "a", "a"]), pa.table([n, n, at], ["", "a", "a_2"])),
@@ -188,6 +189,7 @@ def test_different_schemas_are_unified(reducers):
         ),
         "nested": ([[{"a": 1}, None]], [[{"b": "x"}]], [[{"a": 1}, None], [{"b": "x"}]]),
         "coded": (pa.array(["a"]).dictionary_encode(), ["b"], ["a", "b"]),
+        "nulls": (pa.nulls(1, "string").dictionary_encode("encode"), ["b"], [None, "b"]),
         "mixed": ([date(2026, 1, 2)], [[1]], ["2026-01-02", "[1]"]),
     }
     first, second, both = (pa.table({n: one[i] for n, one in cases.items()}) for i in range(3))
@@ -263,16 +265,17 @@ def test_nanoseconds_that_become_python_values_give_a_warning():
     class Steps(Pipeline):
         steps = (Copy, type("Same", (Job,), {}))
 
-    parquet.write_table(SMALL, "in.parquet")
+    parquet.write_table(pa.table({"at": pa.array([1], "time64[ns]")}), "in.parquet")
     for job in (Copy, Grouped, Steps):
         (warning,) = run(job, "in.parquet", on="inline", reducers=1).summary.warnings
-        assert "a column of timestamp[ns] that" in warning
-    parquet.write_table(pa.table({"at": pa.array([1000, None], "timestamp[ns]")}), "in.parquet")
+        assert "a column of time64[ns] that" in warning
+    parquet.write_table(pa.table({"at": pa.array([1000, None], "time64[ns]")}), "in.parquet")
     assert not run(Copy, "in.parquet", on="inline", reducers=1).summary.warnings
 
 
 def test_later_step_declares_the_types_of_its_batches_or_gets_a_warning():
-    table = pa.table({"name": ["a"], "n": pa.array([1], "int8")})
+    import_or_skip("pandas", "test-extras")
+    table = pa.table({"name": ["a"], "n": SMALL["n"][:1], "at": SMALL["at"][:1]})
 
     class Second(Job):
         def map_batch(self, document, batch):

@@ -45,11 +45,14 @@ def encode_table(table: Any, form: OutputFormat) -> memoryview:
 
 def _storable(table: Any) -> Any:
     """Return a table as Parquet gives it back. Of a type that Parquet lacks, the values count."""
-    for index, field in enumerate(table.schema):
-        if pa.types.is_run_end_encoded(field.type):
+    table = table.replace_schema_metadata()
+    for index, (name, column) in enumerate(zip(table.schema.names, table.columns, strict=True)):
+        if pa.types.is_run_end_encoded(kind := column.type):
             from pyarrow.compute import run_end_decode
 
-            table = table.set_column(index, field.name, run_end_decode(table.column(index)))
+            table = table.set_column(index, name, run_end_decode(column))
+        elif pa.types.is_dictionary(kind) and any(c.dictionary.null_count for c in column.chunks):
+            table = table.set_column(index, name, column.cast(kind.value_type))
     schema, lacking = _stored_schema(table.schema.serialize().to_pybytes())
     for index in lacking:
         name, chunks = schema.names[index], table.column(index).chunks
@@ -119,7 +122,7 @@ def write_tables(
 
 def _all_with(schema: Any, tables: Iterator[Any]) -> Iterator[Any]:
     for table in filter(len, tables):
-        if table.schema != schema:
+        if not table.schema.equals(schema, check_metadata=True):
             raise _OtherSchema
         yield table
 

@@ -83,7 +83,7 @@ def _common_fields(first: Sequence[Any], second: Sequence[Any]) -> list[Any]:
 def _common_field(first: Any, second: Any) -> Any:
     if first is None or second is None:
         return (first or second).with_nullable(True)
-    if first == second:
+    if first == second and first.metadata == second.metadata:  # which has the enums of Polars
         return first
     kind = _common_type(first.type, second.type)
     return pa.field(first.name, kind, first.nullable or second.nullable)
