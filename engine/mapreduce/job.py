@@ -353,7 +353,7 @@ def is_own_attribute(job: Job, name: str) -> bool:
         return False
     from engine.mapreduce.loading.own_attributes import uses_attribute
 
-    return uses_attribute(type(job), name)
+    return uses_attribute(own_members(type(job)), name)
 
 
 def input_setting(job: Job, name: str) -> Any:
@@ -370,8 +370,9 @@ def may_own_csv_columns(job: Job) -> bool:
     """
     from engine.mapreduce.loading.own_attributes import has_alias, mentions
 
-    cls, name = type(job), "csv_columns"
-    return name not in class_settings(cls) and (mentions(cls, name) or has_alias(cls, name))
+    members, name = own_members(type(job)), "csv_columns"
+    is_attribute = name not in class_settings(type(job))
+    return is_attribute and (mentions(members, name) or has_alias(members, name))
 
 
 def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFunction, str]:

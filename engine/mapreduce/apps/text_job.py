@@ -150,7 +150,7 @@ def _has_own_map_or_reduce(cls: type[Job]) -> bool:
 def _reads(cls: type[Job], name: str) -> bool:
     from engine.mapreduce.loading.own_attributes import mentions
 
-    return mentions(cls, name)
+    return mentions(own_members(cls), name)
 
 
 def doubtful_options(job: Job) -> list[str]:

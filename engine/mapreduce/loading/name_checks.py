@@ -90,7 +90,7 @@ def _is_unused(cls: type[Job], name: str) -> bool:
         return False
     from engine.mapreduce.loading.own_attributes import has_alias, mentions
 
-    return not mentions(cls, name) and not has_alias(cls, name)
+    return not mentions(own_members(cls), name) and not has_alias(own_members(cls), name)
 
 
 def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
@@ -114,7 +114,7 @@ def _doubtful_settings(job: Job) -> Iterator[str]:
         if is_attribute and input_setting(job, name) is not getattr(Job, name):
             from engine.mapreduce.loading.own_attributes import mentions
 
-            if mentions(cls, name):
+            if mentions(own_members(cls), name):
                 yield (
                     f"{cls.__name__}.{name} was taken for a setting, although the job uses it too; "
                     "rename it, or give the setting as a keyword of the class statement"

@@ -10,22 +10,24 @@ import dis
 from collections.abc import Iterator
 from types import CodeType, FunctionType, ModuleType
 
-from engine.mapreduce.job import own_members
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
+
+Members = list[tuple[str, object]]
+"""The result of `job.own_members`."""
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 
 
-def uses_attribute(cls: type, name: str) -> bool:
-    """Return whether a method of a class, other than those of the engine, reads an attribute."""
-    functions = (one for _, member in own_members(cls) for one in _functions_of(member))
+def uses_attribute(members: Members, name: str) -> bool:
+    """Return whether a method of a job reads an attribute."""
+    functions = (one for _, member in members for one in _functions_of(member))
     return any(_loads(code, name) for one in functions for code in _nested(one.__code__))
 
 
-def mentions(cls: type, name: str) -> bool:
+def mentions(members: Members, name: str) -> bool:
     """Return whether a job's methods, or the user's code that they refer to, have a name as an
     attribute or as a text. A method of that name does not count."""
-    pending = [member for key, member in own_members(cls) if key != name]
+    pending = [member for key, member in members if key != name]
     seen: set[FunctionType] = set()
     while pending:
         for function in set(_functions_of(pending.pop())) - seen:
@@ -37,10 +39,10 @@ def mentions(cls: type, name: str) -> bool:
     return False
 
 
-def has_alias(cls: type, name: str) -> bool:
+def has_alias(members: Members, name: str) -> bool:
     """Return whether another class attribute has the method `name`, or the names in that list."""
-    value = getattr(cls, name)
-    others = [member for key, member in own_members(cls) if key != name]
+    value = dict(reversed(members)).get(name)
+    others = [member for key, member in members if key != name]
     tables = [member for member in others if isinstance(member, list | tuple | dict)]
     if isinstance(value, list | tuple):
         return bool(value) and any(all(_has_text(one, text) for text in value) for one in tables)

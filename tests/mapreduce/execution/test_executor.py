@@ -751,6 +751,7 @@ def test_report_after_the_end_of_the_job_is_no_error(
     slow = SimpleNamespace(
         job=SimpleNamespace(native=True), scan=lambda order: over.wait(), abandon=lambda: None
     )
+    slow.tear_down = lambda: None
     monkeypatch.setattr(task_runner, "make_executor", lambda first, page: slow)
     monkeypatch.setattr(worker, "Dialer", partial(dialer, reconnect_timeout=0.1))
     monkeypatch.setattr(worker, "set_title", lambda title: None)
