@@ -45,12 +45,13 @@ def aggregate_batch(aggregation: Any, keys: Any, values: Any, rows: int) -> Iter
             buffers = _buffers_of(getattr(array, "indices", array))
             if buffers is None or not groups.divide(buffers):
                 return None
-    found = _partials(aggregation, values, groups)
+    found = _partials(aggregation, values, groups, {})
     grouped = zip(items_of(_take(keys, groups.first_rows())), found, strict=False)
     return ((key, Partial(one)) for key, partials in grouped for one in partials or [None])
 
 
-def _partials(aggregation: Any, values: Any, groups: RowGroups) -> Partials:
+def _partials(aggregation: Any, values: Any, groups: RowGroups, known: dict[int, Any]) -> Partials:
+    """Return the partial results of a tree. `known` has arrays with their sums, by their ids."""
     cls = type(aggregation)
     if cls is Count:
         return [[size] for size in groups.sizes()]
@@ -60,21 +61,27 @@ def _partials(aggregation: Any, values: Any, groups: RowGroups) -> Partials:
         values = columns if 0 < len(columns) == table.num_columns else values
     if type(values) is not Column and cls in (Aggregate, Sum, Mean):
         layout, parts = aggregation._split(values)
-        found = [_partials(one, part, groups) for one, part in parts]
+        found = [_partials(one, part, groups, known) for one, part in parts]
         return [as_rows(layout, of_group) for of_group in zip(*found, strict=True)]
     array = _array_of(values) if type(values) is Column else None
     if (buffers := _buffers_of(array)) is not None:
         is_number = _is_number(array.type)
         if cls in (Sum, Mean) and is_number:
-            sums = groups.sums(buffers)
-            for one in sums if types.is_decimal(array.type) else ():
-                one[1:] = [Decimal(f"{part}E{-array.type.scale}") for part in one[1:]]
+            if id(array) not in known:
+                known[id(array)] = array, _scaled(groups.sums(buffers), array.type)
+            _, sums = known[id(array)]
             return [one[1:] if cls is Sum or not one[0] else [tuple(one)] for one in sums]
         is_ordered = is_number or types.is_temporal(array.type)
         if cls in (Min, Max) and aggregation.key is None and is_ordered:
             best = items_of(_take(values, groups.best_rows(buffers, cls is Max)))
             return [aggregation._fold([value]) for value in best]
     return list(map(aggregation._fold, groups.gather(items_of(values))))
+
+
+def _scaled(sums: Partials, kind: Any) -> Partials:
+    for one in sums if types.is_decimal(kind) else ():
+        one[1:] = [Decimal(f"{part}E{-kind.scale}") for part in one[1:]]
+    return sums
 
 
 def _is_number(kind: Any) -> bool:

@@ -25,6 +25,12 @@ static inline int column_has(const column *from, size_t row) {
     return !from->validity || (from->validity[row >> 3] >> (row & 7) & 1);
 }
 
+/* Call a loop with constants for the most common layout, so that the compiler drops its branches. */
+#define ROWS_LOOP static inline __attribute__((always_inline))
+#define COLUMN_IS(from, kind_, width_) (!from.validity && from.kind == kind_ && from.width == width_)
+#define COLUMN_AS(from, kind, width) \
+    (column){NULL, from.items, from.text, from.offset, from.text_size, kind, width}
+
 #define COLUMN_LOAD(type)                                                             \
     do {                                                                              \
         type item;                                                                    \
@@ -51,7 +57,7 @@ static inline __int128 column_rank(const column *from, size_t row) {
 }
 
 /* Set a code that only equal items share: a short item itself, or its number in `seen`. */
-static inline int column_code(const column *from, size_t row, key_index *seen, uint64_t *code) {
+ROWS_LOOP int column_code(const column *from, size_t row, key_index *seen, uint64_t *code) {
     const uint8_t *data = from->items + (from->offset + row) * (size_t)from->width;
     size_t size = (size_t)from->width;
     if (from->kind == COLUMN_TEXT) {
@@ -61,6 +67,10 @@ static inline int column_code(const column *from, size_t row, key_index *seen, u
         data = from->text + start, size = end - start;
     } else if (size <= 8) {
         *code = (uint64_t)column_rank(from, row);
+        return ROWS_DONE;
+    }
+    if (size == 1) {
+        *code = 1 << 8 | *data;
         return ROWS_DONE;
     }
     if (size < 8) {
@@ -74,7 +84,7 @@ static inline int column_code(const column *from, size_t row, key_index *seen, u
 }
 
 /* Divide the groups by one more column. Refuses to make more than `limit` of them. */
-static int rows_divide(row_groups *groups, column from) {
+ROWS_LOOP int rows_divide_loop(row_groups *groups, column from) {
     typedef struct {
         uint64_t code;
         uint32_t parent; /* the earlier group, and a bit for whether the item is not null */
@@ -86,8 +96,9 @@ static int rows_divide(row_groups *groups, column from) {
     key_index seen = {0};
     if (!slots || !keys)
         status = ROWS_NO_MEMORY;
-    for (size_t row = 0; row < groups->rows && status == ROWS_DONE; row++) {
-        group_key key = {0, groups->of_row[row] << 1 | (uint32_t)column_has(&from, row)};
+    uint32_t *of_row = groups->of_row;
+    for (size_t row = 0, end = groups->rows; row < end && status == ROWS_DONE; row++) {
+        group_key key = {0, of_row[row] << 1 | (uint32_t)column_has(&from, row)};
         if (key.parent & 1)
             status = column_code(&from, row, &seen, &key.code);
         uint64_t mixed = (key.code ^ key.code >> 32) + key.parent * 0xc2b2ae3d27d4eb4fu;
@@ -102,7 +113,7 @@ static int rows_divide(row_groups *groups, column from) {
             groups->first_rows[count++] = (uint32_t)row;
             keys[slots[at] = (uint32_t)count] = key;
         }
-        groups->of_row[row] = slots[at] - 1;
+        of_row[row] = slots[at] - 1;
     }
     groups->count = count;
     if (status != ROWS_DONE)
@@ -113,10 +124,17 @@ static int rows_divide(row_groups *groups, column from) {
     return status;
 }
 
+static int rows_divide(row_groups *groups, column from) {
+    if (COLUMN_IS(from, COLUMN_TEXT, 4))
+        return rows_divide_loop(groups, COLUMN_AS(from, COLUMN_TEXT, 4));
+    return rows_divide_loop(groups, from);
+}
+
 /* Add the numbers from a row on; returns the first row that its sum cannot take, or the end. */
-static size_t rows_add(const row_groups *groups, column from, size_t row, fold *sums) {
+ROWS_LOOP size_t rows_add_loop(const row_groups *groups, column from, size_t row, fold *sums) {
+    const uint32_t *of_row = groups->of_row;
     for (size_t end = groups->rows; row < end; row++) {
-        fold *one = sums + groups->of_row[row];
+        fold *one = sums + of_row[row];
         __int128 sum;
         if (!column_has(&from, row))
             continue;
@@ -132,6 +150,12 @@ static size_t rows_add(const row_groups *groups, column from, size_t row, fold *
         }
     }
     return row;
+}
+
+static size_t rows_add(const row_groups *groups, column from, size_t row, fold *sums) {
+    if (COLUMN_IS(from, COLUMN_INTEGER, 16))
+        return rows_add_loop(groups, COLUMN_AS(from, COLUMN_INTEGER, 16), row, sums);
+    return rows_add_loop(groups, from, row, sums);
 }
 
 /* Replace each of `best`, a row of its group, by the first one with the largest or smallest item. */

@@ -276,8 +276,6 @@ class _Cursor:
             yield batch.slice(skipped, used - skipped)
 
     def _open_group(self, row: int, wanted: int, at_once: bool) -> None:
-        from engine.mapreduce.inputs.records.parquet_decimals import read_group
-
         number = bisect_right(self._starts, row) - 1
         group = self._file.metadata.row_group(number)
         self._row, self._group_end = self._starts[number : number + 2]
@@ -287,7 +285,12 @@ class _Cursor:
             # A dictionary has the values up to the end of its batch, and may reach the output.
             has_dictionary = any("dictionary<" in str(kind) for kind in self.schema.types)
             rows = min(fitting, _FIELD_BATCH_ROWS) if has_dictionary else wanted
-        self._batches = read_group(self._file, self.document.location, number, self._columns, rows)
+        if at_once and (location := self.document.location):
+            from engine.mapreduce.inputs.records.parquet_chunks import read_group
+
+            self._batches = read_group(self._file, location, number, self._columns, rows)
+        else:
+            self._batches = self._file.iter_batches(rows, [number], self._columns, False)
         self._rest = None
 
 

@@ -1,21 +1,21 @@
-"""`decimal_pages` against Python's integers, for whole and for incomplete pages."""
+"""`parquet_pages` against Python's integers, for whole and for incomplete pages."""
 
 import random
 
 import pytest
 
-from engine.kernels.decimal_pages import decode_indexes, decode_plain
+from engine.kernels.parquet_pages import decode_indexes, decode_numbers
 
 
 @pytest.mark.parametrize(("order", "widths"), [("big", range(1, 17)), ("little", (4, 8))])
 def test_plain_values(order, widths):
     for width in widths:
         items = [random.Random(seed).randbytes(width) for seed in range(20)]
-        decode_plain(b"".join(items), width, order == "big", out := bytearray(20 * 16))
+        decode_numbers(b"".join(items), width, order == "big", out := bytearray(20 * 16))
         numbers = (int.from_bytes(item, order, signed=True) for item in items)
         assert out == b"".join(number.to_bytes(16, "little", signed=True) for number in numbers)
         with pytest.raises(ValueError, match="too few values"):
-            decode_plain(b"".join(items)[1:], width, order == "big", out)
+            decode_numbers(b"".join(items)[1:], width, order == "big", out)
 
 
 def test_indexes_of_the_example_in_the_specification():
