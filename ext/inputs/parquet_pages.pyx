@@ -69,7 +69,7 @@ def decode_indexes(const uint8_t[::1] page, const uint8_t[::1] dictionary, uint8
         at += (header >> 1) * bits if header & 1 else (bits + 7) // 8
         if at > size or not run or (not header & 1 and run < header >> 1):
             raise ValueError("a run of the page is incomplete")
-        mask = (<size_t>1 << bits) - 1
+        mask = (<size_t>1 << (bits if header & 1 else (bits + 7) // 8 * 8)) - 1
         for row in range(row, row + run):
             index = load(data + bit // 8, size - bit // 8) >> bit % 8 & mask
             if index >= entries:
