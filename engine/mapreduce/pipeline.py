@@ -1,34 +1,36 @@
 """Runs the steps of a `Pipeline` one after another, each as a job of its own.
 
 The Nth job writes its pairs to `OUT/.steps/N`, and the last one writes to `OUT`. Each has its own
-journal and manifest, so `--resume` skips finished steps and resumes the one that was killed. The
-conditions of loops get the same counters and results again, and so come to the same decisions.
-Pairs that no later step needs are deleted, but their manifests stay.
+journal and manifest, so `--resume` skips the finished steps that have not changed (`step_records`),
+and resumes the one that was killed. The conditions of loops get the same counters and results
+again, and so come to the same decisions. The pairs of earlier rounds are deleted, but their
+manifests stay.
 """
 
 from __future__ import annotations
 
-import sys
+import os
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
-from engine.errors import JobFailed, RefusedError, UsageError
+from engine.errors import ConnectionFailed, EngineError, JobFailed, RefusedError, UsageError
 from engine.mapreduce.earlier_steps import EarlierSteps, StepRun, earlier_text
-from engine.mapreduce.finished_output import finished_summary
-from engine.mapreduce.inputs.input_files import is_local
+from engine.mapreduce.finished_output import check_same_job, finished_summary
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import find_inputs, selection_for
-from engine.mapreduce.inputs.remote.url_names import is_http
-from engine.mapreduce.job import Job, Loop, Pipeline, shipped_paths
+from engine.mapreduce.job import Job, Loop, Pipeline
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS, explain_error, user_traceback
 from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
-from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
 from engine.mapreduce.loading.step_classes import STEP_MARK, Place, place_of, step_classes
 from engine.mapreduce.manifest import inputs_text
-from engine.mapreduce.request import Request, Summary
-from engine.mapreduce.step_folder import StepFolder
+from engine.mapreduce.outputs.output_committer import RESULT_PREFIX
+from engine.mapreduce.request import ClusterFailed, Request, Summary
+from engine.mapreduce.step_folder import FAILED, StepFolder
 from engine.mapreduce.step_inputs import divide_inputs
+from engine.mapreduce.step_records import StepRecords, inputs_digest
+from engine.terminal import print_notice
 
 RunJob = Callable[[Request], Summary]
 
@@ -51,44 +53,32 @@ def run_pipeline(
     try:
         request = request._replace(selection=selection_for(request))  # steps have other INPUTs
         inputs = find_inputs(request.inputs, request.selection)
-        _check_definition(folder, pipeline, steps, inputs)
-        summary = _PipelineRun(request, steps, inputs, folder, run_job).run()
+        records = StepRecords(folder, request, pipeline, steps, inputs)
+        summary = None
+        while summary is None:
+            with suppress(_PairsDeleted):
+                summary = _PipelineRun(request, steps, inputs, folder, records, run_job).run()
     except BaseException as error:
-        folder.close(error)
+        keep = not isinstance(error, KeyboardInterrupt)
+        with suppress(EngineError, OSError):  # the first error is the one to report
+            keep = keep and folder.finished(f"{folder.path}/1") is not None
+            if keep and not isinstance(error, RefusedError | ClusterFailed | ConnectionFailed):
+                _note_failure(request, folder)
+        folder.close(error, keep=keep)
         raise
-    folder.close(None)
+    folder.close(None, keep=False)
     return summary
 
 
-def _check_definition(
-    folder: StepFolder, pipeline: type[Pipeline], steps: list[type[Job]], inputs: InputList
-) -> None:
-    """Record the pipeline's code and input files; refuse a resume if they have changed.
-
-    The manifest of a finished step has less: the sizes of its inputs, and nothing of its code.
-    """
-    shipped = [path for step in steps for path in shipped_paths(step).values()]
-    code = ascii((source_checksums(sys.modules[pipeline.__module__]), shipped_checksum(shipped)))
-    # The versions that HTTP servers report differ for equal contents.
-    stored = (one for one in inputs if not is_local(one.path) and not is_http(one.path))
-    objects = (ascii(entry[:2]).encode() for entry in stored if not entry.is_stream)
-    is_same = folder.keep("definition", _definition(code, inputs))
-    if not is_same or not folder.keep("objects", objects):
-        raise RefusedError(
-            f"{pipeline.__name__} or one of its inputs has changed since the job began; "
-            "start over with --force."
-        )
+def _note_failure(request: Request, folder: StepFolder) -> None:
+    folder.write(FAILED, b"failed")
+    if not os.path.basename(request.out).startswith(RESULT_PREFIX):
+        flag = "resume=True" if request.fork else "--resume"
+        print_notice(f"the finished steps are kept; after the correction, add {flag} to use them.")
 
 
-def _definition(code: str, inputs: InputList) -> Iterator[bytes]:
-    """Yield the text of the tuple `code` with one more item, the list of the local files."""
-    yield f"{code[:-1]}, [".encode()
-    separator = ""
-    for page in inputs.pages():
-        if files := [entry[:2] for entry in page if is_local(entry.path)]:
-            yield f"{separator}{ascii(files)[1:-1]}".encode()
-            separator = ", "
-    yield b"])"
+class _PairsDeleted(Exception):
+    """A step has to run again, and reads the pairs of an earlier round of a loop."""
 
 
 class _PipelineRun:
@@ -100,11 +90,13 @@ class _PipelineRun:
         steps: list[type[Job]],
         inputs: InputList,
         folder: StepFolder,
+        records: StepRecords,
         run_job: RunJob,
     ) -> None:
         self._steps, self._inputs, self._folder, self._run_job = steps, inputs, folder, run_job
         self._places: list[Place] = [place for step in steps if (place := place_of(step))]
         self._request, self._further = divide_inputs(request, inputs, steps)
+        self._records, self._has_run = records, False
         self._runs: list[StepRun] = []
         self._summaries: list[Summary] = []
         self._files: dict[str, list[str]] = {}
@@ -153,15 +145,32 @@ class _PipelineRun:
 
     def _run_step(self, index: int) -> None:
         step, cls = self._step_request(index), self._steps[index]
-        if index + 1 == len(self._steps):
-            if step.resume and not self._folder.has_begun(absolute_job_name(step.app)):
+        number, is_last = len(self._runs) + 1, index + 1 == len(self._steps)
+        out = f"{self._folder.path}/{number}"
+        manifest = self._folder.finished(out) if step.resume and not is_last else None
+        if not is_last:
+            step = step._replace(out=out, output_format="pairs", compress="", manifest="")
+        if manifest and number == 1 and self._records.is_released:
+            check_same_job(step, out, manifest)
+        inputs = self._inputs_digest(index)
+        is_valid = self._records.begin(number, index, inputs, is_finished=bool(manifest))
+        if manifest and not is_valid:
+            manifest = None
+            if not self._has_run:
+                print_notice(
+                    f"the code, options or inputs of {cls.__name__} have changed, so the pipeline "
+                    "runs again from that step."
+                )
+        if manifest is None and step.resume and not self._has_run:
+            self._check_pairs()
+        self._has_run |= manifest is None
+        if is_last:
+            if step.resume and not (
+                is_valid and self._folder.has_begun(absolute_job_name(step.app))
+            ):
                 step = step._replace(resume=False, force=True)  # an older output may be there
             self._summaries.append(self._run_job(step))
             return
-        out = f"{self._folder.path}/{len(self._runs) + 1}"
-        step = step._replace(out=out, output_format="pairs", compress="", manifest="")
-        # The first job compares the request with its manifest. The inputs of others may be deleted.
-        manifest = self._folder.finished(out) if self._runs and step.resume else None
         summary = self._run_job(step) if manifest is None else finished_summary(out, manifest)
         manifest = manifest or self._folder.finished(out)
         assert manifest is not None
@@ -197,11 +206,34 @@ class _PipelineRun:
         written = self._places[0].written
         return next((run.output for run in reversed(self._runs) if written[run.step] is step), "")
 
-    def _delete_unused(self) -> None:
+    def _inputs_digest(self, index: int) -> str:
+        """Return the digest of those inputs of the pipeline that a step reads."""
+        names = self._request.inputs * self._places[index].reads_input + self._further.get(
+            index, ()
+        )
+        if not names:
+            return ""
+        selection = self._request.selection
+        return inputs_digest(find_inputs(names, selection) if self._further else self._inputs)
+
+    def _needed_outputs(self) -> set[str]:
         needed = {self._last_output(place.further) for place in self._places}
         needed |= {run.output for run in self._runs if self._steps[run.step].side_result is True}
-        for out in self._files.keys() - needed - {self._flow and self._flow.output}:
+        return needed | {self._flow.output if self._flow else ""}
+
+    def _delete_unused(self) -> None:
+        """Delete the pairs of earlier rounds. The others are kept for a correction."""
+        last = {run.step: run.output for run in self._runs}.values()
+        for out in self._files.keys() - self._needed_outputs() - {*last}:
             self._folder.delete(self._files.pop(out))
+
+    def _check_pairs(self) -> None:
+        """Raise `_PairsDeleted` if needed pairs are gone, after discarding the first such step."""
+        is_gone = {out: not self._folder.exists(files[0]) for out, files in self._files.items()}
+        if any(map(is_gone.get, self._needed_outputs())):
+            gone = (n for n, run in enumerate(self._runs, 1) if is_gone.get(run.output, True))
+            self._records.discard(next(gone))
+            raise _PairsDeleted
 
     def _complete_manifest(self, summary: Summary) -> None:
         """Replace the manifest of the last step by that of the whole pipeline."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Protocol
 
 from engine.errors import JobFailed, RefusedError
@@ -13,8 +14,12 @@ from engine.mapreduce.outputs.output_committer import (
     read_manifest,
     write_manifest,
 )
-from engine.mapreduce.request import ClusterFailed
 from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
+
+DEFINITION = "definition"
+"""The first file of the folder."""
+FAILED = "failed"
+"""File of a pipeline that has ended with an error, which starts over unless it is resumed."""
 
 
 class StepFolder(Protocol):
@@ -25,8 +30,14 @@ class StepFolder(Protocol):
     def open(self, *, force: bool, resume: bool) -> bool:
         """Take the folder; return False if the output is finished. Raises RefusedError."""
 
-    def keep(self, name: str, parts: Iterator[bytes]) -> bool:
-        """Write a file if it is new; return whether it has these bytes."""
+    def exists(self, path: str) -> bool:
+        """Return whether a file of a step exists."""
+
+    def read(self, name: str) -> bytes:
+        """Return a file in the folder, or b"" if there is none."""
+
+    def write(self, name: str, data: bytes) -> None:
+        """Replace a file in the folder atomically."""
 
     def finished(self, out: str) -> dict[str, Any] | None:
         """Return the manifest of a step or of the output, if its job has ended."""
@@ -35,13 +46,13 @@ class StepFolder(Protocol):
         """Return whether the last step, which has this name, has begun to write the output."""
 
     def delete(self, paths: Iterable[str]) -> None:
-        """Delete files of steps, if they exist."""
+        """Delete files and folders of steps, if they exist."""
 
     def write_manifest(self, manifest: dict[str, Any]) -> None:
         """Replace the manifest of the output."""
 
-    def close(self, error: BaseException | None) -> None:
-        """Delete the folder, unless the pipeline can be resumed after this error."""
+    def close(self, error: BaseException | None, *, keep: bool) -> None:
+        """Delete the folder, unless it is to be kept, or has a job that can be resumed."""
 
 
 class LocalStepFolder:
@@ -55,7 +66,7 @@ class LocalStepFolder:
         output, begun = self._output, os.path.isdir(self.path)
         if begun:
             DirectoryLock(self.path).close()  # RefusedError if the pipeline still runs
-            if not resume and not force:
+            if not resume and not force and not self.read(FAILED):
                 raise RefusedError(
                     f"{output.path} holds a job that was killed: finish it with --resume, "
                     "or start over with --force."
@@ -70,16 +81,20 @@ class LocalStepFolder:
             remove_tree(self.path)
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         self._lock, self._is_resumed = DirectoryLock(self.path), begun and resume
+        unlink_if_exists(os.path.join(self.path, FAILED))
         output.release(keep=state == "resume")
         return True
 
-    def keep(self, name: str, parts: Iterator[bytes]) -> bool:
-        try:
-            with open(path := os.path.join(self.path, name), "rb") as file:
-                return all(file.read(len(part)) == part for part in parts) and not file.read(1)
-        except FileNotFoundError:
-            write_atomically(path, parts)
-            return True
+    def exists(self, path: str) -> bool:
+        return os.path.exists(path)
+
+    def read(self, name: str) -> bytes:
+        with suppress(FileNotFoundError), open(os.path.join(self.path, name), "rb") as file:
+            return file.read()
+        return b""
+
+    def write(self, name: str, data: bytes) -> None:
+        write_atomically(os.path.join(self.path, name), data)
 
     def finished(self, out: str) -> dict[str, Any] | None:
         return None if os.path.exists(OutputDirectory(out).journal_path) else read_manifest(out)
@@ -90,17 +105,17 @@ class LocalStepFolder:
 
     def delete(self, paths: Iterable[str]) -> None:
         for path in paths:
-            unlink_if_exists(path)
+            (remove_tree if os.path.isdir(path) else unlink_if_exists)(path)
 
     def write_manifest(self, manifest: dict[str, Any]) -> None:
         write_manifest(self._output.path, manifest)
 
-    def close(self, error: BaseException | None) -> None:
-        output, keep = self._output, error is not None and self._is_resumed
-        if isinstance(error, ClusterFailed):
-            keep = self.finished(f"{self.path}/1") is not None
-        elif isinstance(error, JobFailed | KeyboardInterrupt):
-            keep = os.path.exists(output.journal_path)  # the last step can still be resumed
+    def close(self, error: BaseException | None, *, keep: bool) -> None:
+        output = self._output
+        if isinstance(error, JobFailed | KeyboardInterrupt):
+            keep |= os.path.exists(output.journal_path)  # the last step can still be resumed
+        elif error is not None:
+            keep |= self._is_resumed
         if not keep:  # renamed first, so that a crash leaves no step half deleted
             remove_tree(output.job_path)
             os.rename(self.path, output.job_path)

@@ -82,6 +82,6 @@ def killed_at(point):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(JobEnvironment, "crash_point", crash_point)
-        patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
+        patch.setattr(LocalStepFolder, "close", lambda folder, _, keep: folder._lock.close())
         with pytest.raises(Killed):
             yield

@@ -11,8 +11,10 @@ import support
 from support import engine
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import Job, Pipeline, run
+from engine.kernels.checksum import crc32c
+from engine.mapreduce import Job, Loop, Pipeline, run
 from engine.mapreduce.apps.wordcount import WordCount
+from engine.mapreduce.inputs.input_files import file_identity
 
 pytestmark = pytest.mark.forked_programs
 PROGRAM = """\
@@ -115,17 +117,112 @@ def test_resume_replaces_the_output_that_force_was_to_replace():
     check_finished(engine(*COMMAND, "--resume"))
 
 
-@pytest.mark.parametrize(
-    ("name", "text", "message"),
-    [("steps.py", PROGRAM + "\n", "has changed"), ("in.txt", "to be or not to do\n", "changed")],
-    ids=["code", "input"],
+BROKEN = (
+    PROGRAM.replace('"+".join', "plus.join")
+    .replace("class Group(Job):", "class Group(Job):\n    options = {'n': 1}")
+    .replace("line.split()", "line.split(SPACE)")
+    .replace("\n\ndef called", "SPACE = None\ndef called")
 )
-def test_resume_of_a_changed_pipeline_is_refused(name, text, message):
+
+
+def fail_in_last_step(program=BROKEN):
+    Path("steps.py").write_text(program)
+    ran = engine(*COMMAND, "--on", "inline")
+    assert (ran.code, "NameError" in ran.out, "add --resume" in ran.err) == (1, True, True)
+    os.unlink("calls")
+    Path("steps.py").write_text(f"plus = '+'\n{program}")
+
+
+def check_calls(calls, *flags):
+    ran = engine(*COMMAND, "--on", "inline", *flags)
+    check_finished(ran._replace(err=""))
+    assert Path("calls").read_text() == calls
+    return ran.err
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "calls"),
+    [
+        ("steps.py", "class Count", "# a comment\nclass Count", "33"),
+        ("steps.py", "sorted(words)", "sorted(set(words))", "2233"),
+        ("steps.py", "{'n': 1}", "{'n': 2}", "2233"),
+        ("steps.py", "SPACE = None", "SPACE = ' '", "12233"),
+        ("steps.py", "write(step)", "write(str(step))", "12233"),
+        ("steps.py", "import os", "import os, random\nrandom.seed(1)", "12233"),
+        ("in.txt", "or not", "not  or", "12233"),
+    ],
+)
+def test_resume_after_a_correction_runs_only_what_has_changed(name, old, new, calls):
+    fail_in_last_step()
+    Path(name).write_text(Path(name).read_text().replace(old, new))
+    assert ("runs again from that step" in check_calls(calls, "--resume")) == (calls != "33")
+
+
+@pytest.mark.parametrize(("flags", "calls"), [("--resume --set n=2", "2233"), ("", "12233")])
+def test_flags_after_a_failure(flags, calls):
+    fail_in_last_step()
+    check_calls(calls, *flags.split())
+
+
+def test_module_that_a_step_imports_late_counts_as_its_code():
+    Path("late.py").write_text("")
+    fail_in_last_step(BROKEN.replace('called("2")', 'import late; called("2")'))
+    Path("late.py").write_text("CHANGED = True")
+    check_calls("2233", "--resume")
+
+
+def test_killed_step_starts_over_after_an_edit_and_other_pipelines_are_refused():
+    kill_at("2")
+    Path("steps.py").write_text(PROGRAM + "\n")
+    Path("other.py").write_text(PROGRAM)
+    assert "has the steps of" in engine("mr", "run", "other.py", *COMMAND[3:], "--resume").out
+    check_calls("2233", "--resume")
+
+
+def test_steps_of_release_0_3_are_used_if_nothing_has_changed():
     kill_at("3")
-    Path(name).write_text(text)
-    assert message in engine(*COMMAND, "--resume").out
-    assert os.listdir("out/.steps")
-    assert engine(*COMMAND, "--force").code == 0
+    for record in Path("out/.steps").glob("*.digest"):
+        record.unlink()
+    code = (("source", f"{crc32c(PROGRAM.encode()):08x}"), ("modules", "00000000"))
+    inputs = [(os.path.abspath("in.txt"), file_identity("in.txt"))]
+    Path("out/.steps/definition").write_text(ascii((code, "00000000", inputs)))
+    Path("steps.py").write_text(PROGRAM + "\n")
+    assert "has changed since" in engine(*COMMAND, "--resume").out
+    Path("steps.py").write_text(PROGRAM)
+    check_calls("33", "--resume")
+
+
+@pytest.mark.parametrize(("count", "calls"), [(4, ""), (5, "2"), (2, "22")])
+def test_loop_is_resumed_with_another_number_of_rounds(count, calls):
+    def pipeline(count, divisor):
+        class Begin(Job):
+            def map(self, document, line):
+                assert not os.path.exists("calls")
+                yield "n", 1
+
+        class Double(Job):
+            def map(self, key, n):
+                with open("calls", "a") as file:
+                    file.write("2")
+                yield key, 2 * n
+
+        class Doubling(Loop):
+            steps, rounds = (Double,), count
+
+        class Divide(Job):
+            def map(self, key, n):
+                yield key, n // divisor
+
+        class Powers(Pipeline):
+            steps = (Begin, Doubling, Divide)
+
+        return list(run(Powers, "in.txt", out="out", reducers=1, resume=True))
+
+    with pytest.raises(JobFailed, match="ZeroDivisionError"):
+        pipeline(4, 0)
+    assert os.listdir("out/.steps/2") == ["manifest.json"], "only the last round keeps its pairs"
+    Path("calls").write_text("")
+    assert (pipeline(count, 1), Path("calls").read_text()) == ([f"n {2**count}"], calls)
 
 
 class Frequent(Job):
@@ -148,7 +245,7 @@ def test_native_first_step_and_options_of_all_steps():
     assert dict(run(Low, "in.txt")) == dict(run(Top, "in.txt", options={"least": 1})) != {}
 
 
-def test_failed_step_leaves_no_files_and_skips_are_limited_for_all_steps():
+def test_failed_step_leaves_no_output_and_skips_are_limited_for_all_steps():
     class Picky(Job):
         def reduce(self, word, counts):
             assert word != "be"
@@ -163,7 +260,7 @@ def test_failed_step_leaves_no_files_and_skips_are_limited_for_all_steps():
 
     with pytest.raises(JobFailed, match="for key 'or!'"):
         run(Steps, "in.txt", out="out", skip_bad=1, on="inline")
-    assert not os.path.exists("out")
+    assert os.listdir("out") == [".steps"]
     assert run(Steps, "in.txt", skip_bad=2, on="inline").summary.skipped == 2
 
 

@@ -2,7 +2,6 @@
 
 import json
 import math
-import os
 import signal
 import subprocess
 from pathlib import Path
@@ -78,7 +77,6 @@ def test_resume_within_a_loop_repeats_no_finished_round():
     command = (*REPORT, "--on", "inline", "--set", f"calls={Path('calls').absolute()}")
     line = ["sh", "-c", 'echo $$ > calls.pid; exec "$@"', "sh", *engine_command(*command)]
     assert subprocess.run([*line, "--out", "a"]).returncode == -signal.SIGKILL
-    assert os.listdir("a/.steps/2") == ["manifest.json"]  # no step needs its pairs any more
     assert engine(*command, "--out", "a", "--resume").code == 0
     assert Path("calls").read_text() == "hhh"
     assert engine(*command, "--out", "b").code == 0
@@ -109,7 +107,7 @@ def test_examples_resume_after_any_step(name, monkeypatch):
     monkeypatch.setattr(client, "_run_job", run_and_die)
     for _ in range(steps):
         with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
-            patch.setattr(LocalStepFolder, "close", lambda folder, _: folder._lock.close())
+            patch.setattr(LocalStepFolder, "close", lambda folder, _, keep: folder._lock.close())
             run(cls, "in", out="out", resume=True, **arguments)
     run(cls, "in", out="out", resume=True, **arguments)
     assert ran == list(range(1, steps + 1))
@@ -219,7 +217,7 @@ def reading(method, step):
 def test_mistake_is_one_sentence_and_leaves_no_files(steps, error, sentence):
     with pytest.raises(error, match=sentence):
         run(steps_of(*steps), "in.txt", out="out", on="inline")
-    assert not Path("out").exists()
+    assert not list(Path().glob("out/[!.]*"))
 
 
 def test_side_result_must_be_small_and_have_each_key_once(monkeypatch):

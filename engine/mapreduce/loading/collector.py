@@ -45,6 +45,8 @@ class Collector:
         """The variables of rebuilt modules that cannot be sent, with the type that is the cause."""
         self.generators: list[str] = []
         """The variables whose generators of random numbers are copied."""
+        self.described: list[str] = []
+        """For a digest: the variables with objects that have no value to compare."""
         self.is_rebuilt, self._own_module = cache(is_rebuilt), own_module
         self._pending: deque[Any] = deque()
         self.encoder = DefinitionEncoder(
@@ -211,6 +213,8 @@ class Collector:
                 self.failures.append((error.label or path, error.kind))
         self.generators += [label or path for label in self.encoder.generators]
         self.encoder.generators.clear()
+        self.described += [path.partition(".")[0]] if self.encoder.local_objects else []
+        self.encoder.local_objects.clear()
 
     def _alias(self, value: Any) -> Any:
         """Return a reference to an object such as `settings.SETTINGS`, or else the value."""

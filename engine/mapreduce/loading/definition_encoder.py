@@ -60,7 +60,9 @@ class DefinitionEncoder(Encoder):
     def space_of(self, function: FunctionType) -> Any:
         """Return the module of a function, or the dict that stands for its globals."""
         space = function.__globals__
-        empty = {name: space[name] for name in ("__name__", "__package__") if name in space}
+        empty: dict[str, Any] = {
+            name: space[name] for name in space if name in ("__name__", "__package__")
+        }
         return module_of(function) or self._spaces.setdefault(id(space), empty)
 
     def has_sent(self, function: FunctionType) -> bool:
@@ -121,6 +123,8 @@ class DefinitionEncoder(Encoder):
 
     def _copy(self, value: Any) -> Recipe | str:
         if is_random_generator(value) and not self._library_depth():
+            if self._for_digest:
+                raise TypeError("it may have another state in each run")
             self.generators.append(self._label)
         if (lock := recipes.lock_recipe(value)) and not self._library_depth():
             return lock

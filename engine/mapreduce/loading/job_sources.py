@@ -21,7 +21,7 @@ ENGINE_FOLDER = os.path.dirname(os.path.abspath(engine.__file__)) + os.sep
 APPS_FOLDER = os.path.join(ENGINE_FOLDER, "mapreduce", "apps") + os.sep
 
 
-_EXCLUDED_PACKAGES = ("__main__", "engine", "engine_cmd", "engine_datasets")
+EXCLUDED_PACKAGES = ("__main__", "engine", "engine_cmd", "engine_datasets")
 """Packages that are not part of a job, even if their files are in a checkout."""
 
 
@@ -55,25 +55,26 @@ def user_modules(module: ModuleType) -> dict[str, ModuleType]:
         other
         for other, value in list(sys.modules.items())
         if other != name
-        and other.partition(".")[0] not in _EXCLUDED_PACKAGES
+        and other.partition(".")[0] not in EXCLUDED_PACKAGES
         and is_user_file(getattr(value, "__file__", None))
     }
     pending = [module] if others else []  # most jobs are one file, which need not be parsed
     while pending:
-        for imported in _imported_names(pending.pop()):
+        importer = pending.pop()
+        for imported in imported_names(read_source(importer), importer.__package__ or ""):
             if imported in others and imported not in found:
                 found[imported] = sys.modules[imported]
                 pending.append(sys.modules[imported])
     return found
 
 
-def _imported_names(module: ModuleType) -> Iterator[str]:
+def imported_names(source: bytes, own_package: str) -> Iterator[str]:
     """Yield the names of all modules that the source of a module may import."""
     import ast
 
     try:
-        tree = ast.parse(read_source(module))
-    except SyntaxError:  # edited after the import
+        tree = ast.parse(source)
+    except (SyntaxError, ValueError):  # edited after the import, or compiled
         return
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -81,8 +82,8 @@ def _imported_names(module: ModuleType) -> Iterator[str]:
         elif isinstance(node, ast.ImportFrom):
             parent = node.module or ""
             if node.level:
-                package = (module.__package__ or "").split(".")
-                parents = package[: len(package) - node.level + 1]
+                package = own_package.split(".")
+                parents = package[: len(package) - node.level + 1] or [""]
                 parent = ".".join([*parents, *filter(None, [parent])])
             yield parent
             yield from (f"{parent}.{alias.name}" for alias in node.names)

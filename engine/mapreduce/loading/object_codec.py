@@ -86,7 +86,8 @@ class Encoder:
         """The unfinished objects, each with the sizes of `_chunks` and `_memo` at its start."""
         self._label = ""
         self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
-        self._globals_of, self._is_library_type = cache(_globals_of), cache(self._is_of_library)
+        self._globals_of = cache(_globals_of)
+        self._is_library_type: Callable[[Any], bool] = cache(self._is_of_library)
 
     def encode(self, value: Any) -> list[bytes]:
         """Return the bytes of a value in pieces, since they may be gigabytes."""

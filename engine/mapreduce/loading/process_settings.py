@@ -88,10 +88,9 @@ def apply_settings(settings: dict[str, Any]) -> None:
     if "log_levels" in settings:
         _apply_logging(settings["log_levels"], settings["log_handlers"], settings["log_ends"])
     if "locale" in settings:
-        import _locale
-
-        with suppress(_locale.Error):  # another host may lack it
-            _locale.setlocale(_locale.LC_ALL, settings["locale"])
+        locale: Any = __import__("_locale")  # `locale` takes long to import
+        with suppress(locale.Error):  # another host may lack it
+            locale.setlocale(locale.LC_ALL, settings["locale"])
     known: Any = warnings.filters
     known[:] = [*(one for one in known if one not in settings["warnings"]), *settings["warnings"]]
 

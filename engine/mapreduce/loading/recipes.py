@@ -67,7 +67,7 @@ class Recipe(Record):
 
 def object_recipe(value: Any) -> Recipe | str:
     """Return the recipe of an object, or its name in its module. Raises any exception."""
-    kind = type(value)
+    kind: Any = type(value)
     if kind in _RECIPES:
         return _RECIPES[kind](value)
     if kind.__module__ == "unittest.mock" or _has_resource(kind):
@@ -76,7 +76,7 @@ def object_recipe(value: Any) -> Recipe | str:
     made: Any = reduce(value) if reduce else kind.__reduce_ex__(value, 4)
     if isinstance(made, str):
         return made
-    make, arguments, state, items, pairs, setter = (*made, None, None, None, None)[:6]
+    make, arguments, state, items, pairs, setter = made + (None,) * (6 - len(made))
     steps = [] if state is None else [Step(setter or set_state, (state,))]
     if items is not None or pairs is not None:
         flat = [one for pair in pairs or () for one in pair]

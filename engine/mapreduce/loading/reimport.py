@@ -105,6 +105,14 @@ class Script:
         module = str(getattr(root, "__module__", ""))
         return callable(root) and module.partition(".")[0] not in _WITHOUT_EFFECTS
 
+    def origins_of(self, variables: Iterable[str]) -> list[ast.stmt]:
+        """Return the statements that make these variables, and all that those use."""
+        wanted, found = set(variables), list[ast.stmt]()
+        while more := [one for one in self._body if one not in found and _bound(one) & wanted]:
+            found += more
+            wanted |= _names(more)
+        return found
+
     def defines(self, path: str) -> bool:
         """Return whether an import would define the class with this qualified name."""
         nodes = (node for one in self.statements for node in ast.walk(one))
@@ -130,6 +138,16 @@ def _parsed(source: bytes) -> list[ast.stmt]:
 
 def _names(statements: Iterable[ast.AST]) -> set[str]:
     return {node.id for one in statements for node in ast.walk(one) if isinstance(node, ast.Name)}
+
+
+def _bound(statement: ast.stmt) -> set[str]:
+    """Return the variables that a statement sets, or whose method it calls."""
+    if isinstance(statement, _DEFINITIONS):
+        return {statement.name}
+    nodes = list(ast.walk(statement))
+    stores = [one for one in nodes if isinstance(getattr(one, "ctx", None), ast.Store)]
+    calls = (one.value for one in nodes if isinstance(one, ast.Expr))
+    return _names([*stores, *(one.func for one in calls if isinstance(one, ast.Call))])
 
 
 def _is_guard(statement: ast.stmt) -> bool:

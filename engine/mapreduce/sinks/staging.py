@@ -21,10 +21,11 @@ from typing import Any
 
 from engine.errors import EngineError, JobFailed, RefusedError
 from engine.mapreduce.finished_output import check_same_job, finished_summary
-from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, read_manifest
+from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, STEPS, read_manifest
 from engine.mapreduce.outputs.output_formats import measure_file
 from engine.mapreduce.request import Request, Summary
 from engine.mapreduce.sinks.sink import Sink
+from engine.mapreduce.step_folder import FAILED
 from engine.mapreduce.store_url import is_store_url
 from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
 
@@ -49,6 +50,8 @@ def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summa
     request = sink.prepare(request)
     with _locked_staging(request, sink) as folder:
         out, force_path = os.path.join(folder, "out"), os.path.join(folder, "force")
+        if not request.resume and os.path.exists(os.path.join(out, STEPS, FAILED)):
+            _discard(out)
         has_begun = os.path.isdir(out)
         if has_begun and not request.force and not request.resume:
             raise RefusedError(f"{sink.name} {WAS_KILLED}")

@@ -14,14 +14,12 @@ as on the driver, and removing that prefix from a message gives the paths that t
 
 from __future__ import annotations
 
-import ast
 import hashlib
-import importlib.util
 import io
 import os
 import sys
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
@@ -29,10 +27,10 @@ from engine.mapreduce.job import Job, shipped_paths
 from engine.mapreduce.loading.job_sources import (
     ENGINE_FOLDER,
     is_built_in,
-    is_user_file,
     shipped_checksum,
     user_modules,
 )
+from engine.mapreduce.loading.module_files import imported_files, locations, modules_below
 from engine.mapreduce.loading.program_state import ProgramState, encode_state
 from engine.mapreduce.spark.messages import ArchiveFile, pack, unpack
 
@@ -40,7 +38,6 @@ if TYPE_CHECKING:
     from engine.mapreduce.messages import JobConfig
 
 _LIBRARIES = ("engine", "msgpack", "isal", "backports.zstd")
-_MODULE_SUFFIXES = (".py", ".so")
 
 
 # --- on the driver -------------------------------------------------------------------------------
@@ -53,9 +50,9 @@ class JobArchive:
         modules, roots = _job_modules(cls, state or ProgramState("", {}))
         self._files = {f"files{path}": path for path in (*modules, *_shipped_files(cls))}
         for name in _LIBRARIES:
-            for folder in _locations(name)[:1]:
+            for folder in locations(name)[:1]:
                 target = f"lib/{name.replace('.', '/')}"
-                for path in _modules_below(folder):
+                for path in modules_below(folder):
                     if not path.startswith(f"{ENGINE_FOLDER}testing{os.sep}"):
                         self._files[target + path.removeprefix(folder)] = path
         self._data = {
@@ -104,70 +101,19 @@ def _shipped_files(cls: type[Job]) -> Iterator[str]:
 
 
 def _job_modules(cls: type[Job], state: ProgramState) -> tuple[list[str], list[str]]:
-    """Return the files of the job's modules, and the folders from which they are imported.
-
-    Imports inside functions count, although they have not run yet. Packages are shipped whole.
-    """
+    """Return the files of the job's modules, and the folders from which they are imported."""
     module = sys.modules[cls.__module__]
     if is_built_in(module):
         return [], []
     tops: dict[str, None] = {}
     names = {name.partition(".")[0] for name in state.imports if name != module.__name__}
     if getattr(module, "__spec__", None) is not None and module.__package__:
-        tops = dict.fromkeys(_locations(module.__package__.partition(".")[0]))
+        tops = dict.fromkeys(locations(module.__package__.partition(".")[0]))
     file = getattr(module, "__file__", None)
     if file and (state.runs_file or module.__name__ not in state.rebuilt):
         tops = tops or {os.path.abspath(file): None}
         names |= {one.partition(".")[0] for one in user_modules(module) if one != module.__name__}
-    seen = {"__main__", "engine_cmd", "engine_datasets", *_LIBRARIES, *sys.stdlib_module_names}
-    files: dict[str, None] = {}
-    while True:
-        new = [path for top in tops for path in _modules_below(top) if path not in files]
-        files |= dict.fromkeys(new)
-        names = (names | set(_imported_packages(map(_read_file, new)))) - seen
-        if not names:
-            return list(files), list(dict.fromkeys(map(os.path.dirname, tops)))
-        seen |= names
-        tops |= {top: None for one in sorted(names) for top in _locations(one) if is_user_file(top)}
-
-
-def _locations(name: str) -> list[str]:
-    """Return the file of a top-level module or the folders of a package, without importing it."""
-    try:
-        spec = importlib.util.find_spec(name)
-    except (ImportError, ValueError):
-        return []
-    if spec is None:
-        return []
-    found = spec.submodule_search_locations or [spec.origin or ""]
-    return [os.path.abspath(path) for path in found if os.path.exists(path)]
-
-
-def _modules_below(top: str) -> Iterator[str]:
-    if os.path.isfile(top):
-        yield top
-    for folder, folders, names in os.walk(top):
-        folders[:] = sorted(name for name in folders if name.isidentifier())
-        yield from (os.path.join(folder, name) for name in names if name.endswith(_MODULE_SUFFIXES))
-
-
-def _read_file(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()
-
-
-def _imported_packages(sources: Iterable[bytes]) -> Iterator[str]:
-    """Yield the top-level names of the absolute imports in sources."""
-    for source in sources:
-        try:
-            tree = ast.parse(source)
-        except (SyntaxError, ValueError):
-            continue  # a compiled module, or one that the job cannot import anywhere
-        for node in ast.walk(tree):
-            if isinstance(node, ast.Import):
-                yield from (alias.name.partition(".")[0] for alias in node.names)
-            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-                yield node.module.partition(".")[0]
+    return imported_files(names, tops)
 
 
 # --- on an executor ------------------------------------------------------------------------------

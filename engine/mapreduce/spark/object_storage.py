@@ -12,24 +12,22 @@ no locks: a job that still runs looks like one that was killed.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from tempfile import TemporaryDirectory
 from time import monotonic
 from typing import Any
 
-from engine.errors import ConnectionFailed, EngineError, JobFailed, RefusedError
+from engine.errors import EngineError, JobFailed, RefusedError
 from engine.mapreduce.finished_output import finished_summary
 from engine.mapreduce.outputs.output_committer import JOB, STEPS, OutputDirectory, Part, with_files
-from engine.mapreduce.request import ClusterFailed, Request, Summary
+from engine.mapreduce.request import Request, Summary
 from engine.mapreduce.runners import run_spark
 from engine.mapreduce.sinks.remote_sink import RemoteSink
 from engine.mapreduce.sinks.staging import check_sink
 from engine.mapreduce.spark.cluster_job import Destination
 from engine.mapreduce.spark.shared_folder import RemoteFolder
-
-_DEFINITION = "definition"
-"""The first file of `OUT/.steps`, without which the rest is left over."""
+from engine.mapreduce.step_folder import DEFINITION, FAILED
 
 
 def prepare(request: Request) -> Request:
@@ -87,7 +85,8 @@ class RemoteStepFolder:
 
     def open(self, *, force: bool, resume: bool) -> bool:
         sink, state = self._sink, self._sink.inspect()
-        begun = self._files.exists(f"{self.path}/{_DEFINITION}")
+        begun = self._files.exists(f"{self.path}/{DEFINITION}")
+        begun = begun and (resume or not self.read(FAILED))
         is_unfinished = JOB in sink.work_folders or (state.has_data and not state.complete)
         if not force and (not resume if begun else is_unfinished):
             raise _is_taken(sink)
@@ -96,15 +95,18 @@ class RemoteStepFolder:
         self._is_resumed = begun and resume
         if not self._is_resumed:
             self._remove()
+        sink.remove(f"{STEPS}/{FAILED}")
         sink.make_folder(STEPS)
         return True
 
-    def keep(self, name: str, parts: Iterator[bytes]) -> bool:
-        path, data = f"{self.path}/{name}", b"".join(parts)
-        if self._files.exists(path):
-            return self._files.read(path) == data
-        self._files.write(path, data)
-        return True
+    def exists(self, path: str) -> bool:
+        return self._files.exists(path)
+
+    def read(self, name: str) -> bytes:
+        return self._files.read(path) if self.exists(path := f"{self.path}/{name}") else b""
+
+    def write(self, name: str, data: bytes) -> None:
+        self._files.write(f"{self.path}/{name}", data)
 
     def finished(self, out: str) -> dict[str, Any] | None:
         sink = self._sink if out == self._sink.name else RemoteSink(out)
@@ -121,17 +123,15 @@ class RemoteStepFolder:
     def write_manifest(self, manifest: dict[str, Any]) -> None:
         self._sink.write_manifest(manifest)
 
-    def close(self, error: BaseException | None) -> None:
+    def close(self, error: BaseException | None, *, keep: bool) -> None:
         if error is None:
             self._remove()
             return
         with suppress(EngineError):  # the first error is the one to report
-            keep = self._is_resumed and not isinstance(error, JobFailed | KeyboardInterrupt)
-            if isinstance(error, ClusterFailed | ConnectionFailed):
-                keep = self.finished(f"{self.path}/1") is not None
+            keep |= self._is_resumed and not isinstance(error, JobFailed | KeyboardInterrupt)
             if not keep:
                 self._remove()
 
     def _remove(self) -> None:
-        self._sink.remove(f"{STEPS}/{_DEFINITION}")
+        self._sink.remove(f"{STEPS}/{DEFINITION}")
         self._sink.remove(STEPS)

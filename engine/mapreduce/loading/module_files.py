@@ -1,0 +1,87 @@
+"""Finds the files of the user's modules without importing them."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from importlib.machinery import ModuleSpec
+
+from engine.mapreduce.loading.job_sources import EXCLUDED_PACKAGES, imported_names, is_user_file
+
+_MODULE_SUFFIXES = (".py", ".so")
+
+
+def imported_files(
+    modules: Iterable[str], paths: Iterable[str] = ()
+) -> tuple[list[str], list[str]]:
+    """Return the user's files that these modules and paths need, and their import folders.
+
+    Imports inside functions count, although they have not run yet. Packages count as a whole.
+    """
+    names, tops = {name.partition(".")[0] for name in modules}, dict.fromkeys(paths)
+    seen = {"", *EXCLUDED_PACKAGES, *sys.stdlib_module_names}
+    files: dict[str, None] = {}
+    while True:
+        new = [path for top in tops for path in modules_below(top) if path not in files]
+        files |= dict.fromkeys(new)
+        imported = (name for path in new for name in imported_names(_read_file(path), ""))
+        names = (names | {name.partition(".")[0] for name in imported}) - seen
+        if not names:
+            return list(files), list(dict.fromkeys(map(os.path.dirname, tops)))
+        seen |= names
+        tops |= {top: None for one in sorted(names) for top in locations(one) if is_user_file(top)}
+
+
+def module_sources(modules: Iterable[str]) -> set[str]:
+    """Return the user's files of these modules, and of those that they may import."""
+    files: set[str] = set()
+    names, seen = set(modules), set[str]()
+    while names := names - seen:
+        seen |= names
+        for name in sorted(names):
+            if name.partition(".")[0] in EXCLUDED_PACKAGES or not (found := _find(name)):
+                continue
+            files.add(path := found.origin or "")
+            names |= {
+                found.parent or name,
+                *imported_names(_read_file(path), found.parent or ""),
+            }
+    return files
+
+
+def _find(name: str) -> ModuleSpec | None:
+    """Return the place of a module if it is a file of the user; import none of its packages."""
+    top, *inner = name.split(".")
+    for path in (os.path.join(one, *inner) for one in locations(top) if is_user_file(one)):
+        for file in (path, f"{path}.py", os.path.join(path, "__init__.py")):
+            if file.endswith(_MODULE_SUFFIXES) and os.path.isfile(file):
+                return importlib.util.spec_from_file_location(name, file)
+    return None
+
+
+def locations(name: str) -> list[str]:
+    """Return the file of a top-level module or the folders of a package, without importing it."""
+    try:
+        spec = importlib.util.find_spec(name)
+    except (ImportError, ValueError):
+        return []
+    if spec is None:
+        return []
+    found = spec.submodule_search_locations or [spec.origin or ""]
+    return [os.path.abspath(path) for path in found if os.path.exists(path)]
+
+
+def modules_below(top: str) -> Iterator[str]:
+    """Yield the file of a module, or those of a package."""
+    if os.path.isfile(top):
+        yield top
+    for folder, folders, names in os.walk(top):
+        folders[:] = sorted(name for name in folders if name.isidentifier())
+        yield from (os.path.join(folder, name) for name in names if name.endswith(_MODULE_SUFFIXES))
+
+
+def _read_file(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()

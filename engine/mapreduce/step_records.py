@@ -1,0 +1,111 @@
+"""Records what each step of a pipeline was run with, so that `--resume` knows which still hold.
+
+::
+
+    .steps/definition    the name of the pipeline; up to release 0.3, its code and inputs
+    .steps/N.digest      of the Nth job: its digest, a random word, and a checksum of all sources
+    .steps/failed        exists if the pipeline has ended with an error
+
+A digest covers the record of the job before, so a job that is run again outdates all later ones.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from hashlib import sha256
+
+from engine.errors import RefusedError
+from engine.mapreduce.inputs.input_files import is_local
+from engine.mapreduce.inputs.input_list import InputList
+from engine.mapreduce.inputs.remote.url_names import is_http
+from engine.mapreduce.job import Job, Pipeline, shipped_paths
+from engine.mapreduce.loading.job_loader import absolute_job_name
+from engine.mapreduce.loading.job_sources import shipped_checksum, source_checksums
+from engine.mapreduce.loading.step_digest import step_digest
+from engine.mapreduce.request import Request
+from engine.mapreduce.step_folder import DEFINITION, StepFolder
+
+
+class StepRecords:
+    """The records in an open folder. Raises RefusedError if they are of another pipeline."""
+
+    def __init__(
+        self,
+        folder: StepFolder,
+        request: Request,
+        pipeline: type[Pipeline],
+        steps: list[type[Job]],
+        inputs: InputList,
+    ) -> None:
+        self._folder, self._name = folder, ascii(absolute_job_name(request.app)).encode()
+        # Before the first step, which may change values when it runs in this process.
+        self._digests = [step_digest(pipeline, step, dict(request.options)) for step in steps]
+        sources = source_checksums(sys.modules[pipeline.__module__])
+        self._sources = _digest(sources, sorted(request.options))
+        self._chain: dict[int, object] = {0: (request.reducers, request.encoding)}
+        recorded = folder.read(DEFINITION)
+        self.is_released = recorded.startswith(b"(")
+        """True while the steps are those of release 0.3, which have no records."""
+        if self.is_released:
+            definition, objects = _released_definition(sources, steps, inputs)
+            if recorded != definition or folder.read("objects") not in (objects, b""):
+                raise RefusedError(
+                    f"{pipeline.__name__} or one of its inputs has changed since the job began; "
+                    "start over with --force."
+                )
+        elif not recorded:
+            folder.write(DEFINITION, self._name)
+        elif recorded != self._name:
+            raise RefusedError(
+                f"{os.path.dirname(folder.path)} has the steps of {recorded.decode()}; resume "
+                "that, or start over with --force."
+            )
+
+    def begin(self, number: int, step: int, inputs: str, *, is_finished: bool) -> bool:
+        """Return whether the files of the job with this number can be used; else delete them."""
+        name = f"{number}.digest"
+        digest = _digest(self._chain[number - 1], self._digests[step], inputs)
+        record = self._folder.read(name).split()
+        # The journal of an unfinished job holds only for the same files and options.
+        is_valid = record[:1] == [digest] and (is_finished or record[2:] == [self._sources])
+        if not is_valid:
+            if not (is_valid := self.is_released and not record):
+                self.discard(number)
+            record = [digest, os.urandom(8).hex().encode(), self._sources]
+            self._folder.write(name, b" ".join(record))
+        self._chain[number] = record
+        if self.is_released and not (is_finished and is_valid):
+            self._folder.write(DEFINITION, self._name)
+            self.is_released = False
+        return is_valid
+
+    def discard(self, number: int) -> None:
+        """Delete the record of a job, and then its files."""
+        path = f"{self._folder.path}/{number}"
+        self._folder.delete([f"{path}.digest", path])
+
+
+def inputs_digest(inputs: InputList) -> str:
+    """Return a digest of the paths and versions of inputs."""
+    digest = sha256(ascii(inputs.queries).encode())
+    for entry in inputs:
+        # The versions that HTTP servers report differ for equal contents.
+        version = () if entry.is_stream else entry.size if is_http(entry.path) else entry.identity
+        digest.update(ascii((entry.path, version)).encode())
+    return digest.hexdigest()
+
+
+def _digest(*parts: object) -> bytes:
+    return sha256(ascii(parts).encode()).hexdigest().encode()
+
+
+def _released_definition(
+    sources: object, steps: list[type[Job]], inputs: InputList
+) -> tuple[bytes, bytes]:
+    """Return the files `definition` and `objects` as releases 0.2 and 0.3 have written them."""
+    shipped = shipped_checksum(path for step in steps for path in shipped_paths(step).values())
+    local = [entry[:2] for entry in inputs if is_local(entry.path)]
+    stored = (one for one in inputs if not is_local(one.path) and not is_http(one.path))
+    objects = "".join(ascii(entry[:2]) for entry in stored if not entry.is_stream)
+    return ascii((sources, shipped, local)).encode(), objects.encode()
