@@ -101,8 +101,11 @@ class Sizes(Job):
             yield row["city"], size(row)
 # %%
 LEAST = 1
-here = run(Sizes, "orders.csv", on="inline", reducers=2)
-assert list(run(Sizes, "orders.csv", on=spark, reducers=2, scratch=SCRATCH)) == list(here) != []
+import pandas
+inputs = "orders.csv", [{"city": "a", "amount": 2}], pandas.DataFrame({"city": ["b"], "amount": 3})
+here = run(Sizes, *inputs, on="inline", reducers=2)
+assert {("a", 2), ("b", 3)} < set(here)
+assert list(run(Sizes, *inputs, on=spark, reducers=2, scratch=SCRATCH)) == list(here) != []
 # %%
 from engine.mapreduce.spark.cluster_job import hash_slots
 slots = spark.createDataFrame([(slot,) for slot in hash_slots(7)], "slot int")
