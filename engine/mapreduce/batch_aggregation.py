@@ -63,7 +63,7 @@ def _partials(aggregation: Any, values: Any, groups: RowGroups, known: dict[int,
         layout, parts = aggregation._split(values)
         found = [_partials(one, part, groups, known) for one, part in parts]
         return [as_rows(layout, of_group) for of_group in zip(*found, strict=True)]
-    array = _array_of(values) if type(values) is Column else None
+    array: Any = _array_of(values) if type(values) is Column else None
     if (buffers := _buffers_of(array)) is not None:
         is_number = _is_number(array.type)
         if cls in (Sum, Mean) and is_number:

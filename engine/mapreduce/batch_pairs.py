@@ -52,7 +52,7 @@ def _convert(yielded: Iterable[Any], job: Job) -> Iterator[Iterable[Pair]]:
 
 def _type_names(column: Column) -> Iterator[set[str]]:
     """Yield the types of a column's keys, or of each of their items if they are tuples."""
-    keys = [column.data] if column.length is None else column.data
+    keys: Any = [column.data] if column.length is None else column.data
     if type(keys) is not list:
         rows = range(len(keys) if keys.null_count < len(keys) else 0)
         first = next((row for row in rows if keys[row].is_valid), 0)

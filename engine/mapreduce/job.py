@@ -381,9 +381,7 @@ def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFu
     vars(job)["_engine_input_path"] = path_to_text(path)
     vars(job)["_engine_input_name"] = path_to_text(display_name) or document
     if takes_batches(job):
-        from engine.mapreduce.batch_pairs import pairs_of_columns
-
-        return lambda name, batch: pairs_of_columns(job.map_batch(name, batch), job), document
+        return job.map_batch, document  # whose columns need `pairs_of_columns`
     if job.records != "pairs":
         return job.map, document
     if not has_method(job, "map"):

@@ -214,7 +214,7 @@ def _run_with(request: Request, lists: list[list[Any]], can_resume: bool = True)
         from engine.mapreduce.memory_inputs import saved_inputs
 
         with saved_inputs(request, lists, can_resume) as saved:
-            return _run_with(request, saved)
+            return _run_with(request._replace(has_memory_inputs=True), saved)
     by_argument = tuple(map(tuple, lists)) if len(lists) > 1 else ()
     try:
         return client.run(request._replace(inputs=names, input_lists=by_argument))

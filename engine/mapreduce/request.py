@@ -91,6 +91,8 @@ class Request(Record):
     """The caller's own session, if `on` is "spark"."""
     selection: Any = None
     """The `Selection` in `options`, which `client.run` completes."""
+    has_memory_inputs: bool = False
+    """Some of the inputs are the folders of `memory_inputs`."""
 
     @property
     def is_on_spark(self) -> bool:

@@ -58,7 +58,12 @@ def _capture_state(request: Request) -> ProgramState | None:
         return None
     from engine.mapreduce.loading.capture import capture_state
 
-    return capture_state(cls, is_command=not request.fork, on_spark=request.is_on_spark)
+    return capture_state(
+        cls,
+        is_command=not request.fork,
+        on_spark=request.is_on_spark,
+        reads_objects=request.has_memory_inputs,
+    )
 
 
 # --- choice of the runner ------------------------------------------------------------------------

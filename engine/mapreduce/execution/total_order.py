@@ -215,6 +215,10 @@ class _Sampler:
     def _keys_of(self, function: Callable[..., Any], *arguments: Any) -> list[bytes]:
         try:
             pairs = function(*arguments)
+            if self._documents.reading.batches:
+                from engine.mapreduce.batch_pairs import pairs_of_columns
+
+                pairs = pairs_of_columns(pairs, self._job)
             return [encode_key(self._job.keys, key)[:KEY_BYTES_MAX] for key, _ in pairs]
         except (Exception, SystemExit):
             return []  # the task of this split reports or skips the record

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from types import ModuleType
 
 from engine.kernels.shuffle_values import all_classes
@@ -21,25 +22,29 @@ STATE_BYTES_MAX = 2 << 30
 """Limit of the values of rebuilt modules, of which each worker has a copy."""
 
 
-def capture_state(cls: type[Job], *, is_command: bool, on_spark: bool = False) -> ProgramState:
+def capture_state(
+    cls: type[Job], *, is_command: bool, on_spark: bool = False, reads_objects: bool = False
+) -> ProgramState:
     """Return what workers need of this program. Raises NotForWorkers.
 
     A script is rebuilt, unless it `is_command` through `main`, or only its import makes an object.
+    `reads_objects`: an input was in the memory of this program.
     """
     module = sys.modules.get(cls.__module__) or sys.modules["builtins"]
+    collect = partial(_collect, cls, module, reads_objects or cls.records in ("pairs", "auto"))
     if module.__name__.startswith(JOB_PREFIX) or not must_rebuild(module.__name__):
-        return _state(_collect(cls, module, imports_module=True), module)
+        return _state(collect(imports_module=True), module)
     script = Script(module)
     can_run = script.can_run_in_worker and script.defines(cls.__qualname__.partition(STEP_MARK)[0])
     is_safe = can_run and script.is_guarded
     if is_safe and is_command:
-        return _state(_collect(cls, module, imports_module=True), module)
-    found = _collect(cls, module, imports_module=False)
+        return _state(collect(imports_module=True), module)
+    found = collect(imports_module=False)
     own = [name for name, _ in found.failures] + found.generators * is_safe
     if own and (is_safe or (can_run and on_spark)):  # an executor's import stops at `run`
         used = [label for label, _ in found.assignments]
         if not any(script.may_change(name, used) for name in own):
-            return _state(_collect(cls, module, imports_module=True), module)
+            return _state(collect(imports_module=True), module)
     runs_file = module.__name__ == "__main__" and script.can_run_in_worker and script.is_guarded
     return _state(found, module)._replace(runs_file=runs_file and bool(script.effects))
 
@@ -55,13 +60,15 @@ def must_rebuild(name: str) -> bool:
     return name == "__main__" or (is_bare and "." not in name and not name.startswith("_"))
 
 
-def _collect(cls: type[Job], module: ModuleType, *, imports_module: bool) -> Collector:
+def _collect(
+    cls: type[Job], module: ModuleType, reads_pairs: bool, *, imports_module: bool
+) -> Collector:
     own = module.__name__
     found = Collector(own, lambda name: not imports_module if name == own else must_rebuild(name))
     whole, _, step = cls.__qualname__.partition(STEP_MARK)
     named = find_by_name(own, whole)
     by_name = imports_module and isinstance(named, type) and (named is cls or bool(step))
-    if not by_name and (step or cls.records in ("pairs", "auto")):  # pairs name their dataclasses
+    if not by_name and (step or reads_pairs):  # pairs name their dataclasses
         held = set(map(id, vars(module).values()))
         for other in all_classes():
             if "__dataclass_fields__" in vars(other):

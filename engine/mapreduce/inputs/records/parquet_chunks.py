@@ -149,7 +149,7 @@ def _decompress(page: memoryview, codec: str, size: int) -> memoryview:
 def _are_all_defined(levels: memoryview, count: int) -> bool:
     """Return whether definition levels are one run of ones."""
     source = PageReader(levels)
-    return source.varint() == count << 1 and source.rest() == b"\x01"
+    return source.varint() == count << 1 and bytes(source.rest()) == b"\x01"
 
 
 def _expect(condition: bool) -> None:
