@@ -86,6 +86,10 @@ def _steps_of(pipeline: type[Pipeline], app: str) -> list[type[Job]]:
             f"{app}: {pipeline.__name__} has the hook {hooks[0]}, but only its steps run in "
             "workers; move it to a step."
         )
+    from engine.mapreduce.loading.name_checks import check_names
+
+    for step in valid:  # before the first one runs
+        check_names(step, f"{app}, class {step.__name__}")
     return valid
 
 

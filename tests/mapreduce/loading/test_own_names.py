@@ -6,7 +6,7 @@ import pytest
 from mapreduce.corpora import run_inline, write
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import Job, JoinJob, Loop, Pipeline, Stream, Sum, hook
+from engine.mapreduce import Job, JoinJob, Loop, Pipeline, Stream, Sum, hook, run
 from engine.mapreduce.apps.grep import Grep
 from engine.mapreduce.apps.index import Index
 from engine.mapreduce.apps.sort import Sort
@@ -200,6 +200,20 @@ def test_method_that_would_be_ignored_is_refused(name, method, advice):
 def test_hook_of_a_pipeline_is_refused():
     with pytest.raises(UsageError, match="move it to a step"):
         output(subclass(Pipeline, steps=[Lines], setup=hook(lambda self: 0)))
+
+
+def test_names_of_a_later_step_are_checked_before_the_first_runs():
+    steps = [subclass(Lines, map=lambda *_: 1 / 0), subclass(Job, mapper_final=lambda self: 0)]
+    with pytest.raises(UsageError, match="end_split"):
+        output(subclass(Pipeline, steps=steps))
+
+
+def test_own_names_and_keywords_hold_in_workers():
+    class Keywords(WithHelper, csv_columns=("name", "town")):
+        pass
+
+    for job, text in ((WithHelper, HEADER + ROWS), (WithAlias, HEADER + ROWS), (Keywords, ROWS)):
+        assert list(run(job, write("a", text), workers=1)) == [("Bern", 1)]
 
 
 def prepare(job):
