@@ -24,6 +24,7 @@ nav:
       - jobs/writing.md
       - jobs/batches.md
       - jobs/pipelines.md
+      - jobs/programs.md
       - jobs/inputs.md
       - jobs/csv.md
       - jobs/parquet.md
