@@ -118,9 +118,11 @@ def run_forked(request: Request, output: OutputDirectory, resume: bool, start: f
         has_state = request.fork or request.job is not None
         start_zygote(ZYGOTE_MODULES if has_state else ZYGOTE_MODULES[:-1])
     from engine.mapreduce.environments.forked_environment import ForkedEnvironment
+    from engine.mapreduce.inputs.remote.program_settings import check_file_systems
 
     workers = (request.workers or usable_cores()) if request.fork else 1
     try:
+        check_file_systems(request.inputs)
         state = _capture_state(request)
     except NotForWorkers as error:
         _allow_inline(request, error)

@@ -29,6 +29,7 @@ from engine.mapreduce.execution.forked_worker import (
     frame,
     run_tasks,
 )
+from engine.mapreduce.inputs.remote.program_settings import fsspec_variables
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
 from engine.mapreduce.request import NotForWorkers
@@ -64,6 +65,7 @@ class _Child:
                 (theirs.fileno(), file.fileno()),
                 title=f"engine: worker {node}",
                 streams=streams,
+                variables=fsspec_variables(),
                 may_copy=may_copy,
             )
         self.unsent, self.buffer = bytearray(), bytearray()

@@ -28,6 +28,7 @@ from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.record_formats import WHOLE_TEXTS
+from engine.mapreduce.inputs.remote.program_settings import fsspec_variables
 from engine.mapreduce.inputs.splits import SPLITS_PER_WORKER, split_size
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
@@ -251,6 +252,7 @@ def _sample_in_child(
             (encode(config), places, done),
             title="engine: sampler",
             streams=(null.fileno(), null.fileno()),
+            variables=fsspec_variables(),
             may_copy=config.app in BUILT_IN,
         )
     os.close(writer)

@@ -76,6 +76,12 @@ def _collect(
                 if is_local or id(other) in held:
                     found.add_if_possible(other)
     found.add_class(named if by_name else cls, by_name=by_name)
+    if found.models and (script := Script(sys.modules["__main__"])).is_guarded:
+        for values, path in found.models:  # each worker loads its own, if only the job uses it
+            if not any(
+                script.may_change(one, found.values.get("", ())) for one in (path, f".{path}")
+            ):
+                values[path] = values[path]._replace(digest=b"")
     return found
 
 

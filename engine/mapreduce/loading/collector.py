@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import builtins
 import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, cached_property
 from importlib.util import resolve_name
-from types import FunctionType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from engine.mapreduce.loading.code_references import references_of
@@ -29,6 +30,7 @@ from engine.mapreduce.loading.recipes import Recipe
 
 ATTRIBUTES_DEPTH_MAX = 5
 """Maximum depth of nested attributes that are sent one by one, if their object cannot be sent."""
+_DATA_PACKAGES = ("builtins", "collections", "numpy")
 
 
 class Collector:
@@ -45,6 +47,8 @@ class Collector:
         """The variables of rebuilt modules that cannot be sent, with the type that is the cause."""
         self.generators: list[str] = []
         """The variables whose generators of random numbers are copied."""
+        self.models: list[tuple[dict[str, Variable], str]] = []
+        """The large objects of imported modules whose bytes may differ between equal ones."""
         self.described: list[str] = []
         """For a digest: the variables with objects that have no value to compare."""
         self.is_rebuilt, self._own_module = cache(is_rebuilt), own_module
@@ -111,6 +115,8 @@ class Collector:
         for name, *attributes in references.chains:
             if name in space and name != "__file__":  # or it is a builtin, or set later
                 self._add_chain(home, name, space[name], attributes)
+            elif isinstance(added := vars(builtins).get(name), FunctionType | MethodType):
+                self._add(home, name, added, is_optional=True)  # as by IPython or `gettext.install`
         is_dynamic = references.may_use_any_global
         for name in _public(space) if is_dynamic else references.in_queries:
             if name in space:
@@ -196,6 +202,8 @@ class Collector:
         key = "" if home.__name__ == self._own_module else home.__name__
         values = self.values.setdefault(key, {})
         values[path] = variable._replace(is_lazy=is_optional)
+        if variable.digest and type(value).__module__.partition(".")[0] not in _DATA_PACKAGES:
+            self.models.append((values, path))
         is_sent = bool(variable.data) and not local_objects
         self._unsent += [] if is_sent else [(values, path)]
         if path.count(".") < ATTRIBUTES_DEPTH_MAX and self._is_new(value, "expanded", None):

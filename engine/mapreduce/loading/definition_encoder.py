@@ -16,6 +16,7 @@ from engine.mapreduce.loading.introspection import (
     is_random_generator,
     is_user_module,
     module_of,
+    wrapped_functions,
 )
 from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.recipes import Recipe
@@ -73,6 +74,12 @@ class DefinitionEncoder(Encoder):
         kind = type(value)
         if isinstance(value, Recipe):
             return value
+        if (
+            kind is FunctionType
+            and wrapped_functions(value) == [open]
+            and "IPython" in str(module_of(value))
+        ):
+            return "builtins", "open"  # IPython puts a wrapper into each notebook
         if kind is CodeType:
             return recipes.code_recipe(value, has_positions=not self._for_digest)
         if kind is FunctionType and not self._is_imported(value):

@@ -155,8 +155,10 @@ def _set_variable(job: ModuleType, module: str, path: str, variable: Variable) -
         owner, name = _find_owner(import_module(module) if module else job, path)
         local_objects: LocalObjects = {}
         if (here := get_attribute(owner, name)) is not MISSING:
+            if variable[:3] == (type(here).__qualname__, b"", b""):
+                return True
             own, local_objects = encode_variable(here, job.__name__)
-            is_same = [own[:3], (own.kind, b"", b"")]
+            is_same = [own[:3]]
             if is_namespace(here):
                 is_same.append(encode_variable(type(here)(), "")[0][:3])
             if variable[:3] in is_same:

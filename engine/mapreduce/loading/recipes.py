@@ -136,6 +136,10 @@ _RECIPES: dict[type, Callable[[Any], Recipe]] = {
     property: lambda one: Recipe(property, (one.fget, one.fset, one.fdel, one.__doc__)),
     functools.cached_property: lambda one: _with_attributes(one, type(one), one.func),
     typing.ForwardRef: lambda name: Recipe(type(name), (name.__forward_arg__,)),
+    **dict.fromkeys(
+        (typing.ParamSpecArgs, typing.ParamSpecKwargs),
+        lambda part: Recipe(type(part), (part.__origin__,)),
+    ),
     weakref.WeakKeyDictionary: lambda table: Recipe(type(table), (dict(table),)),
     weakref.WeakValueDictionary: lambda table: Recipe(type(table), (dict(table),)),
     struct.Struct: lambda layout: Recipe(type(layout), (layout.format,)),
@@ -152,8 +156,10 @@ def part_recipe(value: Any) -> Recipe | None:
         return Recipe(CellType, ())  # its function fills it
     if kind is CACHED_FUNCTION:
         return _with_attributes(value, make_cache, value.__wrapped__, value.cache_parameters())
-    if kind is typing.TypeVar:
-        return Recipe(kind, (value.__name__, *value.__constraints__))
+    if kind in (typing.TypeVar, typing.TypeVarTuple, typing.ParamSpec):
+        return Recipe(kind, (value.__name__,))
+    if kind is getattr(typing, "TypeAliasType", None):  # its value may refer to itself
+        return Recipe(make_alias, (kind, value.__name__, value.__type_params__))
     if kind is typing.NewType:
         return Recipe(kind, (value.__name__, value.__supertype__))
     if isinstance(value, Enum):
@@ -170,6 +176,10 @@ def lock_recipe(value: Any) -> Recipe | None:
     if type(value) is _thread.RLock or (type(value) is _thread._local and not vars(value)):
         return Recipe(type(value), ())
     return None
+
+
+def make_alias(kind: Any, name: str, parameters: tuple[Any, ...]) -> Any:
+    return kind(name, Any, type_params=parameters)
 
 
 def make_cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
@@ -243,7 +253,9 @@ def set_fields(function: FunctionType, fields: dict[str, Any]) -> None:
 def class_recipe(cls: type, module: Any) -> Recipe:
     """Return the recipe of a class; `module` is the one that has it under its name, or None."""
     own = vars(cls)
-    head = {name: own[name] for name in ("__module__", "__slots__") if name in own}
+    head = {
+        name: own[name] for name in ("__module__", "__slots__", "__orig_bases__") if name in own
+    }
     head["__qualname__"] = cls.__qualname__
     attributes = {
         name: value

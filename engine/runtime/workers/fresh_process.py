@@ -42,8 +42,9 @@ class FreshProcess:
     """Process that calls `function(*descriptors, *arguments)` and exits, like a `SupervisedFork`.
 
     `function` is a name from `import_name`, and `arguments` are plain values, whose lists arrive as
-    tuples. The process has the hash seed 0, this one's folder, environment and import path, and
-    `streams` as stdout and stderr. A new zygote imports `modules`, which must start no threads.
+    tuples. The process has the hash seed 0, this one's folder and import path, its environment
+    with further `variables`, and `streams` as stdout and stderr. A new zygote imports `modules`,
+    which must start no threads.
 
     `may_copy`: the function runs no code of the user, so a program with one thread forks itself.
     """
@@ -57,13 +58,14 @@ class FreshProcess:
         title: str,
         streams: tuple[int, int] = (1, 2),
         modules: tuple[str, ...] = (),
+        variables: dict[str, str] | None = None,
         may_copy: bool = False,
     ) -> None:
         flush_streams()
         self._process: Fork | Interpreter | _ZygoteChild
         with ExitStack() as stack:
             call = stack.enter_context(unnamed_file("call"))
-            call.write(pack(function, arguments, title, _surroundings()))
+            call.write(pack(function, arguments, title, _surroundings(variables or {})))
             call.seek(0)
             passed = (call.fileno(), *(_copy_stream(stack, one) for one in streams), *descriptors)
             if may_copy and can_fork():
@@ -97,13 +99,13 @@ def _copy_stream(stack: ExitStack, descriptor: int) -> int:
     return copy
 
 
-def _surroundings() -> tuple[Any, ...]:
+def _surroundings(variables: dict[str, str]) -> tuple[Any, ...]:
     try:
         folder = os.getcwd()
     except FileNotFoundError:
         folder = "/"
     path = [entry for entry in sys.path if isinstance(entry, str)]
-    return folder, dict(os.environb), path, [str(word) for word in sys.argv]
+    return folder, os.environ | variables, path, [str(word) for word in sys.argv]
 
 
 # --- the zygote of this program ------------------------------------------------------------------
@@ -231,9 +233,9 @@ def _call(call: int, stdout: int, stderr: int, *descriptors: int) -> None:
         os.close(descriptor)
     sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__
     os.chdir(folder)
-    if variables != dict(os.environb):
-        os.environb.clear()
-        os.environb.update(variables)
+    if variables != dict(os.environ):
+        os.environ.clear()
+        os.environ.update(variables)
         time.tzset()
     sys.path_importer_cache.clear()  # it has folders as they were when the zygote started
     set_title(title)

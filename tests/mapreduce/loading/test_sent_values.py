@@ -8,6 +8,7 @@ from types import ModuleType
 
 import pytest
 import support
+from documented_examples import run_page
 from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
@@ -200,6 +201,20 @@ def test_function_that_a_test_has_put_into_a_library_is_sent(define, monkeypatch
     assert shown_by_worker(define("import platform", "platform.node()")) == "'patched'"
 
 
+def test_workers_read_urls_as_the_program_does(define, monkeypatch):
+    fsspec = import_or_skip("fsspec", "remote")
+    monkeypatch.setitem(fsspec.config.conf, "s3", {"anon": True})
+    job = define("import fsspec", "fsspec.config.conf['s3']")
+    assert shown_by_worker(job) == "{'anon': True}"
+    monkeypatch.setattr(type(memory := fsspec.filesystem("memory")), "store", {})
+    memory.pipe("/in.txt", b"x")
+    assert len(list(run(job, "memory://in.txt"))) == 1
+
+
+def test_page_of_the_manual(capsys):
+    run_page(Path(__file__).parents[3] / "docs/jobs/programs.md", capsys)
+
+
 def test_traceback_has_the_lines_of_a_cell(monkeypatch):
     text = JOB.format("1 / 0")
     monkeypatch.setitem(sys.modules["linecache"].cache, "<cell>", (0, None, text.splitlines(1), ""))
@@ -227,6 +242,8 @@ PROGRAMS = {
     "edited module": ("import helper", EDIT, "helper.one()", "1"),
     "configured library": ("import mimetypes\nmimetypes.add_type('a/b', '.q')", "",
         "mimetypes.guess_type('x.q')[0]", "'a/b'"),
+    "large model": ("import io, os\nmodel = io.BytesIO(b'%d' % os.getpid() + bytes(65 << 20))",
+        "", "model.tell()", "0"),
     "connection": (TABLE, "", SELECT, "(0,)"),
     "changed connection": (TABLE, "BASE.execute('insert into t values (1)')", SELECT, "(1,)"),
     "changed file": ("BASE = open('helper.py')", "BASE = open('in.txt')", "BASE.name", "'in.txt'"),
