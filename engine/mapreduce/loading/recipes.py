@@ -64,6 +64,9 @@ class Recipe(Record):
 
 # --- objects -------------------------------------------------------------------------------------
 
+_OF_SESSIONS = ("DataFrame", "Broadcast", "Accumulator")
+"""Classes of PySpark whose copies work only in its own workers."""
+
 
 def object_recipe(value: Any) -> Recipe | str:
     """Return the recipe of an object, or its name in its module. Raises any exception."""
@@ -72,6 +75,8 @@ def object_recipe(value: Any) -> Recipe | str:
         return _RECIPES[kind](value)
     if kind.__module__ == "unittest.mock" or _has_resource(kind):
         raise TypeError("a copy would not do")
+    if kind.__module__.startswith("pyspark") and kind.__name__ in _OF_SESSIONS:
+        raise TypeError("it needs its session")
     reduce = copyreg.dispatch_table.get(kind)
     made: Any = reduce(value) if reduce else kind.__reduce_ex__(value, 4)
     if isinstance(made, str):
