@@ -32,9 +32,10 @@ def key_parts(key: Any, encode: Callable[[Any], bytes]) -> tuple[int, tuple[Any,
         name, fields = dataclass_layout(cls)
         return DATACLASS, (name, *(getattr(key, field) for field in fields))
     if is_instance(key, "datetime", "datetime"):
-        from datetime import UTC
+        if (tag := DATETIME if key.utcoffset() is None else INSTANT) == INSTANT:
+            from datetime import UTC
 
-        tag, key = (DATETIME, key) if key.utcoffset() is None else (INSTANT, key.astimezone(UTC))
+            key = key.astimezone(UTC)
         return tag, (key.year, key.month, key.day, *_clock(key), *nanoseconds_of(key))
     if is_instance(key, "datetime", "date"):
         return DATE, (key.year, key.month, key.day)

@@ -179,6 +179,8 @@ def to_extension(value: Any) -> Any:
     if isinstance(value, tuple):
         return _extension(TUPLE, list(value))
     cls: type = type(value)
+    if cls.__module__ in ("datetime", "decimal"):
+        return _library_extension(value)
     if cls in _NESTED_CODES:
         return _extension(_NESTED_CODES[cls], dict(value))
     if hasattr(cls, "__dataclass_fields__"):

@@ -243,6 +243,9 @@ class Sum(BuiltInAggregation):
             merged += as_rows(layout, map(self.merge, columns))
         return merged
 
+    def reduce(self, key: Any, partials: Iterable[Any]) -> list[Pair]:
+        return [(key, self.result([one for one in partials if one is not None]))]
+
     def result(self, partials: Iterable[Any]) -> Any:
         single, layouts = _by_layout(partials)
         if not layouts:
@@ -395,7 +398,7 @@ class Top(BuiltInAggregation):
     def partial(self, value: Any) -> Any:
         if type(value) is Partial:
             return value.result
-        if (plain := python_scalar(value)) is None:
+        if (plain := value if type(value) in (str, tuple, dict) else python_scalar(value)) is None:
             return None
         if self.key is not None:
             if (rank := python_scalar(self.key(value))) is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
+from operator import indexOf, itemgetter
 from typing import Any
 
 from engine.kernels.numpy_values import python_scalar
@@ -13,6 +14,8 @@ from engine.mapreduce.columns import Column, columns_of, items_of, length_of, tr
 from engine.mapreduce.job import Job, Pair
 from engine.mapreduce.outputs.output_notes import KEY_TYPES, TWO_TUPLES, notes_of
 
+KEYS_CHECKED = 1024
+"""Keys of a list whose types stand for all; a library gives one type to a whole column."""
 KEY_ITEMS_MAX = 16
 """Items of a key whose types are compared between batches."""
 
@@ -33,8 +36,12 @@ def _convert(yielded: Iterable[Any], job: Job) -> Iterator[Iterable[Pair]]:
                 f"it yielded a {type(item).__name__}, not two columns; write `yield keys, values`, "
                 "or `yield None, table` for rows without a key"
             )
-        both = keys, values = tree_of(item[0], is_key=True), tree_of(item[1], is_key=False)
         line = getattr(getattr(yielded, "gi_frame", None), "f_lineno", 0)
+        if type(item[0]) in (str, int, float) and type(item[1]) in (str, int, float):
+            key_types.setdefault((line, 0), set()).add(type(item[0]).__name__)
+            yield [item]
+            continue
+        both = keys, values = tree_of(item[0], is_key=True), tree_of(item[1], is_key=False)
         found = chain.from_iterable(map(_type_names, columns_of(keys)))
         for index, names in enumerate(islice(found, KEY_ITEMS_MAX)):
             key_types.setdefault((line, index), set()).update(names)
@@ -57,9 +64,18 @@ def _type_names(column: Column) -> Iterator[set[str]]:
         rows = range(len(keys) if keys.null_count < len(keys) else 0)
         first = next((row for row in rows if keys[row].is_valid), 0)
         keys = list(items_of(Column(keys[first : first + 1], 1)))
-    for items in zip(*keys, strict=False) if set(map(type, keys)) == {tuple} else [keys]:
-        samples = map(python_scalar, dict(zip(map(type, items), items, strict=True)).values())
-        yield {_type_name(sample) for sample in samples if sample is not None}
+    keys = [key for key in keys[:: len(keys) // KEYS_CHECKED + 1] if key is not None] or keys
+    if (classes := set(map(type, keys))) != {tuple}:
+        yield _names_of(keys, classes)
+        return
+    for index in range(min(map(len, keys))):
+        items = list(map(itemgetter(index), keys))
+        yield _names_of(items, set(map(type, items)))
+
+
+def _names_of(keys: list[Any], classes: set[type]) -> set[str]:
+    samples = (python_scalar(keys[indexOf(map(type, keys), cls)]) for cls in classes)
+    return {_type_name(sample) for sample in samples if sample is not None}
 
 
 def _type_name(key: Any) -> str:
