@@ -86,6 +86,15 @@ def test_random_tables_of_all_types_come_back_equal(tables, seed):
     check()
 
 
+def test_large_file_has_other_encodings_and_the_same_values(tables):
+    kinds = [kind for kind in tables.SCALARS if not pa.types.is_floating(kind)]  # NaN is not NaN
+    table = tables.random_table(Random(first_seed()), [*kinds, pa.decimal256(18, 2), pa.uuid()], 90)
+    yielding(large := pa.concat_tables([table] * 100).combine_chunks(), table, reducers=3)
+    Path("out").rename("first")
+    write(Copy, "first")
+    assert output() == pa.concat_tables([large, table])
+
+
 def test_types_that_parquet_lacks_follow_their_values():
     union = pa.UnionArray.from_sparse(pa.array([0, 1], "int8"), [pa.array([1, 2]), pa.array("ab")])
     gaps = pa.array([(1, 2, 3), None], pa.month_day_nano_interval())

@@ -12,7 +12,6 @@ from typing import Any
 import pyarrow as pa
 from pyarrow import compute, types
 
-from engine.mapreduce.outputs.arrow_types import is_text
 from engine.mapreduce.outputs.output_rows import cell_text, json_bytes
 from engine.mapreduce.outputs.parquet_values import values_of
 
@@ -69,7 +68,7 @@ def _has_same_text(array: Any) -> bool:
     if types.is_date32(kind := array.type):
         ends = compute.min_max(array.view(pa.int32())).as_py().values()
         return all(day is None or day in _DAYS for day in ends)
-    if is_text(kind):
+    if kind in (pa.string(), _TEXT):
         array.validate(full=True)  # the reader of Parquet does not check UTF-8
         return True
     is_plain_decimal = types.is_decimal128(kind) and kind.scale in _PLAIN_SCALES

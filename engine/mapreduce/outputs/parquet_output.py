@@ -147,8 +147,9 @@ def _encodings(group: Any) -> dict[str, Any]:
     """Return the writer's options for a file that begins with this row group, or with None.
 
     By default it builds a dictionary even of values that never repeat, which costs time and space.
+    Small decimals are stored as integers, as Spark and DuckDB do, which is faster too.
     """
-    from pyarrow import types
+    from pyarrow import __version__, types
 
     def has_repeats(column: Any) -> bool:
         try:
@@ -160,7 +161,9 @@ def _encodings(group: Any) -> dict[str, Any]:
         return {}
     if any(types.is_nested(kind) or types.is_dictionary(kind) for kind in group.schema.types):
         return {}
-    return {"use_dictionary": [name for name in group.schema.names if has_repeats(group[name])]}
+    repeated = [name for name in group.schema.names if has_repeats(group[name])]
+    decimals = {"store_decimal_as_integer": True} if int(__version__.split(".")[0]) >= 18 else {}
+    return {"use_dictionary": repeated, **decimals}
 
 
 def has_schema(columns: Columns) -> bool:
