@@ -64,7 +64,7 @@ class Recipe(Record):
 
 # --- objects -------------------------------------------------------------------------------------
 
-_OF_SESSIONS = ("DataFrame", "Broadcast", "Accumulator")
+_OF_SESSIONS = ("SparkSession", "DataFrame", "Broadcast", "Accumulator")
 """Classes of PySpark whose copies work only in its own workers."""
 
 
