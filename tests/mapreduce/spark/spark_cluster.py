@@ -21,6 +21,7 @@ from support import IN_CI, eventually, is_running
 
 PACKAGES = ("pyspark", "py4j", "pyarrow", "pandas", "numpy", "dateutil", "pytz", "tzdata", "six")
 """Packages that PySpark needs for Arrow."""
+POLARS = ("polars", "_polars_runtime_32")
 JVM_FLAGS = (
     "-XX:TieredStopAtLevel=1 -XX:CompileThresholdScaling=4 -XX:+UseSerialGC -XX:-UsePerfData "
     "-XX:MetaspaceSize=256m -XX:+UnlockDiagnosticVMOptions -XX:-BytecodeVerificationRemote"
@@ -44,7 +45,7 @@ def spark_home() -> Path:
     return Path(spec.origin).parent
 
 
-def make_python(folder: Path, packages=PACKAGES) -> Path:
+def make_python(folder: Path, packages=PACKAGES + POLARS) -> Path:
     """Return the interpreter of a new environment that has links to these packages only."""
     venv.create(folder, symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))

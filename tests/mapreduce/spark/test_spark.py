@@ -15,6 +15,7 @@ import sys
 import tarfile
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import cache, partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -25,7 +26,9 @@ from code_rules import ROOT
 from documented_examples import blocks_of, run_page
 from in_process import InProcess
 from mapreduce.corpora import tar_of
+from mapreduce.loading import portable
 from mapreduce.orders import JOBS, files_of, write_orders
+from mapreduce.spark import notebook_cells
 from mapreduce.spark.spark_cluster import PACKAGES, SparkCluster, make_python
 from support import ci_or_full, engine, eventually, import_or_skip, in_soak, is_running, run
 
@@ -302,6 +305,14 @@ def test_tf_idf_and_page_rank(cluster, project, name):
     write_files(project, {"links/a": "a b\na c\nb c\n", "links/b": "c a\nc d\n"})
     options = (("tolerance", "0.05"),) if name == "pagerank" else ()
     compare(cluster, f"{ROOT}/tests/mapreduce/jobs/{name}.py", "links", options=options, reducers=1)
+
+
+def test_cells_that_exec_runs_send_their_classes_and_values(cluster, tmp_path):
+    space = {"ON": {"on": cluster.address, "conf": cluster.settings() | SETTINGS, "scratch": "."}}
+    for cell in notebook_cells.cells(tmp_path / "suite"):
+        with suppress(*[ZeroDivisionError] * (cell == notebook_cells.FAILING)):
+            exec(cell, space)
+    portable.check(tmp_path / "suite")
 
 
 def test_sort_runs_its_kernel(cluster, project):

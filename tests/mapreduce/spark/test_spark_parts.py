@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import psutil
 import pytest
-from support import eventually, import_or_skip, is_running, run
+from support import eventually, import_or_skip, is_running
 
 from engine.errors import ConnectionFailed, NotFoundError, UsageError
 from engine.mapreduce import Job, client
@@ -123,17 +123,6 @@ def test_missing_java_is_named(no_master, monkeypatch, tmp_path):
     monkeypatch.setenv("JAVA_HOME", str(tmp_path))
     with pytest.raises(UsageError, match="needs Java 17 or later, and JAVA_HOME"):
         client.run(no_master)
-
-
-def test_class_without_a_file_is_refused(no_master):
-    code = (
-        "from engine.mapreduce import Job, run\n"
-        "class Cell(Job): pass\n"
-        f"run(Cell, 'in.txt', on={no_master.on!r})"
-    )
-    sentence = run([sys.executable, "-c", code]).err.splitlines()[-1]
-    assert "UsageError" in sentence
-    assert "Cell is defined in a notebook" in sentence
 
 
 @pytest.mark.parametrize("version", ["3.4.4", "2.4.8-amzn-1"])
