@@ -251,25 +251,34 @@ def make_plan(
             request, output, False, workers, seeded=seeded, state=state, kept=kept, reader=reader
         )
     if state is not None:
-        from engine.mapreduce.loading.program_state import write_state
-
-        write_state(output.state_path, state)
+        state.write(output.state_path)
     if records:
         planned = records[0]
     else:
         extra |= {"given": json_text(names.roots())} if names.has_names else {}
         extra |= dict(kept)
         if job.total_order is True and "ranges" not in extra:
-            from engine.mapreduce.execution.total_order import choose_places
-
-            places = list(choose_places(job, inputs, names.name_of)) if request.reducers > 1 else []
-            ranges = reader.sample_ranges(draft, output, places) if places else ()
-            extra["ranges"] = "".join(f",{key.hex()}" for key in ranges)
+            extra["ranges"] = _plan_ranges(draft, output, reader, names)
         number = int.from_bytes(os.urandom(8), "little")
         scratch = _scratch_path(request, output, number)
         planned = planned._replace(job=number, scratch=scratch, extra=tuple(extra.items()))
     recovered = RecoveredJob(records[1:], resumed=bool(records))
     return draft._replace(planned=planned, recovered=recovered, splits=splits)
+
+
+def _plan_ranges(
+    draft: Plan, output: OutputDirectory, reader: PlanReader, names: DisplayNames
+) -> str:
+    """Return the ranges of a job with `total_order` as the journal has them."""
+    from engine.mapreduce.execution.total_order import choose_places
+
+    places = (
+        list(choose_places(draft.job, draft.inputs, names.name_of))
+        if draft.request.reducers > 1
+        else []
+    )
+    ranges = reader.sample_ranges(draft, output, places) if places else ()
+    return "".join(f",{key.hex()}" for key in ranges)
 
 
 def _create_checked_job(

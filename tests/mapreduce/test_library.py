@@ -143,7 +143,7 @@ def test_crash_does_not_end_the_program(worker_crashes):
     ("arguments", "named", "message"),
     [
         ((Places(), "books"), {}, "subclass of Job"),
-        ((Places, [5]), {}, "path or a URL"),
+        ((Places, 5), {}, "An input is a path"),
         ((Places,), {}, "No inputs"),
         ((Places, "books"), {"compress": "gzip"}, "give `out`"),
         ((Places, "books"), {"options": {"lower": 1}}, "no option 'lower'"),

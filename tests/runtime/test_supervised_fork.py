@@ -1,4 +1,4 @@
-"""Supervised fork: exit codes, and output that appears once or not at all."""
+"""Supervised fork: exit codes, and output that appears once."""
 
 import sys
 
@@ -14,22 +14,21 @@ def run():
     {end}
 
 print("parent")
-print(SupervisedFork("engine: test", run, silent={silent}).reap())
+print(SupervisedFork("engine: test", run).reap())
 """
 
 
 @pytest.mark.parametrize(
-    ("end", "silent", "output"),
+    ("end", "output"),
     [
-        ("pass", False, "parent child 0"),
-        ("os.kill(os.getpid(), signal.SIGINT)", False, "parent child 0"),
-        ("raise SystemExit(0)", False, "parent child 1"),
-        ("raise SystemExit(0)", True, "parent 1"),
-        ("os.kill(os.getpid(), signal.SIGTERM)", True, "parent -15"),
+        ("pass", "parent child 0"),
+        ("os.kill(os.getpid(), signal.SIGINT)", "parent child 0"),
+        ("raise SystemExit(0)", "parent child 1"),
+        ("os.kill(os.getpid(), signal.SIGTERM)", "parent -15"),
     ],
 )
-def test_child_never_returns_into_the_program(end, silent, output, monkeypatch):
+def test_child_never_returns_into_the_program(end, output, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
-    ran = support.run([sys.executable, "-c", PROGRAM.format(end=end, silent=silent)])
+    ran = support.run([sys.executable, "-c", PROGRAM.format(end=end)])
     assert ran.out.split() == output.split()
     assert ("Traceback" in ran.err) == (output == "parent child 1")

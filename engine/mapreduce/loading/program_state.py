@@ -108,6 +108,11 @@ class ProgramState(Record):
     generators: Sequence[str] = ()
     """The variables with a generator of random numbers, of which all workers get equal copies."""
 
+    def write(self, path: str) -> None:
+        """Write the values for the workers of a job, which may be secrets."""
+        with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            file.write(encode_state(self))
+
     def create_modules(self) -> None:
         """Register the rebuilt modules, which are empty so far."""
         for name, attributes in self.rebuilt.items():
@@ -192,12 +197,6 @@ def _setting(name: str) -> Iterator[None]:
         ) from error
 
 
-def write_state(path: str, program_state: ProgramState) -> None:
-    """Write the values for the workers of a job, which may be secrets."""
-    with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(encode_state(program_state))
-
-
 def encode_state(program_state: ProgramState) -> bytes:
     """Return the content of the file; equal for equal values."""
     data: bytes = msgpack.packb(list(program_state), unicode_errors="surrogateescape")
@@ -205,6 +204,6 @@ def encode_state(program_state: ProgramState) -> bytes:
 
 
 def read_state(path: str) -> ProgramState:
-    """Read a file of `write_state`."""
+    """Read a file of `ProgramState.write`."""
     with open(path, "rb") as file:
         return ProgramState(*msgpack.unpackb(file.read(), unicode_errors="surrogateescape"))

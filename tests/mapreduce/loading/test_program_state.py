@@ -30,7 +30,6 @@ from engine.mapreduce.loading.program_state import (
     ProgramState,
     encode_state,
     read_state,
-    write_state,
 )
 
 JOB = """
@@ -111,7 +110,7 @@ def capture_values(cls):
 
 def transfer_state(program, worker) -> None:
     """Capture the state in the program and apply it in the worker."""
-    write_state("state", ProgramState("", capture_values(program.Own)))
+    ProgramState("", capture_values(program.Own)).write("state")
     read_state("state").apply(worker)
 
 
