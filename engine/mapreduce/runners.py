@@ -45,6 +45,8 @@ splits are then grouped into tasks for the cores that the cluster really has."""
 ZYGOTE_MODULES = (
     "engine.mapreduce.execution.forked_worker",
     "engine.mapreduce.loading.program_state",
+    "engine.mapreduce.aggregations",
+    "decimal",
 )
 
 
@@ -116,7 +118,7 @@ def run_forked(request: Request, output: OutputDirectory, resume: bool, start: f
 
     if request.app not in BUILT_IN:
         has_state = request.fork or request.job is not None
-        start_zygote(ZYGOTE_MODULES if has_state else ZYGOTE_MODULES[:-1])
+        start_zygote(ZYGOTE_MODULES if has_state else ZYGOTE_MODULES[:1])
     from engine.mapreduce.environments.forked_environment import ForkedEnvironment
     from engine.mapreduce.inputs.remote.program_settings import check_file_systems
 

@@ -32,6 +32,7 @@ from engine.mapreduce.loading.introspection import (
     is_user_module,
     unwrap_cache,
 )
+from engine.mapreduce.loading.plain_trees import ATOMS, pack_tree, unpack_tree
 from engine.mapreduce.loading.recipes import Recipe, object_recipe
 
 DEPTH_MAX = 1_000_000
@@ -40,7 +41,6 @@ LocalObjects = dict[str, list[Any]]
 """Objects that cannot be sent, by their `definition_place`."""
 Parts = Iterator[Any]
 """A generator that writes one object, and yields each of its parts for the caller to write."""
-_ATOMS = {type(None), bool, int, float, str, bytes}
 _CONTAINERS: tuple[Any, ...] = (tuple, frozenset, list, set, dict)
 _TRANSPARENT = ("builtins", "collections", "functools")
 """Modules whose objects are sent even if some of their items are not."""
@@ -66,6 +66,8 @@ class Op:
     """Makes the object with a module, a qualified name and a `definition_place`."""
     LOCAL = 7
     """Makes the worker's own object with a place and an index, for one that cannot be sent."""
+    TREE = 8
+    """Makes the container of `pack_tree`. Later values get copies of its inner containers."""
 
 
 class Encoder:
@@ -109,7 +111,7 @@ class Encoder:
         kind = type(value)
         if kind is bytes and len(value) >> 16:  # a buffer, which is not copied
             self._chunks += b"\xc6" + len(value).to_bytes(4), value
-        elif kind in _ATOMS and (kind is not int or value.bit_length() < 64):
+        elif kind in ATOMS and (kind is not int or value.bit_length() < 64):
             self._chunks.append(self._pack(value))
         elif id(value) in self._memo:
             self._write(Op.GET, 0, self._memo[id(value)][0])
@@ -137,9 +139,10 @@ class Encoder:
 
     def _write_flat(self, value: Any) -> bool:
         kind = type(value)
-        is_flat = _ATOMS.issuperset(map(type, value))
-        if not is_flat or (kind is dict and not _ATOMS.issuperset(map(type, value.values()))):
-            return False
+        is_flat = ATOMS.issuperset(map(type, value))
+        if not is_flat or (kind is dict and not ATOMS.issuperset(map(type, value.values()))):
+            tree = pack_tree(value, self._memo.keys())
+            return bool(tree) and self._made(value, 0, Op.TREE, tree)
         items = self._sorted(value) if kind in (set, frozenset) else value
         # Python shares some equal tuples, which must not change the bytes.
         key = object() if kind is tuple and len(value) < 64 else value
@@ -310,6 +313,8 @@ class Decoder:
     def _make(self, operation: int, first: Any, second: Any = None, place: str = "") -> Any:
         if operation == Op.FLAT:
             return second if type(second) is _CONTAINERS[first] else _CONTAINERS[first](second)
+        if operation == Op.TREE:
+            return unpack_tree(first)
         if operation == Op.COLLECT:
             return _CONTAINERS[first](self._pop(second))
         if operation == Op.CALL:

@@ -25,6 +25,10 @@ CASES = {
     "sentinel": ("NONE = object()\ndef f(x=NONE): return x is NONE", "f()"),
     "shared": ("a = [1]; b = {'a': a}; a.append(b); t = (a,); a.append(t)", "(t, b['a'] is a)"),
     "deep": ("a = None\nfor n in range(5000): a = [n, a]", "a[1][1][0]"),
+    "large": ("""
+        rows = {(n, "a"): [{"b": ()}, 1.0, b""] for n in range(1000)}
+        same, huge = [[]] * 1000, [[n << 60] for n in range(1000)]""",
+        "(rows, same[0] is same[1], huge)"),
     "old default": ("K = 1\ndef f(k=K, *, j=K): return k, j, K\nK = 2", "f()"),
     "closures": ("""
         def make():
