@@ -1,4 +1,4 @@
-"""The reader of Parquet's decimals and texts against pyarrow's, for intact and for damaged files."""
+"""The reader of Parquet's decimals and texts against pyarrow's, for intact and damaged files."""
 
 import random
 from decimal import Decimal
