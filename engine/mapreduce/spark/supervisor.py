@@ -74,7 +74,7 @@ class TaskSupervisor:
                 process.close()
             else:
                 _keep_idle(process)
-            return result
+            return list(result)
         code = process.close()
         words = hung or tuple(process.page)
         item = words[progress.TASK]

@@ -15,7 +15,9 @@ from pathlib import Path
 import pytest
 from code_rules import ROOT
 from documented_examples import blocks_of
+from mapreduce.loading import portable
 from mapreduce.orders import JOBS, files_of, write_orders
+from mapreduce.spark import notebook_cells
 from mapreduce.spark.spark_cluster import SparkCluster
 from s3_server import s3_server
 from support import ci_or_full, engine, engine_command, eventually, in_soak, run
@@ -79,13 +81,20 @@ NOTEBOOK = """
 import json, sys
 from IPython.core.interactiveshell import InteractiveShell
 
-for cell in json.load(open("cells.json")):
-    InteractiveShell.instance().run_cell(cell, store_history=True).raise_error()
+for cell, must_fail in json.load(open("cells.json")):
+    result = InteractiveShell.instance(colors="nocolor").run_cell(cell, store_history=True)
+    assert result.success != must_fail, cell[:200]
 """
 CELLS = r"""
+context = None if "connect" in type(spark).__module__ else spark.sparkContext
+if context:
+    context.setJobGroup("mine", "a cell")
+    context.setLocalProperty("spark.scheduler.pool", "nightly")
+if spark.version >= "4":
+    spark.addTag("mine")
 def state():
-    context = None if "connect" in type(spark).__module__ else spark.sparkContext
-    tags = context and (context.getLocalProperty("spark.jobGroup.id"), context.listFiles)
+    group = context and context.getLocalProperty("spark.jobGroup.id")
+    tags = context and (group, context.getJobTags(), context.listFiles)
     return sorted(map(tuple, spark.sql("SET").collect())), tags or spark.getTags()
 before = state()
 # %%
@@ -105,24 +114,92 @@ import pandas
 inputs = "orders.csv", [{"city": "a", "amount": 2}], pandas.DataFrame({"city": ["b"], "amount": 3})
 here = run(Sizes, *inputs, on="inline", reducers=2)
 assert {("a", 2), ("b", 3)} < set(here)
-assert list(run(Sizes, *inputs, on=spark, reducers=2, scratch=SCRATCH)) == list(here) != []
+assert list(run(Sizes, *inputs, reducers=2, **ON)) == list(here) != []
 # %%
 from engine.mapreduce.spark.cluster_job import hash_slots
 slots = spark.createDataFrame([(slot,) for slot in hash_slots(7)], "slot int")
 found = slots.repartition(7, "slot").selectExpr("spark_partition_id()", "slot").collect()
 assert sorted(map(tuple, found)) == list(enumerate(hash_slots(7)))
 assert state() == before
+# %%
+from engine.errors import UsageError
+class UsesFrame(Job):
+    def map(self, document, line):
+        yield line, slots.count()
+class UsesSession(Job):
+    def map(self, document, line):
+        yield line, spark.range(1).count()
+total = context and context.accumulator(0)
+class UsesAccumulator(Job):
+    def map(self, document, line):
+        yield line, total.add(1)
+for job, given, words in [(UsesAccumulator, "cities.csv", "uses total")] * bool(context) + [
+    (Sizes, slots, "An input is a path"),
+    (UsesFrame, "cities.csv", "uses slots"),
+    (UsesSession, "cities.csv", "uses spark"),
+]:
+    try:
+        run(job, given, **ON)
+    except UsageError as error:
+        assert words in str(error), error
+    else:
+        raise AssertionError(job)
+"""
+STUCK_LISTENER = """
+import threading
+from pyspark.java_gateway import ensure_callback_server_started
+pools, has_event, released = [], threading.Event(), threading.Event()
+class Stuck:
+    def onJobStart(self, event):
+        pools.append(event.properties().get("spark.scheduler.pool"))
+        has_event.set()
+        released.wait()
+    def __getattr__(self, name):
+        return lambda *arguments: None
+    class Java:
+        implements = ["org.apache.spark.scheduler.SparkListenerInterface"]
+ensure_callback_server_started(context._gateway)
+context._jsc.sc().listenerBus().addToStatusQueue(Stuck())
+try:
+    result = run("wordcount", "texts", on=context.master, out="words", reducers=1)
+    assert has_event.wait() and pools == ["nightly"] and result.summary.deaths == 0
+finally:
+    released.set()
+"""
+"""A job whose statistics never arrive, since a listener blocks the queue of Spark's status."""
+CANCELLED = """
+import os, signal, threading
+from engine.errors import JobFailed
+STARTED = os.path.abspath("started")
+os.mkfifo(STARTED)
+class Endless(Job):
+    def map(self, document, line):
+        open(STARTED, "w").close()
+        signal.pause()
+        yield line, 1
+def cancel_when_started():
+    open(STARTED).close()
+    (context.cancelJobGroup if context else spark.interruptTag)("mine")
+threading.Thread(target=cancel_when_started, daemon=True).start()
+try:
+    run(Endless, "cities.csv", reducers=1, **ON)
+except JobFailed as error:
+    assert "was cancelled in Spark" in str(error), error
+else:
+    raise AssertionError("the job has ended")
 """
 
 
 def run_notebook(cluster, builder, scratch, *more):
     first = f"from pyspark.sql import SparkSession\nspark = {builder}.getOrCreate()"
-    cells = [f"{first}\nSCRATCH = {scratch!r}", *CELLS.split("# %%\n"), *more]
-    Path("cells.json").write_text(json.dumps(cells))
+    cells = [f"{first}\nON = dict(on=spark, scratch={scratch!r})", *CELLS.split("# %%\n")]
+    cells += [*notebook_cells.cells(suite := Path("suite").absolute()), *more, CANCELLED]
+    Path("cells.json").write_text(json.dumps([(c, c == notebook_cells.FAILING) for c in cells]))
     environment = os.environ | cluster.environment | {"IPYTHONDIR": os.path.abspath("ipython")}
     environment |= {"PYSPARK_PYTHON": str(cluster.python), "SPARK_LOCAL_IP": "127.0.0.1"}
-    ran = run([sys.executable, "-c", NOTEBOOK], env=environment)
+    ran = run([sys.executable, "-c", NOTEBOOK], env=environment, timeout=None)
     assert ran.code == 0, ran.out[-6000:] + ran.err[-3000:]
+    portable.check(suite)
     return ran
 
 
@@ -182,8 +259,7 @@ class TestClassic:
     def test_notebook_keeps_its_session(self, cluster, bucket):
         settings = cluster.settings() | {"spark.ui.enabled": "false"}
         builder = f"SparkSession.builder.master({cluster.address!r}).config(map={settings!r})"
-        by_address = f"run('wordcount', 'texts', on={cluster.address!r}, out='words')"
-        ran = run_notebook(cluster, builder, ".", *example_of_the_manual(), by_address)
+        ran = run_notebook(cluster, builder, ".", *example_of_the_manual(), STUCK_LISTENER)
         assert "to be,sleep" in ran.out
         assert b"to 2\n" in b"".join(files_of("words").values())
 
