@@ -233,8 +233,8 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
     def kill():
         try:
             eventually(lambda: os.listdir(gates) or ran.done(), "a reduce task")
-            for pid in os.listdir(gates)[:1]:
-                cluster.kill_executor_of(int(pid))
+            for name in os.listdir(gates)[:1]:
+                cluster.kill_executor_of(int(name.split()[0]))
         finally:
             (gates / "open").touch()
 
@@ -244,7 +244,8 @@ def run_with_a_killed_executor(cluster, s3, bucket, command, *flags, **options):
         ran = pool.submit(run, [*command, *words], **options)
         kill()
     assert ran.result().code == 0, ran.result().out[-3000:] + ran.result().err[-3000:]
-    assert len(os.listdir(gates)) > 3  # `open`, and the attempts of two tasks
+    keys = [name.partition(" ")[2] for name in os.listdir(gates)]
+    assert len(keys) > len(set(keys)), "no other process has repeated a task"
     assert_as_local(objects_of(s3, bucket, "out"), f"{JOBS}:Gated", "orders.csv")
     return ran.result()
 

@@ -77,13 +77,13 @@ class Tables(Job):
 
 
 class Gated(Totals):
-    """Each reduce task writes its pid into the folder `gates`, and waits for the file `open`."""
+    """Notes each key with its pid in the folder `gates`, and waits for the file `open`."""
 
     options = {"gates": ""}
 
     def reduce(self, city, amounts):
         if gates := self.settings["gates"]:
-            open(f"{gates}/{os.getpid()}", "w").close()
+            open(f"{gates}/{os.getpid()} {city}", "w").close()
             while not os.path.exists(f"{gates}/open"):
                 time.sleep(0.02)
         self.increment("cities")
