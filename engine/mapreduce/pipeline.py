@@ -158,8 +158,8 @@ class _PipelineRun:
             manifest = None
             if not self._has_run:
                 print_notice(
-                    f"the code, options or inputs of {cls.__name__} have changed, so the pipeline "
-                    "runs again from that step."
+                    f"the code, options or inputs of {cls.__name__} may have changed, so the "
+                    "pipeline runs again from that step."
                 )
         if manifest is None and step.resume and not self._has_run:
             self._check_pairs()

@@ -333,11 +333,7 @@ def _summary_of(
         from engine.mapreduce.loading.name_checks import name_warnings
 
         warnings += name_warnings(plan.job)
-    for name in plan.program_state.generators if plan.program_state and workers > 1 else ():
-        warnings += (
-            f"each worker has a copy of {name}, and so draws the same random numbers; create it "
-            "in the job's setup, or seed one with each record.",
-        )
+    warnings += tuple(plan.program_state.warnings if plan.program_state else ())
     job_counters = result.job_counters
     if is_join(type(plan.job)):
         from engine.mapreduce.join import JoinJob, join_report

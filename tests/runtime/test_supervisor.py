@@ -535,8 +535,7 @@ def test_hash_seed_applies_to_all_workers_and_keeps_environ(
         assert theirs == environ
         main = rest.pop()
         assert rest == [argv, "/", path, ""]
-        forked = own == "0" and reports[0][2] == "fork" and node < 3
-        assert main == ("the program's own main module" if forked else None)
+        assert main is None
     assert program.runs.read_text() == "run\n", "the user's main module ran again"
 
 

@@ -303,9 +303,7 @@ def with_side_files(job, texts, *arguments, **options):
     return chaos(job, texts, "--no-experiments", *arguments, **options)
 
 
-@pytest.mark.parametrize("hash_seed", ["0", "random"], ids=["forked", "spawned"])
-def test_files_that_are_written_twice_are_no_pass(texts, monkeypatch, hash_seed):
-    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+def test_files_that_are_written_twice_are_no_pass(texts):
     report = with_side_files("Invoices", texts, code=5)
     found = {one["paths"][0]: one for one in report["side_files"]}
     for name, function in (("side/invoices.txt", "append"), ("side/lines.txt", "__init__")):

@@ -30,6 +30,7 @@ from engine.mapreduce.execution.forked_worker import (
     run_tasks,
 )
 from engine.mapreduce.inputs.remote.program_settings import fsspec_variables
+from engine.mapreduce.loading.written_files import written_files
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
 from engine.mapreduce.request import NotForWorkers
@@ -63,6 +64,7 @@ class _Child:
             self.fork = FreshProcess(
                 import_name(run_tasks),
                 (theirs.fileno(), file.fileno()),
+                tuple(written_files()),
                 title=f"engine: worker {node}",
                 streams=streams,
                 variables=fsspec_variables(),

@@ -22,6 +22,7 @@ from engine.mapreduce.execution.task_runner import (
 )
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.job_loader import load_job
+from engine.mapreduce.loading.written_files import protected
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.termination import flush_streams
 from engine.storage.files import write_all
@@ -41,21 +42,22 @@ def frame(message: object) -> bytes:
     return HEADER.pack(len(body), kind) + body
 
 
-def create_again(config: messages.JobConfig) -> Job:
+def create_again(config: messages.JobConfig, written: tuple[str, ...]) -> Job:
     """Return the job that the coordinator has created before. Raises NotForWorkers."""
     try:
-        return load_job(config.app, config.options, config.state_path, config.earlier)
+        with protected(written):
+            return load_job(config.app, config.options, config.state_path, config.earlier)
     except NotForWorkers:
         raise
     except EngineError as error:
         raise NotForWorkers(
             f"cannot be created a second time, in a worker ({str(error).removesuffix('.')}); move "
-            "that to its setup"
+            "that to its setup, or under the guard of the script"
         ) from error
 
 
-def run_tasks(channel: int, page_file: int) -> None:
-    """Run tasks until the socket ends."""
+def run_tasks(channel: int, page_file: int, *written: str) -> None:
+    """Run tasks until the socket ends; `written` has the coordinator's `written_files`."""
     page = memoryview(mmap.mmap(page_file, 0)).cast("Q")
     start_heartbeat(page)
     os.set_blocking(channel, True)
@@ -80,7 +82,7 @@ def run_tasks(channel: int, page_file: int) -> None:
     page[progress.PHASE] = progress.MAPPING  # imports may take long, and this has a heartbeat
     gc.disable()
     try:
-        executor = make_executor(first, page[: progress.PAGE_WORDS], create_again(first))
+        executor = make_executor(first, page[: progress.PAGE_WORDS], create_again(first, written))
     except NotForWorkers as error:
         send(messages.Failed(0, NOT_CREATED, error.cause, 0, ""))
     except EngineError as error:

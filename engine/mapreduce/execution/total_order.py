@@ -33,6 +33,7 @@ from engine.mapreduce.inputs.splits import SPLITS_PER_WORKER, split_size
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
 from engine.mapreduce.loading.job_loader import create_job
+from engine.mapreduce.loading.written_files import written_files
 from engine.mapreduce.messages import JobConfig
 from engine.mapreduce.request import NotForWorkers
 from engine.mapreduce.scheduling.failure_tracker import was_killed
@@ -249,7 +250,7 @@ def _sample_in_child(
         child = FreshProcess(
             import_name(_send_samples),
             (writer,),
-            (encode(config), places, done),
+            (encode(config), places, done, *written_files()),
             title="engine: sampler",
             streams=(null.fileno(), null.fileno()),
             variables=fsspec_variables(),
@@ -282,7 +283,9 @@ def _sample_in_child(
     return found if has_begun or killed else None, killed
 
 
-def _send_samples(writer: int, message: tuple[int, bytes], fields: Any, done: int) -> None:
+def _send_samples(
+    writer: int, message: tuple[int, bytes], fields: Any, done: int, *written: str
+) -> None:
     """Send the sample of each place, None for progress, or the cause of a `NotForWorkers`."""
 
     def send(item: Sample | str | None = None) -> None:
@@ -292,7 +295,7 @@ def _send_samples(writer: int, message: tuple[int, bytes], fields: Any, done: in
     assert isinstance(config, JobConfig)
     places = [Places(InputFile(*entry), *rest) for entry, *rest in fields]
     try:
-        for keys in _Sampler(create_again(config), config, places, send).sample(done):
+        for keys in _Sampler(create_again(config, written), config, places, send).sample(done):
             send(keys)
     except NotForWorkers as error:
         send(error.cause)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
 from functools import partial
-from types import ModuleType
+from types import FunctionType, ModuleType
 
 from engine.kernels.shuffle_values import all_classes
 from engine.mapreduce.job import Job
@@ -14,12 +15,14 @@ from engine.mapreduce.loading.job_loader import JOB_PREFIX
 from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.process_settings import get_settings
 from engine.mapreduce.loading.program_state import ProgramState, not_sendable
-from engine.mapreduce.loading.reimport import Script, is_importable
+from engine.mapreduce.loading.reimport import Script, is_importable, names_of_program
 from engine.mapreduce.loading.step_classes import STEP_MARK
 from engine.mapreduce.request import NotForWorkers
 
 STATE_BYTES_MAX = 2 << 30
 """Limit of the values of rebuilt modules, of which each worker has a copy."""
+_LOADERS = {"joblib", "pickle", "read_pickle", "torch"}
+"""Names in a job that may load objects from a file, which refers to the classes of the script."""
 
 
 def capture_state(
@@ -32,21 +35,68 @@ def capture_state(
     """
     module = sys.modules.get(cls.__module__) or sys.modules["builtins"]
     collect = partial(_collect, cls, module, reads_objects or cls.records in ("pairs", "auto"))
-    if module.__name__.startswith(JOB_PREFIX) or not must_rebuild(module.__name__):
-        return _state(collect(imports_module=True), module)
-    script = Script(module)
-    can_run = script.can_run_in_worker and script.defines(cls.__qualname__.partition(STEP_MARK)[0])
-    is_safe = can_run and script.is_guarded
-    if is_safe and is_command:
-        return _state(collect(imports_module=True), module)
-    found = collect(imports_module=False)
-    own = [name for name, _ in found.failures] + found.generators * is_safe
-    if own and (is_safe or (can_run and on_spark)):  # an executor's import stops at `run`
-        used = [label for label, _ in found.assignments]
-        if not any(script.may_change(name, used) for name in own):
-            return _state(collect(imports_module=True), module)
-    runs_file = module.__name__ == "__main__" and script.can_run_in_worker and script.is_guarded
-    return _state(found, module)._replace(runs_file=runs_file and bool(script.effects))
+    is_imported = module.__name__.startswith(JOB_PREFIX) or not must_rebuild(module.__name__)
+    runs_file = False
+    if is_imported:
+        found = collect(imports_module=True)
+    else:
+        script, path = Script(module), cls.__qualname__.partition(STEP_MARK)[0]
+        can_run = script.can_run_in_worker and script.defines(path)
+        is_safe = can_run and script.is_guarded
+        found = collect(imports_module=is_safe and is_command)
+        # An executor's import of a script without a guard stops at `run`.
+        if ((found.failures or found.generators) and is_safe) or (
+            found.failures and can_run and on_spark
+        ):
+            imported = collect(imports_module=True)
+            found = found if not found.failures and _changed(imported) else imported
+        if module.__name__ == "__main__" and found.is_rebuilt("__main__"):
+            runs_file = script.can_run_in_worker and script.is_guarded and bool(script.effects)
+    # Workers of `main` and of Spark have always made such objects again.
+    warnings = tuple(_warnings(found, is_strict=not is_command and not on_spark))
+    return _state(found, module)._replace(runs_file=runs_file, warnings=warnings)
+
+
+def _remade(found: Collector) -> dict[str, str]:
+    """Return the variables that workers make again, by the name that a program would use."""
+    names: dict[str, str] = {}
+    for module, path in found.remade:
+        first, *rest = path.split(".")
+        name = rest[0] if rest and isinstance(find_by_name(module, first), type) else first
+        has_parts = any(other.startswith(f"{path}.") for _, other in found.remade)
+        if not has_parts and path.rpartition(".")[2] not in found.lazy_names:
+            names.setdefault(name, path)
+    return names
+
+
+def _changed(found: Collector) -> list[str]:
+    """Return those variables that the program itself uses too."""
+    if not (remade := _remade(found)):
+        return []
+    used = names_of_program(
+        found.modules, found.uses, imports_script=not found.is_rebuilt("__main__")
+    )
+    return [path for name, path in remade.items() if name in used]
+
+
+def _warnings(found: Collector, *, is_strict: bool) -> Iterator[str]:
+    for name in dict.fromkeys(found.generators):
+        yield (
+            f"each worker has a copy of {name}, and so draws the same random numbers; create it "
+            "in the job's setup, or seed one with each record."
+        )
+    changed = _changed(found)
+    if changed and is_strict:
+        raise NotForWorkers(
+            f"uses {changed[0]}, which cannot be sent to workers, and which the program may have "
+            "changed; create it in the job's setup"
+        )
+    is_notebook = not hasattr(sys.modules["__main__"], "__file__")  # its cells are unknown
+    for name in _remade(found).values() if is_notebook else changed:
+        yield (
+            f"workers have made {name} again by an import, without what this program may have "
+            "done to it; create it in the job's setup."
+        )
 
 
 def must_rebuild(name: str) -> bool:
@@ -68,20 +118,18 @@ def _collect(
     whole, _, step = cls.__qualname__.partition(STEP_MARK)
     named = find_by_name(own, whole)
     by_name = imports_module and isinstance(named, type) and (named is cls or bool(step))
+    found.add_class(named if by_name else cls, by_name=by_name)
     if not by_name and (step or reads_pairs):  # pairs name their dataclasses
         held = set(map(id, vars(module).values()))
         for other in all_classes():
             if "__dataclass_fields__" in vars(other):
                 is_local = other.__module__ == own and "<locals>" in other.__qualname__
                 if is_local or id(other) in held:
-                    found.add_if_possible(other)
-    found.add_class(named if by_name else cls, by_name=by_name)
-    if found.models and (script := Script(sys.modules["__main__"])).is_guarded:
-        for values, path in found.models:  # each worker loads its own, if only the job uses it
-            if not any(
-                script.may_change(one, found.values.get("", ())) for one in (path, f".{path}")
-            ):
-                values[path] = values[path]._replace(digest=b"")
+                    found.add_if_possible({}, other.__name__, other)
+    if found.is_rebuilt("__main__") and not _LOADERS.isdisjoint(found.names):
+        for name, value in list(vars(script := sys.modules["__main__"]).items()):
+            if issubclass(type(value), type | FunctionType) and value.__module__ == "__main__":
+                found.add_if_possible(script, name, value)
     return found
 
 
@@ -115,7 +163,6 @@ def _state(found: Collector, module: ModuleType) -> ProgramState:
         rebuilt,
         [(name, b"".join(chunks)) for name, chunks in found.assignments],
         imports=sorted(found.modules.keys() - rebuilt.keys()),
-        generators=list(dict.fromkeys(found.generators)),
     )
 
 

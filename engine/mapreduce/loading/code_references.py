@@ -58,9 +58,11 @@ def references_of(outer: CodeType) -> References:
         for level, step in zip(steps, steps[2:], strict=False):
             if step.opname == "IMPORT_NAME":
                 found.imports.append("." * level.argval + step.argval)
+        texts = [text for text in code.co_consts if isinstance(text, str)]
+        if not {"import_module", "__import__"}.isdisjoint(code.co_names):
+            found.imports.extend(text for text in texts if text.replace(".", "_").isidentifier())
         if not {"query", "eval", "sql", "execute"}.isdisjoint(code.co_names):
-            texts = " ".join(text for text in code.co_consts if isinstance(text, str))
-            found.in_queries.extend(re.findall(_IN_QUERY, texts))
+            found.in_queries.extend(re.findall(_IN_QUERY, " ".join(texts)))
     return found
 
 

@@ -14,11 +14,13 @@ from typing import Any
 
 from engine.mapreduce.loading.code_references import references_of
 from engine.mapreduce.loading.definition_encoder import CannotSend, DefinitionEncoder
+from engine.mapreduce.loading.hidden_state import hidden_state
 from engine.mapreduce.loading.introspection import (
     closure_cells,
     find_by_name,
     global_name,
     has_sendable_attributes,
+    has_unknown_state,
     instance_attributes,
     is_namespace,
     is_user_module,
@@ -31,6 +33,7 @@ from engine.mapreduce.loading.recipes import Recipe
 ATTRIBUTES_DEPTH_MAX = 5
 """Maximum depth of nested attributes that are sent one by one, if their object cannot be sent."""
 _DATA_PACKAGES = ("builtins", "collections", "numpy")
+"""Packages whose equal objects have equal bytes, unlike many models."""
 
 
 class Collector:
@@ -47,8 +50,10 @@ class Collector:
         """The variables of rebuilt modules that cannot be sent, with the type that is the cause."""
         self.generators: list[str] = []
         """The variables whose generators of random numbers are copied."""
-        self.models: list[tuple[dict[str, Variable], str]] = []
-        """The large objects of imported modules whose bytes may differ between equal ones."""
+        self.remade: dict[tuple[str, str], None] = {}
+        """Module and path of the variables whose objects workers make again and cannot compare."""
+        self.names: set[str] = set()
+        """All names in the job's code."""
         self.described: list[str] = []
         """For a digest: the variables with objects that have no value to compare."""
         self.is_rebuilt, self._own_module = cache(is_rebuilt), own_module
@@ -58,7 +63,7 @@ class Collector:
         )
         self._seen: dict[Any, Any] = {}
         self._unsent: list[tuple[dict[str, Variable], str]] = []
-        self._lazy_names: set[str] = set()
+        self.lazy_names: set[str] = set()
 
     def add_class(self, cls: type, *, by_name: bool) -> None:
         """Add the job's class, and everything that it uses. `by_name`: workers import it."""
@@ -66,15 +71,39 @@ class Collector:
             self._pending.append(cls)
         else:
             self._assign(None, cls.__name__, cls)
-        while self._pending:
-            self._visit(self._pending.popleft())
+        self._visit_pending()
+        while "__subclasses__" in self.names and (subclasses := self._unseen_subclasses()):
+            for subclass in subclasses:
+                self._pending.append(subclass)
+                self._assign({}, subclass.__name__, subclass)
+            self._visit_pending()
         for values, path in self._unsent:
-            if path.rpartition(".")[2] in self._lazy_names:
+            if path.rpartition(".")[2] in self.lazy_names:
                 values[path] = values[path]._replace(is_lazy=True)
 
-    def add_if_possible(self, value: Any) -> None:
-        """Add a class or module that the job may need without a variable for it."""
-        self._assign({}, value.__name__, value, is_optional=True)
+    def add_if_possible(self, home: Any, name: str, value: Any) -> None:
+        """Add a definition that only the job's data may name, after `add_class`."""
+        before = self.failures.copy(), self.remade.copy(), self.generators.copy()
+        self._assign(home, name, value)
+        self._visit_pending()
+        self.failures, self.remade, self.generators = before
+
+    def uses(self, value: Any) -> bool:
+        """Return whether the job uses this function or class."""
+        return (id(value),) in self._seen
+
+    def _visit_pending(self) -> None:
+        while self._pending:
+            self._visit(self._pending.popleft())
+
+    def _unseen_subclasses(self) -> list[type]:
+        classes = [one for one in self._seen.values() if issubclass(type(one), type)]
+        own = [
+            one
+            for one in classes
+            if self._is_users(one.__module__) or self.encoder.is_defined_here(one)
+        ]
+        return [one for cls in own for one in type.__subclasses__(cls) if not self.uses(one)]
 
     def _is_new(self, value: Any, *key: Any) -> bool:
         is_new = (id(value), *key) not in self._seen
@@ -89,6 +118,8 @@ class Collector:
     def _visit(self, value: Any) -> None:
         if not self._is_new(value):
             return
+        for recipe in hidden_state(value):
+            self._assign({}, value.__name__, recipe, is_optional=True)
         kind = type(value)
         if issubclass(kind, ModuleType):
             self.modules[value.__name__] = None
@@ -111,7 +142,8 @@ class Collector:
     def _add_globals(self, function: FunctionType, home: Any) -> None:
         space, references = function.__globals__, references_of(function.__code__)
         self._pending.append(home)
-        self._lazy_names.update(references.lazily_set)
+        self.names.update(references.names)
+        self.lazy_names.update(references.lazily_set)
         for name, *attributes in references.chains:
             if name in space and name != "__file__":  # or it is a builtin, or set later
                 self._add_chain(home, name, space[name], attributes)
@@ -202,8 +234,11 @@ class Collector:
         key = "" if home.__name__ == self._own_module else home.__name__
         values = self.values.setdefault(key, {})
         values[path] = variable._replace(is_lazy=is_optional)
+        objects = [one for same in local_objects.values() for one in same]
         if variable.digest and type(value).__module__.partition(".")[0] not in _DATA_PACKAGES:
-            self.models.append((values, path))
+            values[path], objects = values[path]._replace(digest=b""), [value]
+        if any(map(has_unknown_state, objects)) and not is_optional:
+            self.remade[home.__name__, path] = None
         is_sent = bool(variable.data) and not local_objects
         self._unsent += [] if is_sent else [(values, path)]
         if path.count(".") < ATTRIBUTES_DEPTH_MAX and self._is_new(value, "expanded", None):

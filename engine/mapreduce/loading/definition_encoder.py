@@ -21,11 +21,11 @@ from engine.mapreduce.loading.introspection import (
 from engine.mapreduce.loading.object_codec import Encoder
 from engine.mapreduce.loading.recipes import Recipe
 
-_CLASS_MAKERS = ("builtins", "types", "abc", "enum")
-"""Modules that a class may name if `exec` or a function has made it."""
 _EARLY = (type(None), bool, int, float, str, Pattern, BuiltinFunctionType, FunctionType, ModuleType)
 """Types of the globals that are set with their function, which decoding may call. The others follow
 when all classes are complete."""
+_DERIVED = tuple(f"__pydantic_{name}__" for name in ("core_schema", "serializer", "validator"))
+"""Attributes of a class that follow from its others, and have addresses that a digest must not."""
 _IMMUTABLE_TYPE = 1 << 8
 
 
@@ -85,14 +85,19 @@ class DefinitionEncoder(Encoder):
         if kind is FunctionType and not self._is_imported(value):
             self._on_reference(value)
             return recipes.function_recipe(value, self.space_of(value), self._early_globals(value))
-        if issubclass(kind, type) and self._is_defined_here(value):
+        if issubclass(kind, type) and self.is_defined_here(value):
             self._on_reference(module := sys.modules.get(value.__module__))
+            self._on_reference(value)
             is_named = getattr(module, value.__name__, None) is value
             is_named = is_named and self._is_rebuilt(value.__module__)
-            return recipes.class_recipe(value, module if is_named else None)
+            whole = recipes.class_recipe(value, module if is_named else None)
+            derived = _DERIVED + ("__doc__",) * hasattr(value, "__dataclass_fields__")
+            steps = [step for step in whole.steps if step.arguments[0] not in derived]
+            return whole._replace(steps=steps) if self._for_digest else whole
         if recipe := recipes.part_recipe(value):
             is_member = hasattr(kind, "_member_type_")
-            if self._is_defined_here(kind) if is_member else not self._is_imported(value):
+            if self.is_defined_here(kind) if is_member else not self._is_imported(value):
+                self._on_reference(value)
                 return recipe
         return super()._recipe(value)
 
@@ -101,11 +106,16 @@ class DefinitionEncoder(Encoder):
         name = getattr(value, "__qualname__", None) or getattr(value, "__name__", "")
         return not self._is_rebuilt(module) and find_by_name(module, name) is value
 
-    def _is_defined_here(self, cls: type) -> bool:
+    def is_defined_here(self, cls: type) -> bool:
+        """Return whether a class is sent as a value."""
         if cls.__flags__ & _IMMUTABLE_TYPE or self._is_imported(cls):
             return False
         module = cls.__module__
-        return module in _CLASS_MAKERS or self._is_rebuilt(module) or not self._is_of_library(cls)
+        if self._is_rebuilt(module) or is_user_module(module):
+            return True
+        # `exec`, or a function of a library, may have made it.
+        is_compiled = isinstance(vars(cls).get("__new__"), BuiltinFunctionType)
+        return not is_compiled and not global_name(cls, [module, "types"])
 
     def _early_globals(self, function: FunctionType) -> list[str]:
         module, space = module_of(function), function.__globals__

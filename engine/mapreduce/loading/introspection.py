@@ -122,6 +122,13 @@ def is_random_generator(value: Any) -> bool:
     return any(type(value) is getattr(sys.modules.get(one), name, None) for one, name in kinds)
 
 
+def has_unknown_state(value: Any) -> bool:
+    """Return whether an object that cannot be sent may differ from one of the same place."""
+    is_plain = type(value).__name__ in ("object", "lock", "RLock", "member_descriptor", "TypeVar")
+    is_code = isinstance(value, FunctionType | type) or bool(wrapped_functions(value))
+    return not is_plain and not is_code
+
+
 def unwrap_cache(value: Any) -> Any:
     """Return the function inside a `functools.cache`, which has the same results."""
     return value.__wrapped__ if type(value) is CACHED_FUNCTION else value

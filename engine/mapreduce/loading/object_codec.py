@@ -32,7 +32,7 @@ from engine.mapreduce.loading.introspection import (
     is_user_module,
     unwrap_cache,
 )
-from engine.mapreduce.loading.plain_trees import ATOMS, pack_tree, unpack_tree
+from engine.mapreduce.loading.plain_trees import ATOMS, nan_modules, pack_tree, unpack_tree
 from engine.mapreduce.loading.recipes import Recipe, object_recipe
 
 DEPTH_MAX = 1_000_000
@@ -111,6 +111,8 @@ class Encoder:
         kind = type(value)
         if kind is bytes and len(value) >> 16:  # a buffer, which is not copied
             self._chunks += b"\xc6" + len(value).to_bytes(4), value
+        elif kind is float and value != value and (modules := nan_modules([value])):
+            self._made(value, 0, Op.NAME, modules[0], "nan")
         elif kind in ATOMS and (kind is not int or value.bit_length() < 64):
             self._chunks.append(self._pack(value))
         elif id(value) in self._memo:
@@ -139,8 +141,10 @@ class Encoder:
 
     def _write_flat(self, value: Any) -> bool:
         kind = type(value)
-        is_flat = ATOMS.issuperset(map(type, value))
-        if not is_flat or (kind is dict and not ATOMS.issuperset(map(type, value.values()))):
+        parts = [*value, *value.values()] if kind is dict else value
+        if not ATOMS.issuperset(kinds := {*map(type, parts)}) or (
+            float in kinds and nan_modules(parts)
+        ):
             tree = pack_tree(value, self._memo.keys())
             return bool(tree) and self._made(value, 0, Op.TREE, tree)
         items = self._sorted(value) if kind in (set, frozenset) else value
@@ -255,8 +259,10 @@ class Encoder:
         return value
 
     def _on_failure(self, error: Exception) -> None:
-        """Leave the object to the worker. That of a library is never mixed of both processes."""
-        value = self._undo(self._library_depth() or len(self._stack) - 1)
+        """Leave the object to the worker. One of a library is left whole, but for users' code."""
+        failed = self._stack[-1][1]
+        is_code = isinstance(failed, FunctionType | type) and is_user_module(failed.__module__)
+        value = self._undo((not is_code and self._library_depth()) or len(self._stack) - 1)
         same = self.local_objects.setdefault(place := definition_place(value), [])
         self._made(value, 0, Op.LOCAL, place, len(same))
         same.append(value)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import KeysView
+import sys
+from collections.abc import Collection, KeysView
 from itertools import chain
 from typing import Any
 
@@ -18,12 +19,21 @@ _TUPLE = msgpack.ExtType(0, b"")
 """First item of an array that stands for a tuple."""
 
 
+def nan_modules(items: Collection[Any]) -> list[str]:
+    """Return the modules whose `nan` is among these atoms: only its identity makes it equal."""
+    return [
+        name for name in ("math", "numpy") if getattr(sys.modules.get(name), "nan", ...) in items
+    ]
+
+
 def pack_tree(value: Any, known: KeysView[int]) -> bytes:
     """Return the bytes of a large container, or b"" if it has other objects than plain ones, or a
     container twice, or one with a `known` id."""
     level, seen = [value], set[int]()
     for _ in range(DEPTH_MAX if len(value) >= ITEMS_MIN else 0):
-        if not _KINDS.issuperset(map(type, level)):
+        if not _KINDS.issuperset(kinds := {*map(type, level)}) or (
+            float in kinds and nan_modules(level)
+        ):
             break
         if not (level := [one for one in level if type(one) not in ATOMS]):
             try:

@@ -105,8 +105,7 @@ class ProgramState(Record):
     """True if the job's file is imported for its effects on libraries, although it is rebuilt."""
     imports: Sequence[str] = ()
     """The other modules that the job refers to."""
-    generators: Sequence[str] = ()
-    """The variables with a generator of random numbers, of which all workers get equal copies."""
+    warnings: Sequence[str] = ()
 
     def write(self, path: str) -> None:
         """Write the values for the workers of a job, which may be secrets."""

@@ -5,14 +5,16 @@ from __future__ import annotations
 import ast
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FrameType, FunctionType, ModuleType
+from typing import Any
 
-from engine.mapreduce.loading.code_references import nested_code
-from engine.mapreduce.loading.job_sources import read_source
+from engine.mapreduce.loading.code_references import nested_code, references_of
+from engine.mapreduce.loading.introspection import is_user_module, wrapped_functions
+from engine.mapreduce.loading.job_sources import is_user_file, read_source
 
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _WITHOUT_EFFECTS = ("engine", "logging", "os", "pathlib", "shutil", "subprocess", "sys", "warnings")
@@ -119,14 +121,38 @@ class Script:
         classes = {one.name for one in (*self._body, *nodes) if isinstance(one, ast.ClassDef)}
         return path.partition(".")[0] in classes | _names(self.statements) and "<" not in path
 
-    def may_change(self, name: str, used: Iterable[str]) -> bool:
-        """Return whether a variable occurs in code that neither an import nor the job runs."""
-        unused = [one for one in self._body if isinstance(one, _DEFINITIONS[:2])]
-        called = {*used, *_names(self.statements)}
-        others = [*self._guards, *(one for one in unused if one.name not in called)]
-        nodes = [node for one in others for node in ast.walk(one)]
-        attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-        return name.rpartition(".")[2] in (attributes if "." in name else _names(others))
+    def names_outside_import(self, *, is_imported: bool) -> set[str]:
+        """Return the variables and attributes in those statements that no worker runs."""
+        own = self._guards + ([] if is_imported else self.statements)
+        nodes = [node for one in own for node in ast.walk(one)]
+        renamed = {node.name for node in nodes if isinstance(node, ast.alias) and node.asname}
+        return _names(own) | renamed | {one.attr for one in nodes if isinstance(one, ast.Attribute)}
+
+
+def names_of_program(
+    modules: Iterable[str], is_of_job: Callable[[Any], bool], *, imports_script: bool
+) -> set[str]:
+    """Return the names in the code that only the program runs, and through which it may have
+    changed an object: its script, the callers of the job, and the functions that these name."""
+    names = Script(sys.modules["__main__"]).names_outside_import(is_imported=imports_script)
+    for frame in _all_frames():
+        is_own = is_user_module(
+            name := frame.f_globals.get("__name__", "")
+        ) and not name.startswith("engine_cmd")
+        if is_own and frame.f_code.co_name != "<module>":
+            names.update(frame.f_code.co_names)
+    spaces = [vars(sys.modules[name]) for name in ("__main__", *modules) if is_user_module(name)]
+    classes = [one for space in spaces for one in space.values() if type(one) is type]
+    spaces += [dict(vars(cls)) for cls in classes if is_user_module(cls.__module__)]
+    new = set(names)
+    while new:
+        values = [space[name] for space in spaces for name in new & space.keys()]
+        functions = [one for value in values for one in (value, *wrapped_functions(value))]
+        own = [one for one in functions if type(one) is FunctionType and not is_of_job(one)]
+        codes = [one.__code__ for one in own if is_user_file(one.__code__.co_filename)]
+        new = {name for code in codes for name in references_of(code).names} - names
+        names |= new
+    return names
 
 
 @lru_cache(16)

@@ -52,6 +52,8 @@ def step_digest(pipeline: type[Pipeline], step: type[Job], given: Mapping[str, s
     files = module_sources(name for name in found.modules if not found.is_rebuilt(name))
     own = {getattr(sys.modules[name], "__file__", "") for name in homes}
     checksum = shipped_checksum([*sorted(files - own), *shipped_paths(step).values()])
+    arguments = [one for one in sys.argv[1:] if one not in ("--resume", "--force")]
+    options |= {" ": arguments} if "argv" in found.names else {}
     digest = sha256()
     rest = options, inherited, [*map(ast.dump, statements)], checksum, found.values
     for chunk in (*code, *found.encoder.encode(rest)):

@@ -29,6 +29,8 @@ CASES = {
         rows = {(n, "a"): [{"b": ()}, 1.0, b""] for n in range(1000)}
         same, huge = [[]] * 1000, [[n << 60] for n in range(1000)]""",
         "(rows, same[0] is same[1], huge)"),
+    "nan": ("import math\nnames = {math.nan: 1}", "names.get(math.nan)"),
+    "subclasses": ("class A: pass\nclass B(A): pass", "A.__subclasses__()"),
     "old default": ("K = 1\ndef f(k=K, *, j=K): return k, j, K\nK = 2", "f()"),
     "closures": ("""
         def make():
@@ -228,7 +230,11 @@ def test_traceback_has_the_lines_of_a_cell(monkeypatch):
 
 
 HELPER = """
-import sqlite3
+import functools, random, sqlite3
+dice = random.Random(0)
+@functools.singledispatch
+def kind(x): return 1
+def prepare(): dice.seed(5)
 LEAST, NONE, CALLS, BASE = 1, object(), [], sqlite3.connect(":memory:")
 def is_none(x): return x is NONE
 def one(): return 1
@@ -248,6 +254,14 @@ PROGRAMS = {
         "mimetypes.guess_type('x.q')[0]", "'a/b'"),
     "large model": ("import io, os\nmodel = io.BytesIO(b'%d' % os.getpid() + bytes(65 << 20))",
         "", "model.tell()", "0"),
+    "model with a lambda": ("import json\nm = json.JSONEncoder(default=lambda x: 0)",
+        "m.indent = 5", "m.indent", "5"),
+    "cached settings": ("import functools\n@functools.cache\ndef get(): return {'k': 1}",
+        "get()['k'] = 2", "get()['k']", "2"),
+    "dispatch": ("import helper\ndef f(x): return 2", "helper.kind.register(str, f)",
+        "helper.kind('')", "2"),
+    "import by name": ("import importlib", "import helper; helper.LEAST = 3",
+        "importlib.import_module('helper').LEAST", "3"),
     "connection": (TABLE, "", SELECT, "(0,)"),
     "changed connection": (TABLE, "BASE.execute('insert into t values (1)')", SELECT, "(1,)"),
     "changed file": ("BASE = open('helper.py')", "BASE = open('in.txt')", "BASE.name", "'in.txt'"),
@@ -261,10 +275,32 @@ PROGRAMS = {
 )
 @pytest.mark.parametrize("case", PROGRAMS)
 def test_script_and_its_modules(case, call):
-    top, guarded, expression, expected = PROGRAMS[case]
+    *program, expected = PROGRAMS[case]
+    shown, errors = run_script(*program, call)
+    assert shown == expected
+    assert (
+        ("since it uses BASE" in errors) if "changed" in case else not errors or case == "dispatch"
+    )
+
+
+def test_object_that_the_program_changes_through_a_function_is_named():
+    program = "import helper", "helper.prepare()", "helper.dice.randrange(100)"
+    shown, errors = run_script(*program)
+    assert (shown, "since it uses dice" in errors) == ("79", True)
+    _, errors = run_script(*program, "main(Show, ['in.txt', '--out=out', '--force'])")
+    assert "have made dice again" in errors
+
+
+def test_import_in_a_worker_empties_no_file_of_the_program():
+    Path("report.py").write_text("file = open('report', 'w', 1)\nN = 1")
+    shown, errors = run_script("import report", "report.file.write('a\\n')", "report.N")
+    assert (shown, Path("report").read_text(), "would empty" in errors) == ("1", "a\n", True)
+
+
+def run_script(top, guarded, expression, call="run(Show, 'in.txt', out='out')"):
     Path("helper.py").write_text(HELPER)
     ending = f"if __name__ == '__main__':\n {guarded}\n {call}\n"
     Path("script.py").write_text(top + JOB.format(expression) + ending)
     ran = support.run([sys.executable, "script.py"])
-    assert ("since it uses BASE" in ran.err) if "changed" in case else not ran.err, ran.err
-    assert "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0] == expected
+    assert ran.code == 0, ran.err
+    return "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0], ran.err
