@@ -26,6 +26,8 @@ from engine.mapreduce import Job, run
 from engine.mapreduce.apps.wordcount import WordCount, words
 from engine.mapreduce.inputs.decoding import compression
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
+from engine.runtime.workers import fresh_process
+from engine.runtime.workers.zygote import Fork
 from engine_cmd.main import main
 
 MISSING = "records without the field"
@@ -179,7 +181,12 @@ def command(capsys: pytest.CaptureFixture[str], line: str) -> CommandResult:
 
 
 def set_sizes(patch: pytest.MonkeyPatch, **sizes: int) -> None:
-    """Replace constants of `engine.mapreduce` in every module that has them."""
+    """Replace constants of `engine.mapreduce` in every module that has them, and in workers."""
+
+    def copy_this_process(descriptors, _):
+        return Fork("engine: copy", lambda: fresh_process._call(*descriptors))
+
+    patch.setattr(fresh_process, "_fork_from_zygote", copy_this_process)
     for name in ("csv", "parquet", "word"):
         import_module(f"engine.mapreduce.inputs.records.{name}_records")
     for name in (

@@ -70,7 +70,7 @@ def _start_keeper(stack: ExitStack, temporary: str, modules: str) -> Keeper:
     installed = [name for name in modules.split() if find_spec(name.partition(".")[0])]
     room = ["os"] * (ARGUMENT_BYTES // 3)
     path = os.pathsep.join(filter(None, [os.path.dirname(__file__), os.environ.get("PYTHONPATH")]))
-    # With the hash seed of workers, these are forked too. The test may have a TMPDIR of its own.
+    # The test may have a TMPDIR of its own.
     variables = {"PYTHONHASHSEED": "0", "PYTHONPATH": path, "TMPDIR": temporary}
     keeper = stack.enter_context(Keeper([*installed, *room], **variables))
     children = psutil.Process(keeper.pid).children
