@@ -80,8 +80,6 @@ class TaskCall(Record):
     """The task's folder on the executor's disk."""
     skipped: tuple[tuple[int, tuple[int, ...]], ...] = ()
     """Each split or partition, with the records or keys to skip."""
-    paused_until: int = 0
-    """As in `FailureTracker`."""
 
 
 class Submission(Record):

@@ -28,6 +28,7 @@ from engine.runtime.interpreter import has_exited
 from engine.runtime.unnamed_files import unnamed_file
 from engine.runtime.workers.fresh_process import FreshProcess, start_zygote
 from engine.runtime.workers.progress_pages import PAGE_BYTES
+from engine.sansio import SECOND
 
 PAGE_SAMPLE_MS = 50
 IDLE_SECONDS = 5.0
@@ -51,8 +52,7 @@ class TaskSupervisor:
         failures = self._failures
         while True:
             skipped = tuple((item, failures.skipped_records(call.kind, item)) for item in items)
-            call = call._replace(skipped=skipped, paused_until=failures.paused_until)
-            if result := self._attempt(call):
+            if result := self._attempt(call._replace(skipped=skipped)):
                 break
             self.deaths += 1
         fields, error, self.peak_memory = result
@@ -64,6 +64,9 @@ class TaskSupervisor:
         """Return the answer, which is empty if the process has died and another may try."""
         process = _process_for(call)
         try:
+            # The tracker's control experiment: is a process without a task killed too?
+            idle_ms = (self._failures.paused_until - monotonic_ns()) * 1000 // SECOND + 1
+            has_exited(process.child.sentinel, max(0, idle_ms))
             answer, hung = process.run(call, self._timeout)
         except BaseException:
             process.close()

@@ -12,7 +12,6 @@ import socket
 import sys
 import tempfile
 from contextlib import AbstractContextManager, ExitStack, suppress
-from time import monotonic_ns
 from typing import Any
 
 from engine.errors import EngineError
@@ -38,11 +37,9 @@ from engine.mapreduce.spark.messages import (
 from engine.mapreduce.spark.shared_folder import open_folder
 from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
 from engine.runtime.termination import flush_streams
-from engine.sansio import SECOND
 from engine.storage.external_merge import Merge
 from engine.storage.files import write_atomically
 from engine.storage.sorted_runs import SegmentRange
-from engine.waiting import pause
 
 
 def main(page_file: int, call_file: int, channel: int) -> None:
@@ -83,7 +80,6 @@ class _Work:
 
     def outcome(self) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
         """Return the fields of the report and those of an `AttemptFailed`, if there is one."""
-        pause(max(0, self._call.paused_until - monotonic_ns()) / SECOND)
         try:
             with debuggers_refused():
                 return self._run(), ()
