@@ -352,6 +352,15 @@ def test_comments_around_the_header_get_the_advice_that_reads_the_file(mark):
     assert read(text, comment=mark) == read(table)
 
 
+def test_header_that_begins_like_a_comment_is_not_lost_silently():
+    text = f"#{TABLE}# note\n"
+    with pytest.raises(JobFailed, match="together with --csv-columns"):
+        read(text)
+    assert "'#city,amount' was left out as a comment" in read(text, comment="#")[1]
+    assert read(text, comment="#", columns="city,amount") == (CITIES, "")
+    assert read(f"#old,names\n{TABLE}", comment="#", skip_lines=0) == (CITIES, "")
+
+
 def test_comment_that_is_read_as_a_row_gets_a_warning():
     rows, warning = read(f"# note\n{TABLE}#Rome,3\n")
     assert (len(rows), "byte 33 begins with #" in warning) == (3, True)

@@ -10,7 +10,7 @@ from engine.mapreduce.inputs.records.csv_settings import NO_QUOTE, setting_advic
 from engine.mapreduce.inputs.records.csv_syntax import Dialect
 
 
-def explain_row(error: Exception, text: str, dialect: Dialect) -> str:
+def explain_row(error: Exception, text: str, dialect: Dialect, first_name: str = "") -> str:
     """Return why a record is unreadable, and the setting that may make it readable."""
     reason = str(error)
     if isinstance(error, csv.Error):
@@ -24,6 +24,8 @@ def explain_row(error: Exception, text: str, dialect: Dialect) -> str:
     if (lines := text.rstrip("\n").count("\n") + 1) > 1:
         reason += f", and the record spans {lines} lines"
     advice = _suggest_setting(text, dialect, isinstance(error, csv.Error) or lines > 1)
+    if (mark := comment_mark(text)) and not dialect.comment and first_name.startswith(mark):
+        advice += " together with --csv-columns (csv_columns), since the header begins like them"
     return f"{reason}; {advice}" if advice else reason
 
 

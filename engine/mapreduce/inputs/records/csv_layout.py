@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
+from collections import deque
 from itertools import dropwhile
 from typing import IO, Any
 
@@ -87,6 +88,8 @@ class _LayoutReader:
         self.settings = settings
         self.start = self.lines_above = 0
         self.remark = self.comment_mark = ""
+        self.left_out: deque[bytes] = deque(maxlen=100)
+        """The last lines above the header."""
         declared = self._skip_preamble()
         quote = "" if settings.quote == NO_QUOTE else settings.quote or '"'
         free = [mark for mark in declared + DELIMITERS if mark not in (quote, settings.escape)]
@@ -160,6 +163,7 @@ class _LayoutReader:
             elif line.strip(blank) and not is_left_out:
                 break
             self.lines_above += 1
+            self.left_out.append(line)
         if 0 < self.lines_above < (settings.skip_lines or 0):
             raise JobFailed(
                 f"{self.path} ends after line {self.lines_above}, but {settings.skip_lines} lines "
@@ -239,6 +243,16 @@ class _LayoutReader:
     def _doubt(self, header: list[str], dialect: Dialect, sample: str) -> str:
         """Return a remark if the header suggests another delimiter, or that it is a row."""
         text = dialect.delimiter.join(header)
+        for data in self.left_out if dialect.comment and self.settings.skip_lines is None else ():
+            line = data.decode("utf-8", "replace").rstrip()
+            is_prose = (rest := line.lstrip(dialect.comment)).startswith(" ") and " " in rest[1:]
+            fits = line.count(dialect.delimiter) + 1 == len(header) > 1 and line.count('"') % 2 == 0
+            if fits and line.startswith(dialect.comment) and not is_prose:
+                return (
+                    f"{line!r:.100} was left out as a comment, and {text!r:.100} taken for the "
+                    "header; if that is a row, name the columns with --csv-columns (in a job: "
+                    "csv_columns), and otherwise use --csv-skip-lines 0"
+                )
         if len(header) == 1 and "csv-delimiter" in self.settings.flags:
             if dialect.delimiter not in text and any(mark in text for mark in DELIMITERS):
                 return (

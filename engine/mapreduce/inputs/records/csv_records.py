@@ -256,7 +256,7 @@ def _parse_one_by_one(block: Block) -> Iterator[tuple[int, Any, str]]:
             if (record := _make_record(next(parse_rows(text, dialect)), layout)) is not None:
                 yield position, record, ""
         except (csv.Error, _WrongWidth) as error:
-            reason = explain_row(error, text, dialect)
+            reason = explain_row(error, text, dialect, "".join(layout.names[:1]))
             if layout.remark and isinstance(error, _WrongWidth):
                 reason += f"; {layout.remark}"
             yield position, text.rstrip("\r\n"), reason
