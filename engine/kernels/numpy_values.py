@@ -68,22 +68,27 @@ def array_items(array: Any) -> Any:
 
 
 def without_arrays(value: Any) -> Any:
-    """Return a value for a line of text, with lists in place of its arrays."""
+    """Return a value for a line of text, with lists if NumPy would shorten or wrap its arrays."""
+    text = f"{value}"
+    return _with_lists(value) if "..." in text or "\n" in text else value
+
+
+def _with_lists(value: Any) -> Any:
     if is_array(value):
-        return without_arrays(value.tolist()) if value.dtype.hasobject else array_items(value)
+        return _with_lists(value.tolist()) if value.dtype.hasobject else array_items(value)
     if type(value) in (list, tuple) or hasattr(value, "_make"):
-        return getattr(value, "_make", type(value))(map(without_arrays, value))
+        return getattr(value, "_make", type(value))(map(_with_lists, value))
     if isinstance(value, dict):
         copied = value.copy()
         for name, item in value.items():
-            copied[name] = without_arrays(item)
+            copied[name] = _with_lists(item)
         return copied
     if hasattr(type(value), "__dataclass_fields__"):
         from copy import copy
         from dataclasses import fields
 
         for field in fields(value := copy(value)):
-            object.__setattr__(value, field.name, without_arrays(getattr(value, field.name)))
+            object.__setattr__(value, field.name, _with_lists(getattr(value, field.name)))
     return value
 
 

@@ -14,6 +14,7 @@ import pyarrow as pa
 from engine.kernels.fields import arrow_strings
 from engine.kernels.numpy_values import array_items, is_array
 from engine.kernels.shuffle_values import is_instance
+from engine.mapreduce.outputs.arrow_arrays import column_of, has_times
 from engine.mapreduce.outputs.parquet_values import rows_of, values_of
 from engine.record import Record
 
@@ -36,6 +37,8 @@ def tree_of(data: Any, *, is_key: bool) -> Any:
         return tuple(tree_of(part, is_key=is_key) for part in data)
     if isinstance(data, Mapping) and data and not is_key:
         return {name: tree_of(part, is_key=False) for name, part in data.items()}
+    if is_instance(data, "pandas", "MultiIndex"):
+        return tree_of(tuple(map(data.get_level_values, range(data.nlevels))), is_key=is_key)
     if is_array(data) and data.ndim:
         return Column(_from_numpy(data), len(data))
     if (arrow := to_arrow(data)) is None:
@@ -96,11 +99,44 @@ def to_arrow(data: Any) -> Any:
     if isinstance(data, pa.Scalar):
         raise TypeError("it yielded a scalar of pyarrow; convert it with .as_py()")
     if is_instance(data, "pandas", "DataFrame"):
-        data = data.reset_index() if any(data.index.names) else data  # as after groupby
-        return pa.Table.from_pandas(data, preserve_index=False, nthreads=1)
+        return _from_frame(data)
     if any(is_instance(data, "polars", name) for name in ("Series", "DataFrame")):
+        for name, kind in (data if hasattr(data, "columns") else data.to_frame()).schema.items():
+            if str(kind) == "Object":  # of which Arrow would get the addresses
+                raise TypeError(
+                    f"the column {name!r:.80} has the type Object of Polars; "
+                    "convert its values first, for example with str()"
+                )
         return data.to_arrow()
-    return pa.array(data) if getattr(data, "ndim", 0) == 1 else None
+    if getattr(data, "ndim", 0) != 1 or is_instance(data, "pandas", "MultiIndex"):
+        return None
+    return _corrected(pa.array(data), data)
+
+
+def _from_frame(frame: Any) -> Any:
+    """Return the table of a frame of pandas, with its index if that has names, as after groupby."""
+    for name in filter(None, frame.index.names):
+        if name in frame.columns:
+            if frame.index.get_level_values(name).to_series(frame.index).equals(frame[name]):
+                frame = frame.drop(columns=name)
+            else:
+                raise ValueError(f"the index and a column are both named {name!r:.80}; rename one")
+    frame = frame.reset_index() if any(frame.index.names) else frame
+    table = pa.Table.from_pandas(frame, preserve_index=False, nthreads=1)
+    for index, (column, (_, series)) in enumerate(zip(table.columns, frame.items(), strict=True)):
+        if (corrected := _corrected(column, series)) is not column:
+            table = table.set_column(index, table.field(index).name, corrected)
+    return table
+
+
+def _corrected(array: Any, series: Any) -> Any:
+    """Return the array of a series with periods as text, and with exact times for objects."""
+    kind = array.type.value_type if pa.types.is_dictionary(array.type) else array.type
+    if getattr(kind, "extension_name", "") == "pandas.period":
+        return pa.array(list(map(str, series)), pa.string(), mask=pa.array(series.isna()))
+    if has_times(kind) and str(getattr(series, "dtype", "")) == "object":
+        return column_of(getattr(series, "name", ""), list(series))
+    return array
 
 
 def _items(array: Any) -> Iterable[Any]:

@@ -42,12 +42,15 @@ class Records:
     """An input of `run` whose items are the records, even if they are texts, and never paths."""
 
     def __init__(self, data: Iterable[Any]) -> None:
-        if any(is_instance(data, "pyarrow", name) for name in ("Array", "ChunkedArray")):
-            data = data.to_pylist()  # type: ignore[attr-defined]
+        if _has_labels(data):
+            raise UsageError(
+                "A series as input would lose its index; pass series.reset_index() for rows that "
+                "have it, or Records(series.tolist()) for the values alone."
+            )
         if _is_table(data):
             self.data = data
         elif isinstance(data, Iterable) and not isinstance(data, str | bytes | Mapping):
-            self.data = list(data)
+            self.data = _items_of(data)
         else:
             raise UsageError(f"Records takes a list of records, not {data!r:.80}; put it into one.")
 
@@ -229,10 +232,36 @@ def _run_with(request: Request, lists: list[list[Any]], can_resume: bool = True)
 def _inputs_of(given: Any) -> list[Any]:
     """Return the names and `Records` in an argument of `run`. No file decides what it is."""
     if isinstance(given, Iterable) and not isinstance(given, Mapping) and not _is_input(given):
-        records = Records(given)
-        if (given := records.data) and not any(map(_may_name_inputs, given)):
-            return [records]
+        items, kind = _items_of(given), getattr(getattr(given, "dtype", None), "kind", "O")
+        if items and (kind in "biufmM" or not any(map(_may_name_inputs, items))):
+            return [Records(given if _has_labels(given) else items)]
+        given = items
+    elif isinstance(given, Mapping) and given and all(map(_is_column, given, given.values())):
+        raise UsageError(
+            f"The keys of a dict are taken for paths, and {next(iter(given))!r:.80} is none; "
+            "for a dict of columns, pass pyarrow.table(columns) or pandas.DataFrame(columns)."
+        )
     return list(_named_inputs(given))
+
+
+def _items_of(data: Any) -> list[Any]:
+    if any(is_instance(data, "pyarrow", name) for name in ("Array", "ChunkedArray")):
+        return list(data.to_pylist())
+    if is_instance(data, "numpy.ma", "MaskedArray"):
+        return [None if item is sys.modules["numpy.ma"].masked else item for item in data]
+    return list(data)
+
+
+def _has_labels(data: Any) -> bool:
+    """Return whether this is a series of pandas whose index is more than the numbers of rows."""
+    is_series = is_instance(data, "pandas", "Series")
+    return is_series and (any(data.index.names) or data.index.dtype.kind not in "iu")
+
+
+def _is_column(name: Any, values: Any) -> bool:
+    """Return whether an item of a dict has many values, and a name that cannot be an input."""
+    is_name = type(name) is str and set(name).isdisjoint(":/*?[") and not os.path.lexists(name)
+    return is_name and isinstance(values, Iterable) and not isinstance(values, str)
 
 
 def _named_inputs(given: Any) -> Iterator[str | Records]:
@@ -264,7 +293,8 @@ def _may_name_inputs(item: Any) -> bool:
         return False
     if item is None or _is_input(item) or isinstance(item, Iterator):
         return True
-    return isinstance(item, Iterable) and all(map(_may_name_inputs, item))
+    has_items = isinstance(item, Iterable) and getattr(item, "ndim", 1) != 0
+    return has_items and all(map(_may_name_inputs, item))
 
 
 def input_names(inputs: Iterable[Any]) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ a job with equal data finds the files of its journal, and one with other data is
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -44,6 +45,10 @@ def saved_inputs(
                     some[index] = _save(folder, parts_of(one.data, f"input-{number}", readers))
         yield names
         can_resume = False
+    except EngineError as error:
+        part = re.compile(re.escape(folder.path) + r"/\w+/(input-\d+)(\.\d+)?\.[\w-]+")
+        error.args = tuple(part.sub(r"\1", one) if type(one) is str else one for one in error.args)
+        raise
     finally:
         with suppress(EngineError):
             if not can_resume or not folder.is_needed():

@@ -12,6 +12,7 @@ from typing import Any
 
 from engine.errors import UsageError
 from engine.extras import install_advice
+from engine.kernels.shuffle_values import is_instance
 from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE
 from engine.mapreduce.job import Job, has_method
 from engine.mapreduce.outputs.pair_files import pair_encoder
@@ -33,7 +34,7 @@ def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[s
         raise UsageError(f"Steps with map and with map_batch read {name}; pass it as a table.")
     if type(data) is not list or in_batches:  # all batches of a list get one schema
         suffix = "parquet" if is_built_in else MEMORY_TABLE
-        parts = _table_parts(_as_table(data, name, readers[0].records), is_built_in)
+        parts = _table_parts(_as_table(data, name, readers), is_built_in)
     elif not is_built_in:
         suffix, parts = MEMORY_LIST, _list_parts(data, name, partial(pair_encoder(), None))
     elif data and isinstance(data[0], dict):
@@ -70,7 +71,7 @@ def _list_parts(items: list[Any], name: str, encode: Callable[[Any], bytes]) -> 
     yield first, bytes(part)
 
 
-def _as_table(data: Any, name: str, records: str) -> Any:
+def _as_table(data: Any, name: str, readers: list[type[Job]]) -> Any:
     try:
         import pyarrow as pa
     except ImportError as error:
@@ -80,7 +81,14 @@ def _as_table(data: Any, name: str, records: str) -> Any:
     from engine.mapreduce.outputs.arrow_types import without_views
 
     try:
-        table = table_of_list(data, records) if type(data) is list else pa.table(to_arrow(data))
+        if type(data) is list:
+            declared = [job.batch_columns for job in readers]
+            wanted = set[str]().union(*declared) if all(declared) else set()
+            table = table_of_list(data, readers[0].records, wanted)
+        else:
+            if is_instance(data, "pandas", "DataFrame") and not any(data.index.names):
+                data = data if data.index.dtype.kind in "iu" else data.reset_index()
+            table = pa.table(to_arrow(data))
         return without_views(table.replace_schema_metadata())
     except (pa.ArrowException, TypeError, ValueError, OverflowError) as error:
         reason = "; ".join(map(str, error.args))

@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -161,7 +161,7 @@ def test_errors_name_the_record_and_leave_no_files():
         def map(self, document, number):
             yield None, 1 / number
 
-    with pytest.raises(JobFailed, match=r"index 70 of \S+input-1"):
+    with pytest.raises(JobFailed, match=r"index 70 of input-1 \("):
         copied(range(-70, 30), job=Inverse, out="out")
     assert copied([1, 0, 2], job=Inverse, skip_bad=1) == [1, 0.5]
     for job, data, sentence in [
@@ -173,6 +173,78 @@ def test_errors_name_the_record_and_leave_no_files():
         with pytest.raises((UsageError, JobFailed), match=sentence):
             copied(data, job=job, scratch=".")
     assert os.listdir() == []
+
+
+def test_skipped_record_names_its_input():
+    class Inverse(Job):
+        def map(self, document, number):
+            yield None, 1 / number
+
+    assert "'input-1: record at index 1" in repr(
+        run(Inverse, [1, 0], on="inline", skip_bad=1).summary
+    )
+
+
+EXACT, MORNING = pd.Timestamp(1, tz="Europe/Oslo"), datetime(2020, 1, 1, 5)
+
+
+@pytest.mark.parametrize(
+    ("given", "wanted"),
+    [
+        ([EXACT, pd.NaT], [EXACT, None]),
+        ([pd.NA, pd.Timedelta(1)], [None, pd.Timedelta(1)]),
+        ([date(2020, 1, 1), MORNING], [datetime(2020, 1, 1), MORNING]),
+        ([np.nan, "a"], [None, "a"]),
+        ([{"a": [EXACT]}, None, {}], [{"a": [EXACT]}, None, {"a": None}]),
+    ],
+)
+def test_values_that_become_a_batch_stay_exact(given, wanted):
+    class Values(Job):
+        def map_batch(self, document, batch):
+            yield None, batch["value"]
+
+    class Steps(Pipeline):
+        steps = (Copy, Values)
+
+    assert copied([{"value": one} for one in given], job=Values) == wanted
+    assert copied(pd.DataFrame({"value": given}, dtype=object), job=Values) == wanted
+    assert copied(Records(given), job=Steps) == wanted
+
+
+def test_only_the_declared_fields_of_a_list_must_fit():
+    class Declared(Batches):
+        records, batch_columns = "auto", {"t": pa.timestamp("ns", "UTC")}
+
+    rows = [{"t": EXACT, "x": x} for x in (1, 2, "a", 3)]
+    assert copied(rows, job=Declared) == [{"t": EXACT}] * 4
+    with pytest.raises(UsageError, match="column 'x' has 'a' at index 2"):
+        copied(rows, job=Batches)
+
+
+def test_indexes_masks_and_dicts_are_not_misread():
+    frame = pd.DataFrame({"v": [1]}, index=["a"])
+    assert copied(frame) == [{"index": "a", "v": 1}]
+    assert copied(frame.set_index("v", drop=False)) == [{"v": 1}]
+    assert copied(np.ma.array([1, 2], mask=[0, 1])) == [1, None]
+    for data, sentence in [
+        (frame["v"], "would lose its index"),
+        (frame.rename_axis("v"), "both named 'v'"),
+        ({"v": [1]}, "for a dict of columns"),
+        (pl.DataFrame({"v": [object()]}), "'v' has the type Object"),
+    ]:
+        with pytest.raises(UsageError, match=sentence):
+            copied(data)
+    Path("a").write_text("line\n")
+    assert copied({"a": [1]}) == copied(pd.Series({"label": "a"})) == ["line"]
+
+
+def test_empty_table_gives_only_declared_columns():
+    class Declared(Batches):
+        output_columns = ("n",)
+
+    for job, names in ((Batches, ["key", "value"]), (Declared, ["n"])):
+        inline(job, pa.table({"n": [1]})[:0], out="out", output_format="parquet", force=True)
+        assert pa.parquet.read_schema("out/mr-out-0.parquet").names == names
 
 
 KILLED = """

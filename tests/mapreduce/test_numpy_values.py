@@ -171,3 +171,27 @@ def test_nanoseconds_without_pandas_are_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "pandas", None)
     with pytest.raises(TypeError, match="install pandas, or round"):
         pack_exactly(np.datetime64(1, "ns"))
+
+
+@pytest.mark.parametrize("reduce", [None, each])
+def test_text_has_the_form_of_numpy_where_that_is_complete(reduce):
+    pairs = list(enumerate([np.float32([0.1, 2]), (np.arange(2),), np.eye(2, dtype=int)]))
+    wanted = ["0 [0.1 2. ]", "1 (array([0, 1]),)", "2 [[1, 0], [0, 1]]"]
+    assert output(pairs, reduce, "text") == [Job().line(*pair) for pair in pairs] == wanted
+
+
+def test_intervals_periods_and_levels_of_pandas():
+    months = pd.PeriodIndex(["2024-03", None], freq="M")
+    frame = pd.DataFrame({"c": pd.cut([1, 9], [0, 5]), "p": months})
+    rows = [{"c": {"left": 0, "right": 5}, "p": "2024-03"}, {"c": None, "p": None}]
+    for form in ("jsonl", "parquet"):
+        assert output([(None, frame)], None, form, "map_batch") == rows
+    assert output([(None, frame)], None, "csv", "map_batch")[0]["c"] == '{"left":0,"right":5}'
+
+    class Copy(Job):
+        def map(self, document, row):
+            yield None, row
+
+    assert [row for _, row in run(Copy, frame, on="inline")] == rows
+    levels = pd.MultiIndex.from_arrays([months[:1], [7]])
+    assert output([(levels, 1)], Sum(), method="map_batch") == [(("2024-03", 7), 1)]

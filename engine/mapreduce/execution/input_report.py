@@ -7,7 +7,7 @@ from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, MEANINGLESS, OWN_ATTRIBUTE, add_notes
-from engine.mapreduce.inputs.records.record_formats import format_by_name
+from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE, format_by_name
 from engine.mapreduce.job import Job
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
@@ -55,7 +55,9 @@ class InputReport:
         if len(self.samples) < SAMPLES_MAX:
             reader = self._documents.reader(block.document.format)
             place = reader.place(block, reader.position(block, index))
-            sentence = f"{block.document.path}: record at {place}: {reason}"[:500]
+            is_in_memory = block.document.format in (MEMORY_LIST, MEMORY_TABLE)
+            name = block.document.name if is_in_memory else block.document.path
+            sentence = f"{name}: record at {place}: {reason}"[:500]
             self.samples.append(f"{sentence} ({_record_text(record)})")
 
     def unreadable(self, block: Block, index: int, record: Any, reason: str) -> None:

@@ -17,7 +17,15 @@ _INTEGER_DIGITS = 20
 
 
 def without_views(table: Any) -> Any:
-    """Return a table with string and binary in place of their views, which few kernels take."""
+    """Return a table with string and binary in place of their views, which few kernels take.
+
+    Categories of an extension type, as from `pandas.cut`, are decoded, since IPC garbles them.
+    """
+    for index, kind in enumerate(table.schema.types):
+        if types.is_dictionary(kind) and isinstance(kind.value_type, pa.BaseExtensionType):
+            chunks = [chunk.dictionary_decode().storage for chunk in table.column(index).chunks]
+            column = pa.chunked_array(chunks, kind.value_type.storage_type)
+            table = table.set_column(index, table.field(index).name, column)
     for index, field in _fields_without_views(table.schema.serialize().to_pybytes()):
         table = table.set_column(index, field, table.column(index).cast(field.type))
     return table

@@ -22,6 +22,7 @@ from engine.mapreduce.inputs.records.parquet_records import batch_of
 from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.mapreduce.job import BATCH_TYPES
 from engine.mapreduce.messages import InputNote
+from engine.mapreduce.outputs.arrow_arrays import ERRORS, column_of
 from engine.mapreduce.outputs.arrow_types import without_views
 
 Types = dict[str, Any]
@@ -30,7 +31,6 @@ Batch = tuple[Any, Sequence[int]]
 """A `RecordBatch`, and the index in its block of the record of each row."""
 
 _ONE_COLUMN = {"documents": "text", "lines": "line", "files": "text", "fixed": "record"}
-_ERRORS = (pa.ArrowException, ValueError, TypeError, OverflowError)
 
 
 class BatchReader:
@@ -73,7 +73,7 @@ class BatchReader:
             try:
                 if (table := _parse_csv(block.data, names, delimiter, types)).num_rows == rows:
                     return table, range(rows)
-            except _ERRORS:
+            except ERRORS:
                 pass
 
         def parse(records: list[Any]) -> Any:
@@ -103,7 +103,7 @@ class BatchReader:
             try:
                 if (table := _parse_json(data, types)).num_rows == lines:
                     return table, range(lines)
-            except _ERRORS:
+            except ERRORS:
                 pass
 
         def parse(records: list[Any]) -> Any:
@@ -143,8 +143,10 @@ class BatchReader:
             columns = {"key": [key for key, _ in records], "value": [one for _, one in records]}
         self._check_names(block, types, list(columns))
         try:
-            arrays = {name: pa.array(cells, types.get(name)) for name, cells in columns.items()}
-        except _ERRORS as error:
+            arrays = {
+                name: column_of(name, columns[name], types.get(name)) for name in types or columns
+            }
+        except ERRORS as error:
             raise UsageError(
                 f"{self._job}: the records of {block.document.path} do not fit columns of Arrow "
                 f"({error}); give their types in batch_columns, or read them with map."
@@ -166,21 +168,27 @@ class BatchReader:
         kind = self._types.get(name, column.type)
         try:
             return column if column.type == kind else column.cast(kind)
-        except _ERRORS as error:
+        except ERRORS as error:
             raise UsageError(
                 f"{self._job}: the column {name!r} of {block.document.path} cannot be read as "
                 f"{kind} ({error}); change its type in batch_columns."
             ) from error
 
 
-def table_of_list(records: list[Any], format_name: str) -> Any:
-    """Return a table of the fields of dicts, of the two items of pairs, or of one column."""
+def table_of_list(records: list[Any], format_name: str, wanted: set[str]) -> Any:
+    """Return a table of the fields of dicts, of the two items of pairs, or of one column.
+
+    If some columns are `wanted` and all of these exist, the others are left out.
+    """
     if format_name == "pairs":
-        return pa.table({"key": [key for key, _ in records], "value": [one for _, one in records]})
-    if not all(isinstance(record, dict) for record in records):
-        return pa.table({_ONE_COLUMN.get(format_name, "record"): records})
-    names = {name: None for record in records for name in record}
-    return pa.table({name: [record.get(name) for record in records] for name in names})
+        columns = {"key": [key for key, _ in records], "value": [one for _, one in records]}
+    elif all(isinstance(record, dict) for record in records):
+        names = {name: None for record in records for name in record}
+        columns = {name: [record.get(name) for record in records] for name in names}
+    else:
+        columns = {_ONE_COLUMN.get(format_name, "record"): records}
+    kept = sorted(wanted) if wanted and wanted <= columns.keys() else columns
+    return pa.table({name: column_of(name, columns[name]) for name in kept})
 
 
 def _readable_records(
@@ -210,7 +218,7 @@ def _parse_readable(
         try:
             tables.append(parse(records[start:end]))
             kept += indexes[start:end]
-        except _ERRORS as error:
+        except ERRORS as error:
             if end - start > 1:
                 pending += [((start + end) // 2, end), (start, (start + end) // 2)]
             else:
@@ -223,7 +231,7 @@ def _misfit(record: Any, error: Exception, parse: Callable[[list[Any]], Any], ty
     for name in types if type(record) is dict else ():
         try:
             parse([{name: record[name]} if name in record else {}])
-        except _ERRORS:
+        except ERRORS:
             reason = f"batch_columns has {name!r} as {types[name]}, not {record.get(name)!r:.80}"
             is_naive = pa.types.is_timestamp(types[name]) and types[name].tz is None
             return reason + is_naive * ' (with time zones, use pyarrow.timestamp("us", "UTC"))'
