@@ -10,6 +10,7 @@ import dis
 from collections.abc import Iterator
 from types import CodeType, FunctionType, ModuleType
 
+from engine.mapreduce.loading.code_references import nested_code
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
 
 Members = list[tuple[str, object]]
@@ -21,7 +22,7 @@ _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 def uses_attribute(members: Members, name: str) -> bool:
     """Return whether a method of a job reads an attribute."""
     functions = (one for _, member in members for one in _functions_of(member))
-    return any(_loads(code, name) for one in functions for code in _nested(one.__code__))
+    return any(_loads(code, name) for one in functions for code in nested_code(one.__code__))
 
 
 def mentions(members: Members, name: str) -> bool:
@@ -32,7 +33,7 @@ def mentions(members: Members, name: str) -> bool:
     while pending:
         for function in set(_functions_of(pending.pop())) - seen:
             seen.add(function)
-            for code in _nested(function.__code__):
+            for code in nested_code(function.__code__):
                 if _loads(code, name) or _has_text(code.co_consts, name):
                     return True
                 pending += _helpers(function, code)
@@ -72,13 +73,6 @@ def _functions_of(member: object) -> Iterator[FunctionType]:
         for inner in ("__wrapped__", "fget", "func"):
             if isinstance(function := getattr(member, inner, None), FunctionType):
                 yield from _functions_of(function)
-
-
-def _nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _nested(inner)
 
 
 def _loads(code: CodeType, name: str) -> bool:

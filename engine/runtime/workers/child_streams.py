@@ -18,11 +18,11 @@ class ChildStreams:
 
     def __init__(self) -> None:
         self.readers: dict[int, tuple[Any, codecs.IncrementalDecoder, int]] = {}
-        self.descriptors = self._open(sys.stdout, 1), self._open(sys.stderr, 2)
+        self.descriptors = self._open(sys.stdout), self._open(sys.stderr)
 
-    def _open(self, stream: Any, default: int) -> int:
+    def _open(self, stream: Any) -> int:
         if stream is None:
-            return default
+            return -1  # its descriptor may be that of another file by now
         if isinstance(stream, io.TextIOWrapper):
             with suppress(OSError, ValueError):
                 return stream.fileno()

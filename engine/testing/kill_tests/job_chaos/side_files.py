@@ -72,7 +72,7 @@ Writes = dict[str, list[Written]]
 # --- in the processes of a run -------------------------------------------------------------------
 
 
-@cache  # a forked worker has the hook already
+@cache  # a worker of a built-in job has the hook already
 def record_side_files(folder: str) -> None:
     """Note the side files of this process in the folder of its run."""
     noted: dict[str, set[tuple[str, str]]] = {}
