@@ -108,7 +108,7 @@ cdef class RowGroups:
 
     def gather(self, items):
         cdef size_t at
-        cdef list lists = [[] for at in range(self.groups.count)]
+        cdef list lists = [[] for _ in range(self.groups.count)]
         iterator = iter(items)
         for at in range(self.groups.rows):
             item = next(iterator)
@@ -118,7 +118,7 @@ cdef class RowGroups:
     def sums(self, Column numbers not None):
         numbers.check(self.groups.rows)
         cdef size_t group, row = 0
-        cdef list found = [[0] for group in range(self.groups.count)]
+        cdef list found = [[0] for _ in range(self.groups.count)]
         cdef fold *sums = <fold *>zeros(self.groups.count, sizeof(fold))
         try:
             while (row := rows_add(&self.groups, numbers.data, row, sums)) < self.groups.rows:
