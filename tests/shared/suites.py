@@ -213,6 +213,7 @@ SUITES = {
         """
         labs/test_mr mapreduce/loading/test_programs mapreduce/monitoring/test_w
         mapreduce/loading/test_starts mapreduce/loading/test_sent_values
+        mapreduce/test_map_only mapreduce/test_pipeline mapreduce/test_steps
         mapreduce/processes/ runtime/test_supervisor
         testing/test_job_chaos mapreduce/apps/test_count_options mapreduce/apps/test_grep_filter
         mapreduce/inputs/test_archives mapreduce/test_job_model testing/simulations/test_mapreduce
