@@ -53,9 +53,9 @@ class Collector:
         self.remade: dict[tuple[str, str], None] = {}
         """Module and path of the variables whose objects workers make again and cannot compare."""
         self.names: set[str] = set()
-        """All names in the job's code."""
+        """The names of the globals and attributes in the job's code."""
         self.described: list[str] = []
-        """For a digest: the variables with objects that have no value to compare."""
+        """The variables whose objects a digest can only describe, since they cannot be encoded."""
         self.is_rebuilt, self._own_module = cache(is_rebuilt), own_module
         self._pending: deque[Any] = deque()
         self.encoder = DefinitionEncoder(

@@ -62,7 +62,7 @@ class Script:
         self.statements = [
             one for one in self._body if one not in self._guards and type(one) not in _DEFINITIONS
         ]
-        """Its statements without definitions and without `if __name__ == "__main__"`."""
+        """The file's statements, without definitions and `if __name__ == "__main__"`."""
 
     @property
     def can_run_in_worker(self) -> bool:

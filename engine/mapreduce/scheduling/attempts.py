@@ -66,7 +66,7 @@ class WorkerState:
         self.last_attempt = 0
         """The last attempt that was sent to it."""
         self.teardown_after = 0
-        """Its `last_attempt` when it was last sent a `TearDown`."""
+        """The worker's `last_attempt` when it was last sent a `TearDown`."""
         self.owes_teardown = False
         """Set until it has answered that message."""
         self.commit_requested = False

@@ -19,7 +19,7 @@ SQUARES = pl.DataFrame({"n": range(50_000)}).group_by("n").agg(square=pl.col("n"
 
 
 class Together(Job):
-    """Its workers begin at the same time, and each notes its hooks."""
+    """Base of jobs whose workers begin at the same time and note their hooks."""
 
     options = {"folder": "", "together": 1}  # noqa: RUF012
     split_bytes = 64 << 10

@@ -1,4 +1,4 @@
-"""What a job uses of its program arrives equal, or the job names the variable."""
+"""The variables of a program arrive equal in workers, or the job names them."""
 
 import os
 import sys
