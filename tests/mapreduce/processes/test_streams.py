@@ -215,7 +215,7 @@ def test_coordinator_is_stopped_for_longer_than_the_lease(bench, inputs, job, na
     lease = 0.8
     run = bench.run(job, inputs / name, "coordinator SIGSTOP", lease=lease)
     process = psutil.Process(run.pid)
-    until(lambda: process.status() == psutil.STATUS_STOPPED, description="the signal")
+    until((bench.folder / "signalled").exists, description="the signal")  # a stall also stops it
     time.sleep(1.25 * lease)  # the fault itself
     process.resume()
     bench.check_success(run, job, inputs / name)

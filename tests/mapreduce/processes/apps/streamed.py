@@ -96,6 +96,7 @@ class Hooks:
         with suppress(FileExistsError):
             os.symlink(str(pid), self.folder / "victim")
             os.kill(pid, signal.Signals[self.action])
+            (self.folder / "signalled").touch()
 
     def damage(self, path):
         data = bytearray(path.read_bytes())
