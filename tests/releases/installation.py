@@ -1,27 +1,14 @@
-"""Earlier releases, built from the history of the repository, and an installation in which one
-release replaces another while its processes run."""
+"""Installation in which one release replaces another while its processes run."""
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
-import io
 import os
-import shutil
-import subprocess
-import sys
-import tarfile
 from pathlib import Path
 
-import pytest
-from support import CACHE, IN_CI, CommandResult, engine, run
+from releases.builds import ROOT, built_release
+from support import CommandResult, engine
 
-ROOT = Path(__file__).parents[2]
-RELEASES = {"0.1": "e89d710", "0.2": "bbe4c5b"}
 CURRENT = "current"
-UNUSED_KERNELS = """corpus count_merge counts groups histories history_parser linear linearizability
-record_sort shuffle text_generator words"""
-"""Kernels of jobs and of the checker, which are half of a release's build."""
 NEW_OPERATION = 30
 WITH_NEW_OPERATION = f"""
 from engine.kv import commands, format_level
@@ -44,35 +31,6 @@ if "engine.redis.lua_worker" in sys.orig_argv:
 """A killed replica's socket can close before its Lua process gets the parent-death signal. That of
 0.2 then logs a traceback, or its beginning, which `check_logs` cannot tell from that of a crash."""
 SITECUSTOMIZE = {CURRENT: WITH_NEW_OPERATION, "0.2": WITH_QUIET_LUA_EXIT}
-
-
-def built_release(version: str) -> Path:
-    """Return the source tree of a release with its kernels, which is built at first use."""
-    recipe = Path(__file__).read_bytes() + (ROOT / "constraints.txt").read_bytes()
-    digest = hashlib.sha256(recipe + sys.version.encode()).hexdigest()[:16]
-    folder = CACHE / "releases" / f"{version}-{digest}"
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with open(folder.parent / "lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (folder / "built").exists():
-            _build(RELEASES[version], folder)
-    return folder
-
-
-def _build(commit: str, folder: Path) -> None:
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        (pytest.fail if IN_CI else pytest.skip)(f"the history lacks {commit}: use a full clone")
-    shutil.rmtree(folder, ignore_errors=True)
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
-    setup = folder / "setup.py"
-    setup.write_text(setup.read_text().replace('"-O3"', '"-O0", "-Wno-misleading-indentation"'))
-    for name in UNUSED_KERNELS.split():
-        (folder / "ext" / f"{name}.pyx").unlink(missing_ok=True)
-    built = run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=folder)
-    assert built.code == 0, built.err
-    (folder / "built").touch()
 
 
 class Installation:
