@@ -14,10 +14,12 @@ def split_requests(
     frame_max: int,
     sharded: bool = False,
 ) -> list[tuple[Link, bytes]]:
-    """Append the frames of `ClientRequest` bodies, each with its link, to the writes and the reads.
+    """Append the frames of `ClientRequest` and `ClientRequests` bodies, each with its link, to the
+    writes and the reads.
 
     Returns all other bodies: those with another mode, longer than `frame_max` bytes, malformed, or
     not in the shortest msgpack form; also those that name a shard, unless the store is `sharded`.
+    Such a frame of a well-formed `ClientRequests` is returned as the body of a `ClientRequest`.
     """
 
 def encode_entry(

@@ -5,6 +5,7 @@
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free
+from frame_numbers cimport frame_shard
 from key_table_api cimport OrderedHashTable, table_entry, table_get, table_record
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from msgpack_buffer cimport (
@@ -67,6 +68,36 @@ def execute_gets(
         return _execute(&answers, frame, table, revision, bytes_max, rows_max)
     finally:
         PyMem_Free(answers.at)
+
+
+def read_shards(
+    list requests not None, table_of, read, Py_ssize_t total_max, int64_t bytes_max,
+    int64_t rows_max
+):
+    cdef Buffer buffer = Buffer(NULL, 0, 0, 0)
+    cdef dict tables = {}
+    cdef list answers = []
+    cdef tuple found
+    cdef bytes frame, answer
+    try:
+        for _, frame in requests:
+            shard, answer = frame_shard(frame), None
+            found = tables.get(shard)
+            if found is None:
+                found = tables[shard] = table_of(shard)
+            if found is not None:
+                buffer.end = 0
+                table = <OrderedHashTable?> found[0]
+                answer = _execute(&buffer, frame, table, found[1], bytes_max, rows_max)
+            if answer is None:
+                answer = read(frame)
+            answers.append(answer)
+            total_max -= len(answer)
+            if total_max <= 0:
+                break
+    finally:
+        PyMem_Free(buffer.at)
+    return answers
 
 
 cdef bytes _execute(

@@ -5,9 +5,12 @@ them.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from frame_numbers cimport frame_shard
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
-from msgpack_buffer cimport array, big, little, natural, put_array, put_bytes, put_little
+from msgpack_buffer cimport (
+    array, big, binary, integer, little, put_array, put_bytes, put_integer, put_little
+)
 
 cdef extern from "key_slots.h":
     unsigned int key_slot(const uint8_t *key, size_t size) noexcept nogil
@@ -19,22 +22,57 @@ cdef enum:
     WRITE = 0
     READ = 1
     BIN_HEAD = 5   # maximum bytes of a msgpack byte string's header
-    SHARD_BITS = 14
+    FRAMES_MAX = 1 << 20  # in one message: the codec's limit of an array
 
 cdef uint64_t TIME_MAX = <uint64_t> 1 << 62
-cdef uint64_t SHARDED = <uint64_t> 1 << 62  # flag of a frame number that names a shard
 
 
 # --- requests ------------------------------------------------------------------------------------
 
 
-cdef int _shard(bytes frame) noexcept:
-    """Return the shard that the number of a frame names, or -1."""
-    cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
-    cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
-    cdef uint64_t count = 0, number = 0
-    at = natural(array(at, end, &count), end, &number)
-    return -1 if at == NULL or number < SHARDED else number & ((1 << SHARD_BITS) - 1)
+cdef bint _may_queue(bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded) noexcept:
+    """Return whether a frame needs no further look before it joins the writes or the reads."""
+    if mode > READ or PyBytes_GET_SIZE(frame) > frame_max:
+        return False
+    return sharded or frame_shard(frame) < 0
+
+
+cdef bytes _single_request(uint64_t mode, bytes frame):
+    """Return the body of a `ClientRequest`."""
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(frame)
+    cdef bytes body = PyBytes_FromStringAndSize(NULL, 1 + 9 + BIN_HEAD + size)
+    cdef uint8_t *start = <uint8_t *> PyBytes_AS_STRING(body)
+    cdef uint8_t *out = put_integer(put_array(start, 2), mode)
+    return body[: put_bytes(out, PyBytes_AS_STRING(frame), size) - start]
+
+
+cdef bint _split_frames(
+    link, bytes body, list writes, list reads, list rest, Py_ssize_t frame_max, bint sharded
+) except -1:
+    """Split the body of a `ClientRequests`; return False, without any effect, if it is not one."""
+    cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(body)
+    cdef const uint8_t *end = at + PyBytes_GET_SIZE(body)
+    cdef const uint8_t *first
+    cdef const uint8_t *found = NULL
+    cdef uint64_t fields = 0, mode = 0, count = 0, _
+    cdef size_t size = 0
+    cdef bytes frame
+    first = at = array(integer(array(at, end, &fields), end, &mode), end, &count)
+    if at == NULL or fields != 2 or count > min(<uint64_t> FRAMES_MAX, <uint64_t> (end - at)):
+        return False
+    for _ in range(count):
+        at = binary(at, end, &found, &size)
+    if at != end:
+        return False
+    at = first
+    for _ in range(count):
+        at = binary(at, end, &found, &size)
+        frame = PyBytes_FromStringAndSize(<const char *> found, size)
+        if _may_queue(frame, mode, frame_max, sharded):
+            (writes if mode == WRITE else reads).append((link, frame))
+        else:
+            rest.append((link, _single_request(mode, frame)))
+    return True
 
 
 def split_requests(
@@ -52,15 +90,13 @@ def split_requests(
         if size >= 4 and at[0] == 0x92 and at[1] <= READ and 0xC4 <= at[2] <= 0xC6:
             wide = 1 << (at[2] - 0xC4)
             head = 3 + wide
-            if size >= head and <uint64_t> (size - head) == big(at + 3, wide) \
-                    and size - head <= frame_max:
+            if size >= head and <uint64_t> (size - head) == big(at + 3, wide):
                 frame = PyBytes_FromStringAndSize(<const char *> at + head, size - head)
-                if not sharded and _shard(frame) >= 0:
-                    rest.append(pair)
+                if _may_queue(frame, at[1], frame_max, sharded):
+                    (writes if at[1] == WRITE else reads).append((link, frame))
                     continue
-                (writes if at[1] == WRITE else reads).append((link, frame))
-                continue
-        rest.append(pair)
+        if not _split_frames(link, body, writes, reads, rest, frame_max, sharded):
+            rest.append(pair)
     return rest
 
 
@@ -127,7 +163,7 @@ def slot_of(bytes key not None):
 
 
 def shard_of_frame(bytes frame not None):
-    return _shard(frame)
+    return frame_shard(frame)
 
 
 def group_by_shard(list frames not None):
@@ -137,7 +173,7 @@ def group_by_shard(list frames not None):
     cdef bytes frame
     for position in range(len(frames)):
         frame = frames[position]
-        shard = _shard(frame)
+        shard = frame_shard(frame)
         group = found.get(shard)
         if group is None:
             found[shard] = [position], [frame]
@@ -164,11 +200,14 @@ def answer_frames(read, list requests not None, Py_ssize_t bytes_max):
 
 cdef bytes _message(bytes before, list frames):
     """Return `before`, followed by the frames as an array of byte strings."""
-    cdef Py_ssize_t size = PyBytes_GET_SIZE(before) + BIN_HEAD, count = len(frames), length
+    cdef Py_ssize_t count = len(frames), length
+    cdef uint8_t[BIN_HEAD] head
+    cdef Py_ssize_t size = PyBytes_GET_SIZE(before) + (put_array(head, count) - head)
     cdef bytes frame, message
     cdef uint8_t *out
     for frame in frames:
-        size += BIN_HEAD + PyBytes_GET_SIZE(frame)
+        length = PyBytes_GET_SIZE(frame)
+        size += length + (2 if length < 1 << 8 else 3 if length < 1 << 16 else BIN_HEAD)
     message = PyBytes_FromStringAndSize(NULL, size)
     out = <uint8_t *> PyBytes_AS_STRING(message)
     length = PyBytes_GET_SIZE(before)
@@ -177,7 +216,7 @@ cdef bytes _message(bytes before, list frames):
     out = put_array(out, count)
     for frame in frames:
         out = put_bytes(out, PyBytes_AS_STRING(frame), PyBytes_GET_SIZE(frame))
-    return message[: out - <uint8_t *> PyBytes_AS_STRING(message)]
+    return message
 
 
 cdef Py_ssize_t _requests(bytes answers):
@@ -197,6 +236,8 @@ def pack_responses(
     cdef list messages = []
     cdef Py_ssize_t n, size = 0, request_count = 0, malformed = 0
     cdef bytes response
+    cdef list frames = None
+    link = None
     if len(requests) != len(responses):
         raise ValueError(f"{len(responses)} responses for {len(requests)} frames")
     for n in range(len(requests)):
@@ -206,15 +247,14 @@ def pack_responses(
             continue
         size += PyBytes_GET_SIZE(response)
         request_count += _requests(response)
-        link = requests[n][0]
-        if link in frames_by_link:
-            (<list> frames_by_link[link]).append(response)
-        else:
-            frames_by_link[link] = [response]
+        if frames is None or requests[n][0] is not link:  # hashing a link is slow
+            link = requests[n][0]
+            frames = frames_by_link.setdefault(link, [])
+        frames.append(response)
     if size <= bytes_max:
         for link, frames in frames_by_link.items():
             messages.append((link, _message(header, frames)))
     else:  # one message each: the request limits keep every response short enough
         for link, frames in frames_by_link.items():
-            messages += [(link, _message(header, [response])) for response in <list> frames]
+            messages += [(link, _message(header, [response])) for response in frames]
     return messages, request_count, malformed

@@ -27,7 +27,10 @@ from collections.abc import Iterator
 
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
+from engine.kernels.key_table import OrderedHashTable
+from engine.kernels.kv_get import read_shards
 from engine.kernels.request_frames import decode_entry, group_by_shard, shard_of_frame
+from engine.kv.commands import READ_BYTES_MAX, ROWS_MAX
 from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, level_after
 from engine.kv.sharding import (
     NO_GROUP,
@@ -41,7 +44,7 @@ from engine.kv.state.leases import ALL_SHARDS_LEASE, LeaseEntry, LeaseTable
 from engine.kv.state.limits import Limits
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import StateInfo
-from engine.sansio import Nanos
+from engine.sansio import Link, Nanos
 from engine.shards.group.held_shards import ArrivingShard, FrozenShard, ServedShard
 from engine.shards.group.held_shards import apply_to_shard as apply_to_shard
 from engine.shards.group.log_commands import (
@@ -367,6 +370,16 @@ class GroupState:
         served.machine.time = self.time + served.offset  # it may be behind without requests
         served.machine.idle_time = self.idle_time
         return served.machine.read(frame)
+
+    def read_frames(self, frames: list[tuple[Link, bytes]], bytes_max: int) -> list[bytes]:
+        """Return what `read` answers to frames, until the answers have `bytes_max` bytes. A kernel
+        answers plain gets, since frames that are split by shard are many and small."""
+        return read_shards(frames, self._table_of, self.read, bytes_max, READ_BYTES_MAX, ROWS_MAX)
+
+    def _table_of(self, shard: int) -> tuple[OrderedHashTable, int] | None:
+        if (served := self.serving.get(shard)) is None:
+            return None
+        return served.machine.key_table.records, served.machine.revision
 
     def time_of(self, shard: int) -> Nanos | None:
         """Return the replicated time of a shard, or None if this group does not serve it."""

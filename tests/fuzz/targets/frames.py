@@ -126,11 +126,17 @@ def check_client_request(body: bytes) -> None:
     """Compare the kernel with msgpack; it may leave unusual spellings to the codec."""
     found: dict[int, list[tuple[str, bytes]]] = {WRITE: [], READ: []}
     rest = split_requests([("link", body)], found[WRITE], found[READ], FRAME_MAX, True)
-    assert len(rest) + len(found[WRITE]) + len(found[READ]) == 1
-    for mode, requests in found.items():
-        for _, frame in requests:
-            assert msgpack.unpackb(body) == [mode, frame]
-            assert len(frame) <= FRAME_MAX
+    if rest == [("link", body)]:
+        assert found == {WRITE: [], READ: []}
+        return
+    mode, content = msgpack.unpackb(body)
+    queued = [frame for _, frame in found.pop(mode, [])]
+    others = [msgpack.unpackb(single) for _, single in rest]
+    assert not any(found.values())
+    assert all(len(frame) <= FRAME_MAX for frame in queued)
+    assert all(other_mode == mode for other_mode, _ in others)
+    frames = content if type(content) is list else [content]
+    assert sorted(queued + [frame for _, frame in others]) == sorted(frames)
 
 
 def check_entry(body: bytes) -> None:

@@ -11,10 +11,14 @@ from support import ci_or_full
 
 from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.kv_get import execute_gets
+from engine.kernels.request_frames import answer_frames
 from engine.kv.commands import GET, INFO, READ_BYTES_MAX, ROWS_MAX
+from engine.kv.sharding import number_for
 from engine.kv.state import state_machine as machines
 from engine.kv.state.key_table import pack_record
 from engine.kv.state.state_machine import KvStateMachine
+from engine.sansio import Link
+from engine.shards.group.group_state import GroupState
 
 NUMBERS = (0, 1, 127, 128, 255, 256, 65_535, 65_536, 1 << 32, (1 << 63) - 1)
 
@@ -40,9 +44,9 @@ def _random_gets(rng: random.Random) -> list[Any]:
     return requests
 
 
-def _frame(rng: random.Random) -> bytes:
+def _frame(rng: random.Random, numbers: tuple[int, ...] = NUMBERS) -> bytes:
     """Return a random frame. About half of them are like those of clients."""
-    number = rng.choice((*NUMBERS, -1, 1 << 63, "number"))
+    number = rng.choice((*numbers, -1, 1 << 63, "number"))
     frame = bytearray(msgpack.packb((number, *_random_gets(rng))))
     match rng.randrange(10):
         case 0:
@@ -64,6 +68,26 @@ def test_responses_equal_the_state_machine(seed: int, monkeypatch: pytest.Monkey
         with monkeypatch.context() as patch:
             patch.setattr(machines, "execute_gets", lambda *_: None)
             assert answer == machine.read(frame), frame
+
+
+@pytest.mark.parametrize("seed", range(ci_or_full(10, 2000)))
+def test_frames_of_many_shards_are_answered_like_single_ones(seed: int) -> None:
+    rng, state = random.Random(seed), GroupState(1, 1, 400)
+    for shard in (0, 300):
+        state.add_served(shard, _machine(rng), 0)
+    numbers = tuple([number_for(n, shard) for n in range(3) for shard in (0, 1, 300, 400)])
+    frames = [(Link("client", 1, 0), _frame(rng, numbers)) for _ in range(40)]
+    for limit in (1, 100_000, 1 << 40):
+        assert state.read_frames(frames, limit) == answer_frames(state.read, frames, limit)
+
+
+def test_plain_gets_of_a_served_shard_stay_in_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = GroupState(1, 1, 2)
+    state.add_served(0, KvStateMachine(), 0)
+    monkeypatch.setattr(state, "read", lambda _: b"left")
+    frames = [msgpack.packb((number_for(1, shard), (GET, b"k"))) for shard in (0, 1)]
+    answers = state.read_frames([(Link("client", 1, 0), frame) for frame in frames], 1000)
+    assert [answer == b"left" for answer in answers] == [False, True]
 
 
 def test_most_get_frames_take_the_fast_path() -> None:

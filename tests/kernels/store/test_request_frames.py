@@ -20,9 +20,9 @@ from engine.kernels.request_frames import (
     split_requests,
 )
 from engine.kv.commands import TIME_MAX, pack_entry, unpack_entry
-from engine.kv.messages import LOCAL, READ, WRITE, ClientRequest, ClientResponse
+from engine.kv.messages import LOCAL, READ, WRITE, ClientRequest, ClientRequests, ClientResponse
 from engine.kv.sharding import UNSHARDED, number_for, shard_in
-from engine.wire.codec import encode
+from engine.wire.codec import DecodeError, decode_as, encode
 
 FRAME_MAX = 300
 FRAMES = st.lists(st.binary(max_size=40), max_size=20)
@@ -125,6 +125,30 @@ def test_frames_are_grouped_by_their_shards(seed: int) -> None:
         assert positions == sorted(positions)
         assert batch == [frames[position] for position in positions]
         assert {shard_of_frame(frame) for frame in batch} == {shard}
+
+
+def _split(bodies: list[bytes], sharded: bool) -> list[list[tuple[str, bytes]]]:
+    writes: list[tuple[str, bytes]] = []
+    reads: list[tuple[str, bytes]] = []
+    batch = [("client", body) for body in bodies]
+    return [writes, reads, split_requests(batch, writes, reads, FRAME_MAX, sharded)]
+
+
+@pytest.mark.parametrize("seed", range(ci_or_full(20, 2000)))
+def test_frames_of_one_message_are_split_like_single_ones(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(30):
+        mode, sharded = rng.choice((WRITE, READ, LOCAL, 300)), rng.random() < 0.7
+        body = encode(ClientRequests(mode, tuple(_numbered_frames(rng))))[1]
+        cut = rng.randrange(len(body))
+        body = rng.choice((body, body, body[:cut], body + b"\0", body[:cut] + body[cut + 1 :]))
+        try:
+            mode, frames = decode_as(ClientRequests, body)
+        except DecodeError:
+            assert _split([body], sharded) == [[], [], [("client", body)]]
+        else:
+            singles = [encode(ClientRequest(mode, frame))[1] for frame in frames]
+            assert _split([body], sharded) == _split(singles, sharded)
 
 
 @pytest.mark.parametrize("mode", [WRITE, READ])
