@@ -13,10 +13,27 @@ __all__ = [
 ]  # fmt: skip
 
 
+def reduce_exception(error: BaseException) -> tuple[object, ...]:
+    """`__reduce__` for an exception whose constructor takes other arguments than its `args`.
+    Without it, the exception cannot be copied, and hangs a `multiprocessing.Pool`."""
+    base = next(kind for kind in type(error).__mro__ if kind.__module__ == "builtins")
+    _, arguments, *state = base.__reduce__(error)  # type: ignore[call-arg]
+    return _restore_exception, (type(error), base, arguments), *state
+
+
+def _restore_exception(
+    kind: type[BaseException], base: type[BaseException], arguments: tuple[object, ...]
+) -> BaseException:
+    error = base.__new__(kind)
+    base.__init__(error, *arguments)
+    return error
+
+
 class EngineError(Exception):
     """A definite failure that is not a bug: the request was not executed."""
 
     exit_code = 1
+    __reduce__ = reduce_exception
 
 
 class UsageError(EngineError):

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from engine.errors import UsageError
+from engine.arguments import as_seconds
 from engine.record import Record
 from engine.static_typing import Protocol
 
@@ -47,11 +47,9 @@ NEVER: Nanos = 1 << 62
 """A time after all others."""
 
 
-def to_nanos(seconds: float) -> Nanos:
-    """Return a timeout in nanoseconds, from 0 to about 70 years. Raises UsageError for NaN."""
-    if seconds != seconds:
-        raise UsageError("A timeout is a number of seconds, not nan.")
-    return int(min(max(seconds, 0) * SECOND, NEVER // 2))
+def to_nanos(seconds: float, name: str = "timeout") -> Nanos:
+    """Return a timeout in nanoseconds, from 0 to about 70 years. Raises UsageError."""
+    return int(min(max(as_seconds(seconds, name), 0) * SECOND, NEVER // 2))
 
 
 POLL_FRAMES_MAX = 4096

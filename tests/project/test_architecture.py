@@ -24,7 +24,7 @@ LAYERS = (
         "engine.terminal",
         "engine.waiting",
     ),
-    ("engine.bounded_input",),
+    ("engine.arguments", "engine.bounded_input"),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
     ("engine.sansio_server", "engine.wire.envelope"),
     ("engine.rpc", "engine.wire", "engine.storage", "engine.verify"),

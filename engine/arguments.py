@@ -1,0 +1,97 @@
+"""Checks and conversions of the arguments of public calls.
+
+Each function returns a value of an exact built-in type, which kernels and msgpack accept, or raises
+UsageError. `name` is the parameter as the caller knows it.
+"""
+
+from __future__ import annotations
+
+import os
+from operator import index
+
+from engine.errors import UsageError
+from engine.static_typing import Any
+
+INT64_MAX = (1 << 63) - 1
+
+
+def invalid_argument(name: str, expected: str, value: object) -> UsageError:
+    """Return the error "`name` must be `expected`, not `value`"."""
+    try:
+        text = " ".join(ascii(value).split())
+    except ValueError:  # it has an integer with more digits than Python prints
+        text = f"this huge {type(value).__name__}"
+    return UsageError(f"`{name}` must be {expected}, not {text[:80]}{'...' * (len(text) > 80)}.")
+
+
+def as_integer(value: Any, name: str, minimum: int = 0, maximum: int | None = INT64_MAX) -> int:
+    """Return an integer of any type, such as NumPy's or an `IntEnum`. Floats and bools are
+    refused."""
+    try:
+        number = None if isinstance(value, bool) else int(index(value))
+    except TypeError:
+        number = None
+    if number is not None and minimum <= number and (maximum is None or number <= maximum):
+        return number
+    is_open = maximum is None or (maximum == INT64_MAX and (number is None or number < minimum))
+    limit = "on" if is_open else f"to {maximum}"
+    raise invalid_argument(name, f"an integer from {minimum} {limit}", value)
+
+
+def as_seconds(value: Any, name: str) -> float:
+    """Return a duration that is a number of any type or a `timedelta`. It may be negative or
+    infinite, but not NaN."""
+    try:
+        # `float` would parse text, and take NumPy's timedelta64 of any unit for seconds.
+        is_number = not isinstance(value, str | bytes) and hasattr(value, "__float__")
+        is_number = is_number and getattr(getattr(value, "dtype", None), "kind", "f") in "fiub"
+        seconds = float(value if is_number else value.total_seconds())
+    except OverflowError:
+        seconds = float("inf" if value > 0 else "-inf")
+    except (AttributeError, TypeError, ValueError):
+        seconds = float("nan")
+    if seconds != seconds:
+        raise invalid_argument(name, "a number of seconds", value)
+    return seconds
+
+
+def as_timeout(value: Any, name: str = "timeout") -> float | None:
+    """Return `as_seconds`, or None for no limit."""
+    return None if value is None else as_seconds(value, name)
+
+
+def as_flag(value: Any, name: str) -> bool:
+    """Return the truth of a value; an array has none."""
+    try:
+        return bool(value)
+    except (TypeError, ValueError):
+        raise invalid_argument(name, "True or False", value) from None
+
+
+def as_text(value: Any, name: str) -> str:
+    """Return a `str`, also for an instance of a subclass such as a `StrEnum`."""
+    if not isinstance(value, str):
+        raise invalid_argument(name, "text", value)
+    return str.__str__(value)
+
+
+def as_path(value: Any, name: str) -> str:
+    """Return a path that is text, bytes or a `Path`."""
+    try:
+        path = str.__str__(os.fsdecode(value))
+        if b"\0" not in os.fsencode(path):
+            return path
+    except (TypeError, UnicodeEncodeError):
+        raise invalid_argument(name, "a path", value) from None
+    raise invalid_argument(name, "a path", value)
+
+
+def as_list(value: Any, name: str, expected: str) -> list[Any]:
+    """Return the items of an iterable other than text. `expected` is such as "a list of keys"."""
+    try:
+        items = None if isinstance(value, str | bytes | bytearray) else iter(value)
+    except TypeError:
+        items = None
+    if items is None:
+        raise invalid_argument(name, expected, value)
+    return list(items)
