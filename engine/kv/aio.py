@@ -6,24 +6,34 @@ more than one. There is no thread: the event loop watches the sockets.
 
 from __future__ import annotations
 
+from asyncio import gather
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Self, Unpack
 
+from engine.arguments import as_integer, as_list
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations, reads
-from engine.kv.client.connection import ConnectionSettings, import_transport
-from engine.kv.client.connection_aio import LoopConnections
+from engine.kv.client.added_names import method_of, settable_property
+from engine.kv.client.connection_aio import Countdown, LoopConnections
 from engine.kv.client.deletes import RangeDeletion
-from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.members import read_members
-from engine.kv.client.operations import Info, KeyValue, LeaseInfo, Page, PreparedRequest, Text, Txn
+from engine.kv.client.operations import (
+    CheckedRequest,
+    Info,
+    KeyValue,
+    LeaseInfo,
+    Page,
+    PreparedRequest,
+    Text,
+    Txn,
+)
 from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
-from engine.kv.client.reads import RangeOptions
-from engine.kv.client.store import resolve_store
+from engine.kv.client.reads import RangeOptions, given_options
+from engine.kv.client.store import Cluster, Path, connection_settings
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
@@ -37,22 +47,19 @@ class AsyncStore:
 
     def __init__(
         self,
-        cluster: str | Sequence[str],
+        cluster: Cluster,
         *,
         timeout: float | None = 10.0,
-        token: str | None = None,
+        token: Path | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
-        endpoints, token = resolve_store(cluster, token)
-        settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
-        import_transport(settings)
-        self._connections = LoopConnections(settings)
-        self._timeout_ns = None if timeout is None else to_nanos(timeout)
+        self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
+        self._engine_connections = LoopConnections(connection_settings(cluster, token, via))
 
-    @property
+    @settable_property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded, which the first response shows."""
-        return self._connections.configuration is not None
+        return self._engine_connections.configuration is not None
 
     async def __aenter__(self) -> Self:
         return self
@@ -63,7 +70,7 @@ class AsyncStore:
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches fail with
         ConnectionFailed, or a write that was sent with OutcomeUnknown."""
-        self._connections.close()
+        self._engine_connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
 
@@ -82,12 +89,12 @@ class AsyncStore:
         self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment: see `Store.get_many`."""
-        shard_count = self._connections.current().core.shard_count
-        return await self._run_steps(reads.get_many(keys, revision, shard_count, local=local))
+        shard_count = self._engine_connections.current().core.shard_count
+        return await _run_steps(self, reads.get_many(keys, revision, shard_count, local=local))
 
     async def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
         """Return the members of a container, or None if it does not exist: see `Store.members`."""
-        return await self._run_steps(read_members(key, local=local, consistent=consistent))
+        return await _run_steps(self, read_members(key, local=local, consistent=consistent))
 
     async def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision: see `Store.put`."""
@@ -106,12 +113,12 @@ class AsyncStore:
         batches = Batches(put_requests(pairs, lease))
         with batches.reporting_progress():
             for batch in batches:
-                batches.decode(await self.run_all(batch))
+                batches.decode(await method_of(self, AsyncStore, "run_all")(batch))
         return batches.written
 
     def pipeline(self) -> AsyncPipeline:
         """Return a pipeline, which sends many requests together: see `Store.pipeline`."""
-        return AsyncPipeline(self.run_all)
+        return AsyncPipeline(method_of(self, AsyncStore, "run_all"))
 
     async def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -165,17 +172,13 @@ class AsyncStore:
         result: Page = await self.run(operations.page(start, end, limit, flags, local=local))
         return result
 
-    async def pages(
+    def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> AsyncIterator[Page]:
         """Yield the pages that `range` reads: see `Store.pages`."""
-        cursor = reads.RangeCursor(start, end, **options)
-        while not cursor.done:
-            page = await self.run(cursor.request())
-            cursor.advance(page)
-            yield page
+        return _read_pages(self, reads.RangeCursor(start, end, **options))
 
-    async def range(
+    def range(
         self,
         start: Text = b"",
         end: Text = b"",
@@ -188,7 +191,7 @@ class AsyncStore:
         revision: int | None = None,
     ) -> AsyncIterator[KeyValue]:
         """Yield the keys from `start` to before `end`, page by page: see `Store.range`."""
-        async for page in self.pages(
+        pages = method_of(self, AsyncStore, "pages")(
             start,
             end,
             limit=limit,
@@ -197,9 +200,8 @@ class AsyncStore:
             keys_only=keys_only,
             after=after,
             revision=revision,
-        ):
-            for found in page.found:
-                yield found
+        )
+        return _rows_of(pages)
 
     def prefix(
         self,
@@ -214,16 +216,10 @@ class AsyncStore:
     ) -> AsyncIterator[KeyValue]:
         """Yield all keys with a prefix in order: see `Store.range`."""
         name = operations.as_bytes(prefix)
-        return self.range(
-            name,
-            commands.prefix_end(name),
-            limit=limit,
-            local=local,
-            reverse=reverse,
-            keys_only=keys_only,
-            after=after,
-            revision=revision,
+        options = given_options(
+            reverse=reverse, keys_only=keys_only, after=after, revision=revision
         )
+        return self.range(name, commands.prefix_end(name), limit=limit, local=local, **options)
 
     async def count(
         self,
@@ -270,7 +266,8 @@ class AsyncStore:
         loop, and those of all clients once it has `started`.
         """
         watched = operations.watched_range(start, end, prefix)
-        return AsyncWatchStream(self._connections, watched, after, self._timeout_ns)
+        after = None if after is None else commands.as_revision(after, "after")
+        return AsyncWatchStream(self._engine_connections, watched, after, self._engine_timeout_ns)
 
     # --- store ------------------------------------------------------------------------------------
 
@@ -286,9 +283,12 @@ class AsyncStore:
 
     async def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
         """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
-        given. If the task is cancelled meanwhile, the outcome of the request is unknown."""
-        connection = self._connections.current()
-        timeout_ns = self._timeout_ns if timeout is None else to_nanos(timeout)
+        given. If the task is cancelled, the request is not sent from then on; its outcome is
+        unknown, since it may have been sent before."""
+        if type(plan) is not CheckedRequest:
+            plan = operations.checked(plan)
+        connection = self._engine_connections.current()
+        timeout_ns = self._engine_timeout_ns if timeout is None else to_nanos(timeout)
         future = connection.loop.create_future()
         request = connection.submit(plan, timeout_ns, future)
         await future
@@ -298,13 +298,12 @@ class AsyncStore:
 
     async def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
         """Send all requests at once, and return their results: see `Store.run_all`."""
-        connection = self._connections.current()
-        futures = [connection.loop.create_future() for _ in plans]
-        requests = [
-            connection.submit(plan, self._timeout_ns, future)
-            for plan, future in zip(plans, futures, strict=True)
-        ]
-        for future in futures:
+        plans = [*map(operations.checked, as_list(plans, "plans", "a list of requests"))]
+        connection = self._engine_connections.current()
+        future = connection.loop.create_future()
+        waiter = Countdown(future, len(plans))
+        requests = [connection.submit(plan, self._engine_timeout_ns, waiter) for plan in plans]
+        if requests:
             await future
         for request in requests:
             if request.error is not None:
@@ -314,14 +313,36 @@ class AsyncStore:
             for plan, request in zip(plans, requests, strict=True)
         ]
 
-    async def _run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
-        try:
-            requests = next(steps)
-            while True:
-                requests = steps.send(await self.run_all(requests))
-        except StopIteration as stop:
-            result: reads.Result = stop.value
-            return result
+
+_OWN_METHODS = AsyncStore.run, AsyncStore.run_all
+
+
+async def _run_steps(store: AsyncStore, steps: reads.Steps[reads.Result]) -> reads.Result:
+    """Run a procedure of several reads. A store that overrides only `run` gets each one there."""
+    run, run_all = store.run, method_of(store, AsyncStore, "run_all")
+    functions = [getattr(method, "__func__", None) for method in (run, run_all)]
+    one_by_one = functions[0] is not _OWN_METHODS[0] and functions[1] is _OWN_METHODS[1]
+    try:
+        requests = next(steps)
+        while True:
+            running = gather(*map(run, requests)) if one_by_one else run_all(requests)
+            requests = steps.send(await running)
+    except StopIteration as stop:
+        result: reads.Result = stop.value
+        return result
+
+
+async def _read_pages(store: AsyncStore, cursor: reads.RangeCursor) -> AsyncIterator[Page]:
+    while not cursor.done:
+        page = await store.run(cursor.request())
+        cursor.advance(page)
+        yield page
+
+
+async def _rows_of(pages: AsyncIterator[Page]) -> AsyncIterator[KeyValue]:
+    async for page in pages:
+        for found in page.found:
+            yield found
 
 
 class AsyncLease:
@@ -331,23 +352,25 @@ class AsyncLease:
     def __init__(
         self, store: AsyncStore, lease_id: int, ttl: float, key: Text | None = None
     ) -> None:
-        self.store, self.id, self.ttl = store, lease_id, ttl
-        self._key, self._process = key, process_identity()
+        self.store, self.id, self.ttl = store, as_integer(lease_id, "lease_id"), ttl
+        self._engine_key, self._engine_process = key, process_identity()
 
     async def keep_alive(self) -> float:
         """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
-        request = operations.in_shard_of(self._key, operations.lease_keep_alive(self.id))
+        request = operations.in_shard_of(self._engine_key, operations.lease_keep_alive(self.id))
         return float(await self.store.run(request))
 
     async def revoke(self) -> None:
         """End the lease and delete its keys."""
-        await self.store.run(operations.in_shard_of(self._key, operations.lease_revoke(self.id)))
+        await self.store.run(
+            operations.in_shard_of(self._engine_key, operations.lease_revoke(self.id))
+        )
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self._process == process_identity():
+        if self._engine_process == process_identity():
             with suppress(NotFoundError):  # it has already expired
                 await self.revoke()
 

@@ -1,5 +1,6 @@
 """Commands of the store: the table of operations, result codes, the format of frames and log
-entries, and functions that build them.
+entries, and functions that build them. These take text for bytes and integers of any type, and
+raise UsageError for other arguments.
 
 All frames are msgpack: arrays, integers, byte strings, booleans and nil. There are no maps, and
 text appears only in the reason of a failed request. Grammar::
@@ -97,7 +98,10 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.arguments import as_integer, as_list, invalid_argument
 from engine.deprecation import keep_old_names, renames
+from engine.errors import UsageError
+from engine.kv.containers import NoValue
 from engine.record import Record
 
 __all__ = [
@@ -133,7 +137,7 @@ CONFIGURE = 13
 COMPACT = 14
 END_SESSION = 15
 EFFECTS = 16
-# 31 is a command of a replicated class: `engine.replicated.calls`
+CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
 
 GET = 32  # the reads begin here
 RANGE = 33
@@ -185,6 +189,7 @@ TIME_MAX = 1 << 62
 ENTRY_VERSION = 1
 _HEAD = struct.Struct("<BBHIQ")
 
+Text = bytes | str
 Command = tuple[Any, ...]
 """(op, argument, …)"""
 Answer = tuple[Any, ...]
@@ -339,81 +344,129 @@ def unpack_answers(frame: bytes) -> tuple[int, list[Answer]]:
     return number, answers
 
 
-def put(key: bytes, value: bytes, lease: int = 0) -> Command:
-    return PUT, key, value, lease
+def as_bytes(text: Text) -> bytes:
+    """Return text as UTF-8, and bytes unchanged. Raises UsageError for other types."""
+    if type(text) is bytes:
+        return text
+    if isinstance(text, str):
+        try:
+            return text.encode("utf-8", "surrogateescape")
+        except UnicodeEncodeError:
+            raise UsageError(f"{text[:40]!a} cannot be encoded as UTF-8.") from None
+    if isinstance(text, NoValue):
+        raise UsageError(f"A {text.kind} has no value to write: copy it with `engine kv export`.")
+    if isinstance(text, bytes | bytearray | memoryview):
+        return bytes(text)  # kernels take no subclass
+    raise UsageError(f"Keys and values must be bytes or text, not {type(text).__name__}.")
 
 
-def append(key: bytes, value: bytes) -> Command:
-    return APPEND, key, value
+def as_optional_bytes(text: Text | None) -> bytes | None:
+    return None if text is None else as_bytes(text)
 
 
-def delete(key: bytes) -> Command:
-    return DELETE, key
+def as_lease(lease: int) -> int:
+    """Return the `lease` of a write. Raises UsageError."""
+    if type(lease) is int and KEEP_LEASE <= lease <= INTEGER_MAX:
+        return lease
+    return as_integer(lease, "lease", KEEP_LEASE)
 
 
-def delete_range(start: bytes, end: bytes | None) -> Command:
-    return DELETE_RANGE, start, end
+def as_revision(revision: int, name: str = "revision") -> int:
+    """Return a revision, which in a sharded store may have any size. Raises UsageError."""
+    return as_integer(revision, name, 0, None)
 
 
-def cas_value(key: bytes, expected: bytes | None, value: bytes, lease: int = 0) -> Command:
-    return CAS_VALUE, key, expected, value, lease
+def put(key: Text, value: Text, lease: int = 0) -> Command:
+    return PUT, as_bytes(key), as_bytes(value), as_lease(lease)
 
 
-def cas_revision(key: bytes, expected: int, value: bytes, lease: int = 0) -> Command:
-    return CAS_REVISION, key, expected, value, lease
+def append(key: Text, value: Text) -> Command:
+    return APPEND, as_bytes(key), as_bytes(value)
 
 
-def put_version(key: bytes, value: bytes, version: int) -> Command:
-    return PUT_VERSION, key, value, version
+def delete(key: Text) -> Command:
+    return DELETE, as_bytes(key)
 
 
-def compare(key: bytes, target: int, operator: int, operand: bytes | int | None) -> Command:
-    return key, target, operator, operand
+def delete_range(start: Text, end: Text | None) -> Command:
+    return DELETE_RANGE, as_bytes(start), as_optional_bytes(end)
+
+
+def cas_value(key: Text, expected: Text | None, value: Text, lease: int = 0) -> Command:
+    return CAS_VALUE, as_bytes(key), as_optional_bytes(expected), as_bytes(value), as_lease(lease)
+
+
+def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> Command:
+    revision = as_integer(expected, "expected")
+    return CAS_REVISION, as_bytes(key), revision, as_bytes(value), as_lease(lease)
+
+
+def put_version(key: Text, value: Text, version: int) -> Command:
+    return PUT_VERSION, as_bytes(key), as_bytes(value), as_integer(version, "version")
+
+
+def compare(key: Text, target: int, operator: int, operand: Any) -> Command:
+    """Build a compare. The operand of VALUE is a value, or None for no such key; that of any other
+    target is an integer."""
+    target = as_integer(target, "target", VALUE, LEASE)
+    operator = as_integer(operator, "operator", EQUAL, GREATER)
+    if target != VALUE:
+        return as_bytes(key), target, operator, as_integer(operand, "operand")
+    if operand is None and operator not in (EQUAL, NOT_EQUAL):
+        raise invalid_argument("operand", "a value for LESS and GREATER", operand)
+    return as_bytes(key), target, operator, as_optional_bytes(operand)
 
 
 def txn(
     compares: Sequence[Command], then: Sequence[Command], otherwise: Sequence[Command] = ()
 ) -> Command:
-    return TXN, tuple(compares), tuple(then), tuple(otherwise)
+    return (
+        TXN,
+        tuple(as_list(compares, "compares", "a list of compares")),
+        tuple(as_list(then, "then", "a list of operations")),
+        tuple(as_list(otherwise, "otherwise", "a list of operations")),
+    )
 
 
 def lease_grant(ttl: int, lease: int = 0) -> Command:
-    return LEASE_GRANT, ttl, lease
+    return LEASE_GRANT, as_integer(ttl, "ttl"), as_integer(lease, "lease")
 
 
 def lease_revoke(lease: int) -> Command:
-    return LEASE_REVOKE, lease
+    return LEASE_REVOKE, as_integer(lease, "lease")
 
 
 def lease_keep_alive(lease: int) -> Command:
-    return LEASE_KEEP_ALIVE, lease
+    return LEASE_KEEP_ALIVE, as_integer(lease, "lease")
 
 
 def configure(limits: Sequence[int | None]) -> Command:
     """Build a change of limits, in the order of `engine.kv.state.limits.Limits`; None keeps a
     value."""
-    return CONFIGURE, tuple(limits)
+    values = as_list(limits, "limits", "a list of integers")
+    return CONFIGURE, tuple([None if one is None else as_integer(one, "limit") for one in values])
 
 
 def compact(revision: int) -> Command:
-    return COMPACT, revision
+    return COMPACT, as_revision(revision)
 
 
 def end_session() -> Command:
     return (END_SESSION,)
 
 
-def get(key: bytes) -> Command:
-    return GET, key
+def get(key: Text) -> Command:
+    return GET, as_bytes(key)
 
 
-def key_range(start: bytes, end: bytes | None, limit: int = 0, flags: int = 0) -> Command:
-    return RANGE, start, end, limit, flags
+def key_range(start: Text, end: Text | None, limit: int = 0, flags: int = 0) -> Command:
+    limit, flags = as_integer(limit, "limit"), as_integer(flags, "flags")
+    return RANGE, as_bytes(start), as_optional_bytes(end), limit, flags
 
 
 def at_revision(command: Command, revision: int) -> Command:
     """Return a RANGE that reads the keys as they were at a revision."""
-    return *command[:4], command[4] & 0xFF | AT_REVISION | revision << 8
+    return *command[:4], command[4] & 0xFF | AT_REVISION | as_revision(revision) << 8
 
 
 def revision_to_read(command: Command) -> int | None:
@@ -422,15 +475,15 @@ def revision_to_read(command: Command) -> int | None:
 
 
 def lease_get(lease: int) -> Command:
-    return LEASE_GET, lease
+    return LEASE_GET, as_integer(lease, "lease")
 
 
 def leases(limit: int) -> Command:
-    return LEASES, limit
+    return LEASES, as_integer(limit, "limit")
 
 
 def leases_after(lease: int) -> Command:
-    return LEASES, AFTER_ID + lease
+    return LEASES, AFTER_ID + as_integer(lease, "lease")
 
 
 def get_limits() -> Command:
@@ -444,14 +497,14 @@ def get_info() -> Command:
 # --- keys -----------------------------------------------------------------------------------------
 
 
-def next_key(key: bytes) -> bytes:
+def next_key(key: Text) -> bytes:
     """Return the smallest key that is greater than this one, where a range continues."""
-    return key + b"\0"
+    return as_bytes(key) + b"\0"
 
 
-def prefix_end(prefix: bytes) -> bytes:
+def prefix_end(prefix: Text) -> bytes:
     """Return the `end` of the range of all keys with a prefix; b"" if no key is greater."""
-    stripped = prefix.rstrip(b"\xff")
+    stripped = as_bytes(prefix).rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b""
 
 

@@ -92,3 +92,15 @@ def unpack_score(packed: bytes) -> float:
     (bits,) = _BITS.unpack(packed)
     score: float = _DOUBLE.unpack(_BITS.pack(bits ^ (_SIGN if bits >= _SIGN else _ALL_BITS)))[0]
     return score
+
+
+class NoValue(bytes):
+    """Value of a container in a row or an event. It is empty, and cannot be written. It carries the
+    kind, since programs unpack those records and would break on a further field."""
+
+    kind: str
+
+    def __repr__(self) -> str:
+        return f"<{self.kind}>"
+
+    __str__ = __repr__

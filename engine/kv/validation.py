@@ -43,7 +43,7 @@ def _limits(value: object) -> bool:
     return type(value) is tuple and all(item is None or _non_negative(item) for item in value)
 
 
-def _compare(value: object) -> bool:
+def well_formed_compare(value: object) -> bool:
     if type(value) is not tuple or len(value) != 4:
         return False
     key, target, operator, operand = value
@@ -58,7 +58,7 @@ def _compare(value: object) -> bool:
 
 
 def _compares(value: object) -> bool:
-    return type(value) is tuple and all(map(_compare, value))
+    return type(value) is tuple and all(map(well_formed_compare, value))
 
 
 def _branch(value: object) -> bool:

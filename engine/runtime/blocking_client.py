@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Set
 from itertools import count
 from typing import TYPE_CHECKING, TypedDict
 
+from engine.arguments import as_path, as_text, as_timeout, invalid_argument
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
@@ -34,6 +35,15 @@ class ClientOptions(TypedDict, total=False):
     via: Mapping[str, str] | None
 
 
+def as_routes(via: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the argument `via` of a client. Raises UsageError."""
+    try:
+        pairs = dict(via or {}).items()
+    except (TypeError, ValueError):
+        raise invalid_argument("via", "a dict of addresses", via) from None
+    return {as_text(address, "via"): as_text(proxy, "via") for address, proxy in pairs}
+
+
 class CallRunner:
     """Runs calls of a blocking client in the caller's thread. Threads take turns, and a forked
     child is refused.
@@ -50,8 +60,9 @@ class CallRunner:
         via: Mapping[str, str] | None = None,
         role: str = "client",
     ) -> None:
-        self._timeout = timeout
-        self._environment = SocketEnvironment(role=role, token=token, via=via)
+        self._timeout = as_timeout(timeout)
+        token = None if token is None else as_path(token, "token")
+        self._environment = SocketEnvironment(role=role, token=token, via=as_routes(via))
         self._process = process_identity()
         self._lock = threading.RLock()
         self._is_running = False

@@ -156,7 +156,7 @@ def test_cas(kv: InProcess) -> None:
     assert kv("get", "cas").out == "x\n"
     kv.fails(2, "one of the arguments", "cas", "cas", "v")
     kv.fails(2, "not allowed with", "cas", "cas", "v", "--absent", "--revision", "1")
-    kv.fails(2, "Invalid arguments:", "cas", "cas", "v", "--revision", "9" * 20)
+    kv.fails(2, "must be an integer from 0 to", "cas", "cas", "v", "--revision", "9" * 20)
 
 
 def test_values_with_any_bytes(three: Cluster, kv: InProcess) -> None:

@@ -71,9 +71,10 @@ def signals_blocked() -> Iterator[None]:
 
 
 def _abandon(requests: list[PendingRequest]) -> None:
-    """Mark requests as done: one that was reported as failed must not be sent again."""
+    """End requests: one that was reported as failed must not be sent again."""
     for request in requests:
-        request.done = True
+        if not request.done:
+            request.abandon()
 
 
 class StoreConnection:

@@ -14,7 +14,12 @@ from time import monotonic_ns
 from typing import Protocol
 
 from engine.errors import ConnectionFailed
-from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
+from engine.kv.client.connection import (
+    CLOSED,
+    ConnectionSettings,
+    StoreConnection,
+    import_transport,
+)
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.watches.store_watch import StoreWatch
@@ -34,10 +39,24 @@ def wake(*futures: asyncio.Future[None]) -> None:
 
 
 class Waiter(Protocol):
-    """Receiver of the news that a request is done, such as a future."""
+    """Receiver of the news that a request is done, such as a future. If it is `done` before that,
+    its task was cancelled, and the request is abandoned."""
 
     def done(self) -> bool: ...
     def set_result(self, result: None, /) -> None: ...
+
+
+class Countdown:
+    """`Waiter` for several requests, which completes a future after the last one."""
+
+    def __init__(self, future: asyncio.Future[None], count: int) -> None:
+        self.done, self.get_loop = future.done, future.get_loop
+        self._future, self._count = future, count
+
+    def set_result(self, _: None) -> None:
+        self._count -= 1
+        if not self._count:
+            self._future.set_result(None)
 
 
 class LoopConnection(StoreConnection):
@@ -59,6 +78,9 @@ class LoopConnection(StoreConnection):
     def attach(self, loop: Loop) -> None:
         """Run in this loop from now on; the previous one must be closed."""
         self.loop = loop
+        for request, waiter in self._requests:
+            if hasattr(waiter, "get_loop"):  # its task has ended with that loop
+                request.abandon()
         self._descriptors: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._is_step_scheduled = False
@@ -83,11 +105,11 @@ class LoopConnection(StoreConnection):
             self._is_step_scheduled = True
             self.loop.call_soon(self._run_steps)
 
-    def close(self) -> None:
+    def close(self, failure: str = CLOSED) -> None:
         """Close the sockets, and let all requests and watches fail."""
         if self.failure:
             return
-        self.failure = CLOSED
+        self.failure = failure
         if self._timer is not None:
             self._timer.cancel()
         self._read_from(set())
@@ -99,13 +121,21 @@ class LoopConnection(StoreConnection):
         self._is_step_scheduled = False
         if self.failure or self.process != process_identity():
             return
-        while self.dropped_watches:
-            self.dropped_watches.popleft().cancel(self.core)
-        while True:
-            wake_at = self.step()
-            self._finish_requests()
-            if not self.core.pending and not self.environment.has_events():
-                break
+        # A cancelled task may resume only after this step.
+        for request, waiter in self._requests:
+            if waiter.done():
+                request.abandon()
+        try:
+            while self.dropped_watches:
+                self.dropped_watches.popleft().cancel(self.core)
+            while True:
+                wake_at = self.step()
+                self._finish_requests()
+                if not self.core.pending and not self.environment.has_events():
+                    break
+        except Exception as error:  # a bug: without this, the callers would wait forever
+            self.close(f"The store's connection failed ({error!r}).")
+            raise
         self._read_from(self.environment.descriptors())
         if self._timer is not None:
             self._timer.cancel()
@@ -128,27 +158,35 @@ class LoopConnection(StoreConnection):
             request, waiter = row
             if may_fail and not request.done:
                 request.error = self._error_of([request])
-                request.done = request.error is not None
+                if request.error is not None:
+                    request.abandon()
             elif may_fail and request.error is not None:
                 contacted = self.core.contacted
                 request.error = with_connection_error(self.environment, contacted, request.error)
             if not request.done:
                 self._requests.append(row)
-            elif not waiter.done():
-                try:
-                    waiter.set_result(None)
-                except RuntimeError:  # its loop was closed without cancelling the task
-                    continue
+                continue
+            try:
+                waiter.set_result(None)
+            except (asyncio.InvalidStateError, RuntimeError):
+                continue  # its task was cancelled, or its loop was closed
+            except Exception as error:
+                context = {"message": "A callback of the store's client failed", "exception": error}
+                self.loop.call_exception_handler(context)
 
 
 class LoopConnections:
     """Connections to a store by process and event loop, for any number of threads."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
+        import_transport(settings)
         self._settings = settings
         self._by_loop: dict[tuple[int, Loop], LoopConnection] = {}
         self._last: LoopConnection | None = None
         self._is_closed = False
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return LoopConnections, (self._settings,)
 
     @property
     def configuration(self) -> ShardConfiguration | None:
@@ -159,11 +197,11 @@ class LoopConnections:
     def current(self) -> LoopConnection:
         """Return the connection of the running loop."""
         loop, last = asyncio.get_running_loop(), self._last
-        if last is not None and last.loop is loop and last.process == process_identity():
+        if last and last.loop is loop and last.process == process_identity() and not last.failure:
             return last
         key = process_identity(), loop
         connection = self._by_loop.get(key)
-        if connection is None:
+        if connection is None or (connection.failure and not self._is_closed):
             connection = self._take_orphan() or LoopConnection(self._settings, self.configuration)
             connection.attach(loop)
             self._by_loop[key] = connection
@@ -196,6 +234,7 @@ class LoopConnections:
         """Remove and return a connection whose loop is closed; no other thread gets it."""
         for key in [*self._by_loop]:
             is_orphan = key[0] == process_identity() and key[1].is_closed()
-            if is_orphan and (connection := self._by_loop.pop(key, None)) is not None:
+            connection = self._by_loop.pop(key, None) if is_orphan else None
+            if connection is not None and (self._is_closed or not connection.failure):
                 return connection
         return None

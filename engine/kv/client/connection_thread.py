@@ -153,6 +153,9 @@ class ConnectionThread:
         connection, environment = self.connection, self.connection.environment
         new_calls = [self._queue.popleft() for _ in range(len(self._queue))]
         self._calls += self._resume(new_calls)[0]
+        for call in self._calls:
+            if call.is_abandoned:
+                call.task.close()  # before the step, which would send its requests
         step_at = connection.step()
         self._calls, resume_at = self._resume(self._calls)
         if not connection.core.pending and not environment.has_events():

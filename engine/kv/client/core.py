@@ -365,7 +365,8 @@ class ClientCore:
 
     def _flush(self) -> None:
         server = self._choose_server()
-        if not server:
+        if not server:  # abandoned requests would pile up during an outage
+            self._unsent = [request for request in self._unsent if not request.done]
             return
         if self._replicated_time is None:
             for request in self._unsent:
@@ -451,7 +452,7 @@ class ClientCore:
             command = (b"", 1) + command  # noqa: RUF005  # faster than unpacking
         elif request.mode == WRITE and request.session_key is not None:
             if request.needs_session():
-                idle = self.idle_sessions
+                idle = request.idle_sessions = self.idle_sessions
                 request.session_key = idle.pop() if idle else [self.new_session(), 0]
                 request.session_key[1] += 1
             command = tuple(request.session_key) + command

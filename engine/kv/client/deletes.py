@@ -59,12 +59,12 @@ class RangeDeletion:
     def _delete_before(self, end: bytes | None) -> PreparedRequest:
         request = operations.delete_range(self._start, end)
 
-        def decode(answer: tuple[Any, ...], attempts: int) -> None:
+        def decode(answer: tuple[Any, ...], attempts: int) -> int:
             self._was_refused = answer[:2] == (commands.TOO_MANY, "range")
-            if not self._was_refused:
-                count = request.decode(answer, attempts)
-                self.deleted += count
-                self.parts += count > 0
+            count: int = 0 if self._was_refused else request.decode(answer, attempts)
+            self.deleted += count
+            self.parts += count > 0
+            return count
 
         return request._replace(decode=decode)
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from engine.errors import RefusedError
 from engine.kv.containers import KIND_NAMES, KIND_SHIFT, STRING, VERSION_MASK
+from engine.kv.containers import NoValue as NoValue
 
 
 class WrongKind(RefusedError):
@@ -18,18 +19,6 @@ class WrongKind(RefusedError):
     def __str__(self) -> str:
         advice = "`get`" if self.kind == "string" else "`Store.members` or `engine kv get`"
         return f"The key {key_text(self.key)} holds a {self.kind}: read it with {advice}."
-
-
-class NoValue(bytes):
-    """Value of a container in a row or an event. It is empty, and cannot be written. It carries the
-    kind, since programs unpack those records and would break on a further field."""
-
-    kind: str
-
-    def __repr__(self) -> str:
-        return f"<{self.kind}>"
-
-    __str__ = __repr__
 
 
 def key_text(key: bytes) -> str:

@@ -12,18 +12,30 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from engine.arguments import as_integer, as_seconds, invalid_argument
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
+from engine.kernels.records import construct_natively
 from engine.kv import commands
-from engine.kv.client.kinds import NoValue, WrongKind, key_text, kind_of, with_kind
+from engine.kv.client.kinds import WrongKind, key_text, kind_of, with_kind
 from engine.kv.client.response_errors import NO_LEASE_FOR_KEY, older_release_error, unwrap
 from engine.kv.client.response_errors import CompareFailed as CompareFailed
 from engine.kv.commands import Answer
+from engine.kv.commands import Text as Text
+from engine.kv.commands import as_bytes as as_bytes
+from engine.kv.commands import as_optional_bytes as as_optional_bytes
 from engine.kv.containers import KIND_NAMES, VERSION_MASK
 from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.limits import by_position
-from engine.kv.validation import READS, WRITES, well_formed_command
+from engine.kv.validation import (
+    READS,
+    TXN_OPERATIONS,
+    UNPACK_ERRORS,
+    WRITES,
+    well_formed_command,
+    well_formed_compare,
+)
 from engine.record import Record
 
 __all__ = [
@@ -32,9 +44,9 @@ __all__ = [
     "lease_time_to_live", "limits", "page", "put", "put_version", "txn",
 ]  # fmt: skip
 
-Text = bytes | str
 Decode = Callable[[Answer, int], Any]
 LEASE_SECONDS_MAX = TTL_MS_MAX // 1000
+_MODES = WRITE, READ, LOCAL
 _KEY_WRITES = commands.operations_with("key").keys() & WRITES.keys()
 
 
@@ -113,44 +125,54 @@ class PreparedRequest(Record):
     key: bytes | None = None
 
 
-def as_bytes(text: Text) -> bytes:
-    """Return text as UTF-8, and bytes unchanged. Raises UsageError for other types."""
-    if isinstance(text, str):
-        try:
-            return text.encode("utf-8", "surrogateescape")
-        except UnicodeEncodeError:
-            raise UsageError(f"{text[:40]!a} cannot be encoded as UTF-8.") from None
-    if type(text) is bytes:
-        return text
-    if isinstance(text, NoValue):
-        raise UsageError(f"A {text.kind} has no value to write: copy it with `engine kv export`.")
-    if isinstance(text, bytes):
-        return bytes(text)  # kernels take no subclass
-    raise UsageError(f"Keys and values must be bytes or text, not {type(text).__name__}.")
+class CheckedRequest(PreparedRequest):
+    """Request that is known to be well formed, so that running it costs no further check."""
+
+    __slots__ = ()
+
+    def _replace(self, **named: Any) -> Any:
+        request = super()._replace(**named)
+        return request if named.keys() <= {"decode"} else PreparedRequest(*request)
 
 
-def as_optional_bytes(text: Text | None) -> bytes | None:
-    return None if text is None else as_bytes(text)
+construct_natively(CheckedRequest)
+
+
+def checked(plan: PreparedRequest) -> PreparedRequest:
+    """Return a request that the caller may have built by hand. Raises UsageError: a replica drops a
+    malformed request together with all others in its frame."""
+    if type(plan) is CheckedRequest:
+        return plan
+    if not isinstance(plan, PreparedRequest) or not callable(plan.decode):
+        raise invalid_argument("plan", "a request of `engine.kv.client.operations`", plan)
+    mode, command = as_integer(plan.mode, "mode", min(_MODES), max(_MODES)), plan.command
+    if not _can_be_sent(command):
+        raise invalid_argument("command", "a command of `engine.kv.commands`", command)
+    key = as_optional_bytes(plan.key)
+    return CheckedRequest(mode, command, bool(plan.deduplicate), plan.decode, key)
+
+
+def _can_be_sent(command: Any) -> bool:
+    """Return whether a command is well formed, or else has an op that is left to the replica."""
+    if type(command) is not tuple or not command or type(command[0]) is not int:
+        return False
+    if command[0] == commands.COMPACT and len(command) == 2:  # it may name all shards' revisions
+        return type(command[1]) is int and command[1] >= 0
+    if command[0] == commands.RANGE and type(flags := command[-1]) is int and flags > 0:
+        command = *command[:-1], flags & commands.INTEGER_MAX  # so may this
+    if command[0] in commands.OPERATIONS:
+        return well_formed_command(command, WRITES if command[0] in WRITES else READS)
+    try:
+        commands.pack_frame(0, command)
+    except UNPACK_ERRORS:
+        return False
+    return True
 
 
 def watched_range(start: Text, end: Text | None, prefix: bool) -> tuple[bytes, bytes | None]:
     """Return the first key and the end of the range that `Store.watch` watches."""
     begin = as_bytes(start)
     return begin, commands.prefix_end(begin) if prefix else as_optional_bytes(end)
-
-
-def _check_lease_id(lease: int) -> int:
-    if type(lease) is not int or not commands.KEEP_LEASE <= lease <= commands.INTEGER_MAX:
-        raise UsageError(f"{lease!a} is not a lease id.")
-    return lease
-
-
-def _validated(mode: int, command: commands.Command) -> commands.Command:
-    """Return a command that contains arguments of the caller, after a check of their types. Raises
-    UsageError: the store would not answer a malformed request."""
-    if not well_formed_command(command, WRITES if mode == WRITE else READS):
-        raise UsageError(f"Invalid arguments: {repr(command[1:])[:200]}.")
-    return command
 
 
 # --- decoding of responses ------------------------------------------------------------------------
@@ -186,21 +208,20 @@ def _with_kinds(answer: Answer) -> Answer:
 
 
 def _write(command: commands.Command, decode: Decode) -> PreparedRequest:
-    return PreparedRequest(WRITE, command, True, decode, None)
+    return CheckedRequest(WRITE, command, True, decode, None)
 
 
 def _read(command: commands.Command, decode: Decode, *, local: bool = False) -> PreparedRequest:
-    return PreparedRequest(LOCAL if local else READ, command, False, decode, None)
+    return CheckedRequest(LOCAL if local else READ, command, False, decode, None)
 
 
 def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
-    command = commands.put(as_bytes(key), as_bytes(value), _check_lease_id(lease))
-    return _write(command, _decode_revision)
+    return _write(commands.put(key, value, lease), _decode_revision)
 
 
 def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
     """Grant the lease for a put with a ttl, after a check of the put's arguments."""
-    if lease:
+    if lease is not None and commands.as_lease(lease):
         raise UsageError("A put with a ttl gets a lease of its own: give a ttl or a lease.")
     as_bytes(value)
     return in_shard_of(as_bytes(key), lease_grant(ttl))
@@ -218,29 +239,26 @@ def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
 
 
 def append(key: Text, value: Text) -> PreparedRequest:
-    command = commands.append(as_bytes(key), as_bytes(value))
+    command = commands.append(key, value)
     return _write(command, partial(_decode_for_string, command[1], _decode_revision))
 
 
 def delete(key: Text) -> PreparedRequest:
-    return _write(commands.delete(as_bytes(key)), _decode_count)
+    return _write(commands.delete(key), _decode_count)
 
 
 def delete_range(start: Text, end: Text | None) -> PreparedRequest:
     """Delete a range with one request, which is refused for more than `ROWS_MAX` keys."""
-    return _write(commands.delete_range(as_bytes(start), as_optional_bytes(end)), _decode_count)
+    return _write(commands.delete_range(start, end), _decode_count)
 
 
 def cas(key: Text, expected: Text | None, value: Text, lease: int = 0) -> PreparedRequest:
-    old, new = as_optional_bytes(expected), as_bytes(value)
-    command = commands.cas_value(as_bytes(key), old, new, _check_lease_id(lease))
+    command = commands.cas_value(key, expected, value, lease)
     return _write(command, partial(_decode_for_string, command[1], _decode_success))
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> PreparedRequest:
-    name, new = as_bytes(key), as_bytes(value)
-    command = commands.cas_revision(name, expected, new, _check_lease_id(lease))
-    return _write(_validated(WRITE, command), _decode_success)
+    return _write(commands.cas_revision(key, expected, value, lease), _decode_success)
 
 
 def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
@@ -251,8 +269,7 @@ def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
             )
         return int(unwrap(answer, attempts)[1])
 
-    command = commands.put_version(as_bytes(key), as_bytes(value), version)
-    return PreparedRequest(WRITE, _validated(WRITE, command), False, decode)
+    return CheckedRequest(WRITE, commands.put_version(key, value, version), False, decode, None)
 
 
 def txn(
@@ -272,16 +289,27 @@ def txn(
             )
         return Txn(revision, succeeded, answers)
 
-    for name, part in (("compares", compares), ("operations", then), ("operations", otherwise)):
-        if len(part) > commands.TXN_OPS_MAX:
-            raise UsageError(
-                f"A transaction has at most {commands.TXN_OPS_MAX} {name} in a list, not "
-                f"{len(part)}."
-            )
-    command = _validated(WRITE, commands.txn(compares, then, otherwise))
-    for branch in (then, otherwise):
+    command = commands.txn(compares, then, otherwise)
+    _check_parts(command[1], "compares", well_formed_compare)
+    for branch in command[2:]:
+        _check_parts(branch, "operations", partial(well_formed_command, known=TXN_OPERATIONS))
         _check_written_once(branch)
     return _write(command, decode)
+
+
+def _check_parts(
+    parts: Sequence[object], name: str, is_well_formed: Callable[[object], bool]
+) -> None:
+    """Raise UsageError unless a transaction can have this list of compares or operations."""
+    if len(parts) > commands.TXN_OPS_MAX:
+        raise UsageError(
+            f"A transaction has at most {commands.TXN_OPS_MAX} {name} in a list, not {len(parts)}."
+        )
+    for position, part in enumerate(parts):
+        if not is_well_formed(part):
+            builders = "put, append, delete, delete_range, get or key_range"
+            expected = f"built by {'compare' if name == 'compares' else builders}"
+            raise invalid_argument(f"{name}[{position}]", f"{expected} of `commands`", part)
 
 
 def _append_error(command: commands.Command, kind: str) -> RefusedError:
@@ -309,7 +337,8 @@ def _check_written_once(branch: Sequence[commands.Command]) -> None:
 
 
 def get(key: Text, *, local: bool = False) -> PreparedRequest:
-    name = as_bytes(key)
+    command = commands.get(key)
+    name = command[1]
 
     def decode(answer: Answer, attempts: int) -> KeyValue | None:
         if answer[0] == commands.OK:
@@ -318,7 +347,7 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
             _decode_for_string(name, unwrap, answer, attempts)
         return None
 
-    return _read(commands.get(name), decode, local=local)
+    return _read(command, decode, local=local)
 
 
 def get_or_kind(key: bytes, *, local: bool = False) -> PreparedRequest:
@@ -353,11 +382,9 @@ def page(
         ]
         return Page(current if revision is None else revision, tuple(found), more, total)
 
-    command = commands.key_range(as_bytes(start), as_optional_bytes(end), limit, flags)
-    _validated(READ, command)
+    command = commands.key_range(start, end, limit, flags)
     if revision is not None:
-        if type(revision) is not int or revision < 0:
-            raise UsageError(f"{revision!a} is not a revision.")
+        revision = commands.as_revision(revision)
         of_all_shards = revision > commands.INTEGER_MAX
         wanted = revision if of_all_shards else min(revision, commands.REVISION_MAX)
         command = commands.at_revision(command, wanted)
@@ -393,13 +420,11 @@ def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedReque
     with None for those that stay. Raises UsageError."""
     if isinstance(values, Mapping):
         values = by_position(values)
-    return _write(_validated(WRITE, commands.configure(values)), _decode_revision)
+    return _write(commands.configure(values), _decode_revision)
 
 
 def compact(revision: int) -> PreparedRequest:
-    if revision > commands.INTEGER_MAX:  # it has the revisions of all shards
-        return _write(commands.compact(revision), _decode_count)
-    return _write(_validated(WRITE, commands.compact(revision)), _decode_count)
+    return _write(commands.compact(revision), _decode_count)
 
 
 def in_shard_of(key: Text | None, request: PreparedRequest) -> PreparedRequest:
@@ -418,6 +443,7 @@ def or_none(request: PreparedRequest) -> PreparedRequest:
 
 def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
     """Grant a lease of `ttl` seconds; the result is (id, ttl in seconds)."""
+    ttl = as_seconds(ttl, "ttl")
     if not 0 < ttl <= LEASE_SECONDS_MAX:
         raise UsageError(
             "The ttl of a lease is a positive number of seconds, at most "
@@ -428,18 +454,17 @@ def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
         _, number, milliseconds = unwrap(answer, attempts)
         return number, milliseconds / 1000
 
-    command = commands.lease_grant(max(1, round(ttl * 1000)), lease)
-    return _write(_validated(WRITE, command), decode)
+    return _write(commands.lease_grant(max(1, round(ttl * 1000)), lease), decode)
 
 
 def lease_revoke(lease: int) -> PreparedRequest:
-    return _write(_validated(WRITE, commands.lease_revoke(lease)), _decode_count)
+    return _write(commands.lease_revoke(lease), _decode_count)
 
 
 def lease_keep_alive(lease: int) -> PreparedRequest:
     """Renew a lease; the result is its remaining time in seconds. Raises NotFoundError if it has
     ended."""
-    command = _validated(WRITE, commands.lease_keep_alive(lease))
+    command = commands.lease_keep_alive(lease)
     return _write(command, lambda answer, attempts: unwrap(answer, attempts)[1] / 1000)
 
 
@@ -451,7 +476,7 @@ def lease_time_to_live(lease: int) -> PreparedRequest:
         _, ttl, remaining, keys = unwrap(answer, attempts)
         return ttl / 1000, remaining / 1000, keys
 
-    return _read(_validated(READ, commands.lease_get(lease)), decode)
+    return _read(commands.lease_get(lease), decode)
 
 
 def leases_after(after: int) -> PreparedRequest:

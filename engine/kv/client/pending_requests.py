@@ -8,13 +8,19 @@ from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.commands import Answer, Command
 from engine.kv.format_level import FIRST_LEVEL
-from engine.kv.messages import WRITE
+from engine.kv.messages import LOCAL, READ, WRITE
 from engine.sansio import NEVER, SECOND, Nanos
 
-OWN_FRAME_OPS = {commands.RANGE, commands.LEASES, commands.TXN}
-OWN_FRAME_OPS |= {row.code for row in commands.OPERATIONS.values() if row.level > FIRST_LEVEL}
-"""Operations with large responses, and those for which a group of a lower format level drops the
-whole frame."""
+_SHARED = {code for code, row in commands.OPERATIONS.items() if row.level == FIRST_LEVEL}
+_SHARED -= {commands.RANGE, commands.LEASES, commands.TXN}
+_SHARED_READS = {code for code in _SHARED if not commands.OPERATIONS[code].is_write}
+SHARED_FRAME_OPS = {
+    WRITE: _SHARED - _SHARED_READS | {commands.CLASS_CALL},
+    READ: _SHARED_READS,
+    LOCAL: _SHARED_READS,
+}
+"""Operations that may share a frame, by mode. The others have large responses, or a replica may not
+know them, and then drops the whole frame."""
 NOTHING_DONE = ": nothing was done."
 
 
@@ -27,6 +33,7 @@ class PendingRequest:
         "deadline",
         "done",
         "error",
+        "idle_sessions",
         "mode",
         "own_frame",
         "rejection",
@@ -36,6 +43,8 @@ class PendingRequest:
         "submitted_at",
         "timeouts",
     )  # fmt: skip
+    idle_sessions: list[list[Any]]
+    """List to which its session returns; set with the session."""
 
     def __init__(
         self,
@@ -57,11 +66,20 @@ class PendingRequest:
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
         """Key that selects the shard of a command without a key, if the store is sharded."""
-        self.own_frame = command[0] in OWN_FRAME_OPS
+        self.own_frame = command[0] not in SHARED_FRAME_OPS[mode]
         """Send it in its own frame, so that it cannot make other requests fail."""
         self.done = False
         self.answer: Answer = ()
         self.error: EngineError | None = None
+
+    def abandon(self) -> None:
+        """End a request whose caller no longer waits: it is not sent, or not again. The next write
+        takes its session, after which the store refuses a delayed copy of this one."""
+        if not self.done:
+            self.done = True
+            if self.session_key is not None and self.session_key[0]:
+                self.idle_sessions.append(self.session_key)
+                self.session_key = None
 
     def needs_session(self) -> bool:
         """Return whether it is a write that has to be given a session before it is sent."""

@@ -6,9 +6,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Self
 
-from engine.errors import EngineError, OutcomeUnknown, UsageError
+from engine.arguments import invalid_argument
+from engine.errors import EngineError, OutcomeUnknown
+from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import PreparedRequest, Text
+from engine.kv.client.operations import CheckedRequest, PreparedRequest, Text
 from engine.kv.messages import WRITE
 
 if TYPE_CHECKING:
@@ -24,11 +26,12 @@ Pairs = Mapping[Any, Any] | Iterable[tuple[Text, Text]]
 
 def put_requests(pairs: Pairs, lease: int) -> Iterator[PreparedRequest]:
     """Yield a put for each key and value. Raises UsageError."""
+    lease, expected = commands.as_lease(lease), "a dict or (key, value) pairs"
     if not isinstance(pairs, Iterable):
-        raise UsageError(f"put_many takes a dict or (key, value) pairs, not {pairs!a:.60}.")
+        raise invalid_argument("pairs", expected, pairs)
     for pair in pairs.items() if isinstance(pairs, Mapping) else pairs:
         if not isinstance(pair, tuple | list) or len(pair) != 2:
-            raise UsageError(f"put_many takes a dict or (key, value) pairs, not {pair!a:.60}.")
+            raise invalid_argument("pairs", expected, pair)
         yield operations.put(pair[0], pair[1], lease)
 
 
@@ -70,7 +73,7 @@ class Batches:
     def _begin(self, batch: list[PreparedRequest]) -> list[PreparedRequest]:
         self._batch = batch
         return [
-            PreparedRequest(one.mode, one.command, one.deduplicate, _answer_and_attempts, None)
+            CheckedRequest(one.mode, one.command, one.deduplicate, _answer_and_attempts, None)
             for one in batch
         ]
 

@@ -13,7 +13,12 @@ import weakref
 from collections.abc import Sequence
 
 from engine.errors import ConnectionFailed, EngineError
-from engine.kv.client.connection import CLOSED, ConnectionSettings, StoreConnection
+from engine.kv.client.connection import (
+    CLOSED,
+    ConnectionSettings,
+    StoreConnection,
+    import_transport,
+)
 from engine.kv.client.connection_thread import ConnectionThread
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
@@ -115,6 +120,40 @@ class ProcessConnections:
                 self.direct.close()
             finally:
                 self._direct_lock.release()
+
+
+class StoreConnections:
+    """Connections to a store by process. A copy by `pickle` or `deepcopy` opens its own."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        import_transport(settings)
+        self._settings = settings
+        self._by_process = {process_identity(): ProcessConnections(settings, None)}
+        """Connections of this process, and those of its ancestors, which it never touches."""
+        self._is_closed = False
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return StoreConnections, (self._settings,)
+
+    @property
+    def configuration(self) -> ShardConfiguration | None:
+        """Return the newest known shard configuration; a forked child begins with its parent's."""
+        return [*self._by_process.values()][-1].configuration
+
+    def current(self) -> ProcessConnections:
+        """Return the connections of this process, which a forked child opens at its first call."""
+        process = process_identity()
+        if process not in self._by_process:
+            opened = ProcessConnections(self._settings, self.configuration)
+            if self._by_process.setdefault(process, opened) is not opened or self._is_closed:
+                opened.close()
+        return self._by_process[process]
+
+    def close(self) -> None:
+        """Close the connections of this process."""
+        self._is_closed = True
+        if (connections := self._by_process.get(process_identity())) is not None:
+            connections.close()
 
 
 def _close_threads(threads: list[ConnectionThread], *, wait: bool) -> None:

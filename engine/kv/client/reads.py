@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypedDict, TypeVar
 
+from engine.arguments import as_integer, as_list, invalid_argument
 from engine.errors import UsageError
 from engine.kv import commands
 from engine.kv.client import operations
@@ -34,6 +35,20 @@ class RangeOptions(TypedDict, total=False):
     revision: int | None
 
 
+def given_options(**options: Any) -> dict[str, Any]:
+    """Return the options of a range that are not at their defaults. A subclass's `range` may lack
+    those that were added later."""
+    return {
+        name: value for name, value in options.items() if value is not None and value is not False
+    }
+
+
+def check_steps(steps: object) -> None:
+    """Raise UsageError unless an argument can be `Steps`."""
+    if not isinstance(steps, Generator):
+        raise invalid_argument("steps", "a generator of lists of requests", steps)
+
+
 class RangeCursor:
     """Position in a range that is read page by page: see `Store.pages`."""
 
@@ -50,7 +65,8 @@ class RangeCursor:
         revision: int | None = None,
     ) -> None:
         self._start, self._end = as_bytes(start), operations.as_optional_bytes(end)
-        self._limit, self._local, self._revision = limit, local, revision
+        self._limit, self._local = as_integer(limit, "limit"), local
+        self._revision = None if revision is None else commands.as_revision(revision)
         self._flags = (commands.REVERSE if reverse else 0) | (
             commands.KEYS_ONLY if keys_only else 0
         )
@@ -111,9 +127,10 @@ def get_rows(
     response."""
     if isinstance(keys, str | bytes):
         raise UsageError("get_many takes a list of keys: use get for one key.")
-    names = [as_bytes(key) for key in keys]
+    names = [as_bytes(key) for key in as_list(keys, "keys", "a list of keys")]
     if revision is None:
         return (yield from _get_current(names, shard_count, local=local))
+    revision = commands.as_revision(revision)
     requests = [row_of(name, revision, local=local) for name in names]
     first = yield requests[:1]
     shards = {shard_of(name, shard_count()) for name in names}

@@ -337,7 +337,7 @@ class RoutingCore:
             request, parts = fan_out.request, fan_out.parts
             if request.done:  # the caller has given up
                 for part in parts:
-                    part.done = True
+                    part.abandon()
                 continue
             changing = [part for part in parts if part.mode == request.mode]
             request.send_count = max([part.send_count for part in changing], default=0)

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
+from os import PathLike
 from time import monotonic
 from typing import Any, Self, Unpack
 
+from engine.arguments import as_integer, as_list, as_path, as_text
 from engine.closeable import Closeable
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client import operations, reads
-from engine.kv.client.connection import ConnectionSettings, import_transport
+from engine.kv.client.added_names import method_of, settable_property
+from engine.kv.client.connection import ConnectionSettings
 from engine.kv.client.deletes import RangeDeletion
 from engine.kv.client.group_directory import KnownStore
 from engine.kv.client.kinds import WrongKind
 from engine.kv.client.operations import (
+    CheckedRequest,
     CompareFailed,
     Info,
     KeyValue,
@@ -28,12 +33,13 @@ from engine.kv.client.operations import (
     VersionUnknown,
 )
 from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
-from engine.kv.client.process_connections import ProcessConnections
-from engine.kv.client.reads import RangeOptions
+from engine.kv.client.process_connections import StoreConnections
+from engine.kv.client.reads import RangeOptions, given_options
 from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
 from engine.kv.state.event_history import Compacted
+from engine.runtime.blocking_client import as_routes
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
 
@@ -50,10 +56,14 @@ __all__ = [
     "WrongKind",
 ]
 
+Path = str | PathLike[str]
+Cluster = Path | Sequence[str]
+NO_STORE = "No store given: name the folder of `engine kv up`, or the endpoints."
+
 
 class Store(Closeable):
-    """Client of a store, which threads may share. A forked child gets connections of its own. It is
-    a context manager.
+    """Client of a store, which threads may share. A forked child gets connections of its own, and
+    so does a copy that a process pool receives. It is a context manager.
 
     `cluster` is the list of the replicas' client endpoints, the folder of `engine kv up`, or a
     cluster file of `engine kv init` or its folder, whose keys are then used.
@@ -65,31 +75,24 @@ class Store(Closeable):
 
     def __init__(
         self,
-        cluster: str | Sequence[str],
+        cluster: Cluster,
         *,
         timeout: float | None = 10.0,
-        token: str | None = None,
+        token: Path | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
-        endpoints, token = resolve_store(cluster, token)
-        self._settings = ConnectionSettings(endpoints, token, dict(via or {}), KnownStore())
-        import_transport(self._settings)
-        self._timeout_ns = None if timeout is None else to_nanos(timeout)
-        self._by_process = {process_identity(): ProcessConnections(self._settings, None)}
-        """Connections of this process, and those of its ancestors, which it never touches."""
-        self._is_closed = False
+        self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
+        self._engine_connections = StoreConnections(connection_settings(cluster, token, via))
 
-    @property
+    @settable_property
     def is_sharded(self) -> bool:
         """Return whether the store is known to be sharded, which the first response shows."""
-        return self.configuration is not None
+        return self._engine_connections.configuration is not None
 
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches of other threads
         fail with ConnectionFailed, or a write that was sent with OutcomeUnknown."""
-        self._is_closed = True
-        if (connections := self._by_process.get(process_identity())) is not None:
-            connections.close()
+        self._engine_connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
 
@@ -114,7 +117,9 @@ class Store(Closeable):
     ) -> list[KeyValue | None]:
         """Return the result of `get` for each key, all of one moment; in a sharded store, of one
         moment for each shard."""
-        return self.run_steps(reads.get_many(keys, revision, self.shard_count, local=local))
+        steps = reads.get_many(keys, revision, partial(Store.shard_count, self), local=local)
+        found: list[KeyValue | None] = method_of(self, Store, "run_steps")(steps)
+        return found
 
     def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
         """Return the members of a container of the Redis port, or None if the key does not exist.
@@ -126,7 +131,8 @@ class Store(Closeable):
         """
         from engine.kv.client.members import read_members
 
-        return self.run_steps(read_members(key, local=local, consistent=consistent))
+        steps = read_members(key, local=local, consistent=consistent)
+        return method_of(self, Store, "run_steps")(steps)
 
     def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
         """Write a key and return the new revision. With `ttl` the key gets a lease of its own, and
@@ -150,7 +156,7 @@ class Store(Closeable):
         batches = Batches(put_requests(pairs, lease))
         with batches.reporting_progress():
             for batch in batches:
-                batches.decode(self.run_all(batch))
+                batches.decode(method_of(self, Store, "run_all")(batch))
         return batches.written
 
     def pipeline(self) -> Pipeline:
@@ -159,7 +165,7 @@ class Store(Closeable):
         Requests about the same key are carried out in their order, others in any order. It is no
         transaction: see `txn`.
         """
-        return Pipeline(self.run_all)
+        return Pipeline(method_of(self, Store, "run_all"))
 
     def append(self, key: Text, value: Text) -> int:
         """Append to the value of a key, which is created if missing, and return the new
@@ -229,11 +235,7 @@ class Store(Closeable):
     ) -> Iterator[Page]:
         """Yield the pages that `range` reads, at least one. `more` of the last page is set if
         `limit` has left keys out."""
-        cursor = reads.RangeCursor(start, end, **options)
-        while not cursor.done:
-            page = self.run(cursor.request())
-            cursor.advance(page)
-            yield page
+        return _read_pages(self, reads.RangeCursor(start, end, **options))
 
     def range(
         self,
@@ -255,7 +257,7 @@ class Store(Closeable):
         meanwhile is seen either before or after its change, unless a `revision` is given (see
         `get`).
         """
-        for page in self.pages(
+        pages = method_of(self, Store, "pages")(
             start,
             end,
             limit=limit,
@@ -264,8 +266,8 @@ class Store(Closeable):
             keys_only=keys_only,
             after=after,
             revision=revision,
-        ):
-            yield from page.found
+        )
+        return (found for page in pages for found in page.found)
 
     def prefix(
         self,
@@ -280,16 +282,10 @@ class Store(Closeable):
     ) -> Iterator[KeyValue]:
         """Yield all keys with a prefix in order: see `range`."""
         name = operations.as_bytes(prefix)
-        return self.range(
-            name,
-            commands.prefix_end(name),
-            limit=limit,
-            local=local,
-            reverse=reverse,
-            keys_only=keys_only,
-            after=after,
-            revision=revision,
+        options = given_options(
+            reverse=reverse, keys_only=keys_only, after=after, revision=revision
         )
+        return self.range(name, commands.prefix_end(name), limit=limit, local=local, **options)
 
     def count(
         self,
@@ -343,7 +339,8 @@ class Store(Closeable):
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
             after = self.run(operations.watch_start(begin, last)).revision
-        return WatchStream(self._connections(), begin, last, after)
+        after = commands.as_revision(after, "after")
+        return WatchStream(self._engine_connections.current(), begin, last, after)
 
     # --- store ------------------------------------------------------------------------------------
 
@@ -360,8 +357,10 @@ class Store(Closeable):
     def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
         """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
         given."""
-        timeout_ns = self._timeout_ns if timeout is None else to_nanos(timeout)
-        (request,) = self._connections().exchange((plan,), timeout_ns)
+        if type(plan) is not CheckedRequest:
+            plan = operations.checked(plan)
+        timeout_ns = self._engine_timeout_ns if timeout is None else to_nanos(timeout)
+        (request,) = self._engine_connections.current().exchange((plan,), timeout_ns)
         return plan.decode(request.answer, request.send_count)
 
     def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
@@ -369,7 +368,8 @@ class Store(Closeable):
 
         They are carried out in any order. Each write with `deduplicate` takes a session.
         """
-        requests = self._connections().exchange(plans, self._timeout_ns)
+        plans = [*map(operations.checked, as_list(plans, "plans", "a list of requests"))]
+        requests = self._engine_connections.current().exchange(plans, self._engine_timeout_ns)
         return [
             plan.decode(request.answer, request.send_count)
             for plan, request in zip(plans, requests, strict=True)
@@ -377,47 +377,46 @@ class Store(Closeable):
 
     def run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
         """Run a procedure of several requests, and return its result."""
+        reads.check_steps(steps)
         try:
             requests = next(steps)
             while True:
-                requests = steps.send(self.run_all(requests))
+                requests = steps.send(method_of(self, Store, "run_all")(requests))
         except StopIteration as stop:
             result: reads.Result = stop.value
             return result
 
-    def _connections(self) -> ProcessConnections:
-        """Return the connections of this process, which a forked child opens at its first call."""
-        process = process_identity()
-        if process not in self._by_process:
-            opened = ProcessConnections(self._settings, self.configuration)
-            if self._by_process.setdefault(process, opened) is not opened or self._is_closed:
-                opened.close()
-        return self._by_process[process]
-
-    @property
+    @settable_property
     def configuration(self) -> ShardConfiguration | None:
         """Return the newest known shard configuration; a forked child begins with its parent's."""
-        return [*self._by_process.values()][-1].configuration
+        return self._engine_connections.configuration
 
     def shard_count(self) -> int:
         """Return the number of shards, or 1 unless the store is known to be sharded."""
-        configuration = self.configuration
+        configuration = self._engine_connections.configuration
         return 1 if configuration is None else len(configuration.owners)
+
+
+def _read_pages(store: Store, cursor: reads.RangeCursor) -> Iterator[Page]:
+    while not cursor.done:
+        page = store.run(cursor.request())
+        cursor.advance(page)
+        yield page
 
 
 class Lease:
     """Lease: keys that were written with its `id` are deleted when it ends. A context manager that
-    revokes the lease, except in a forked child."""
+    revokes the lease, except in another process than the one that made it."""
 
     def __init__(
         self, store: Store, number: int, ttl: float, until: float, key: Text | None = None
     ) -> None:
-        self.store, self.id, self.ttl = store, number, ttl
+        self.store, self.id, self.ttl = store, as_integer(number, "number"), ttl
         self.key = key
         """Key in whose shard the lease is renewed and revoked; None for all shards."""
         self.expires_at = until
         """Earliest end of the lease by the local clock; the store counts from a later moment."""
-        self._process = process_identity()
+        self._engine_process = process_identity()
 
     def keep_alive(self, timeout: float | None = None) -> float:
         """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
@@ -436,20 +435,35 @@ class Lease:
         return self
 
     def __exit__(self, *error: object) -> None:
-        if self._process == process_identity():
+        if self._engine_process == process_identity():
             with suppress(NotFoundError):  # it has already expired
                 self.revoke()
 
 
-def resolve_store(cluster: str | Sequence[str], token: str | None) -> tuple[list[str], str | None]:
+def connection_settings(
+    cluster: Cluster, token: Path | None, via: Mapping[str, str] | None
+) -> ConnectionSettings:
+    """Return the settings for the arguments of `Store`. Raises EngineError."""
+    endpoints, keys = resolve_store(cluster, token)
+    return ConnectionSettings(endpoints, keys, as_routes(via), KnownStore())
+
+
+def resolve_store(cluster: Cluster, token: Path | None) -> tuple[list[str], str | None]:
     """Return the client endpoints that `cluster` lists, or those of the cluster in that folder or
     cluster file, and the token file or keys to connect with. Raises EngineError."""
-    if not isinstance(cluster, str):
-        return cluster if isinstance(cluster, ShardedEndpoints) else list(cluster), token
+    token = None if token is None else as_path(token, "token")
+    if isinstance(cluster, ShardedEndpoints):
+        return cluster, token
+    if not isinstance(cluster, str | bytes | PathLike):
+        endpoints = as_list(cluster, "cluster", "a path or a list of endpoints")
+        if not endpoints:
+            raise UsageError(NO_STORE)
+        return [as_text(endpoint, "endpoint") for endpoint in endpoints], token
+    cluster = as_path(cluster, "cluster")
     if "://" in cluster:
         return cluster.split(","), token
     if not cluster:
-        raise UsageError("No store given: name the folder of `engine kv up`, or the endpoints.")
+        raise UsageError(NO_STORE)
     from engine.kv.cluster_config import client_endpoints, has_cluster_file
 
     if not has_cluster_file(cluster):

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from engine.arguments import as_integer
 from engine.errors import UsageError
 from engine.record import Record
 from engine.sansio import SECOND, Nanos
@@ -41,15 +42,13 @@ LIMITS_MAX = Limits(
 
 def by_position(changes: Mapping[str, int]) -> list[int | None]:
     """Return the argument of `CONFIGURE` for limits by name. Raises UsageError."""
+    values = {}
     for name, value in changes.items():
         if name not in Limits._fields:
             raise UsageError(f"There is no limit {name!a}: choose {', '.join(Limits._fields)}.")
         minimum, maximum = getattr(LIMITS_MIN, name), getattr(LIMITS_MAX, name)
-        if type(value) is not int or not minimum <= value <= maximum:
-            raise UsageError(
-                f"The limit {name} is an integer from {minimum} to {maximum}, not {value!a}."
-            )
-    return [changes.get(name) for name in Limits._fields]
+        values[name] = as_integer(value, name, minimum, maximum)
+    return [values.get(name) for name in Limits._fields]
 
 
 def with_changes(limits: Limits, values: Sequence[int | None]) -> Limits | None:

@@ -28,5 +28,5 @@ def test_limits_are_configured_by_name() -> None:
     assert operations.configure({"state_bytes": 1000}).command == by_position.command
     with pytest.raises(UsageError, match="no limit 'quota'"):
         operations.configure({"quota": 1000})
-    with pytest.raises(UsageError, match="key_bytes is an integer from 1 to 65536"):
+    with pytest.raises(UsageError, match="`key_bytes` must be an integer from 1 to 65536"):
         operations.configure({"key_bytes": 0})

@@ -186,7 +186,7 @@ def test_dropped_watch_is_cancelled(store: AsyncStore, tag: str) -> None:
         async for _ in store.watch(tag, after=(await store.put(tag, "")) - 1):
             break
         await store.get(tag)
-        core = store._connections.current().core
+        core = store._engine_connections.current().core
         assert not any(
             one.watch_registry.has_watches for one in (core.plain, *core._cores.values())
         )

@@ -41,7 +41,7 @@ def store(blocking_store: Store, tag: str) -> Store:
     """Return a store whose two connections send a write to the shard of `tag` at once."""
     for _ in range(2):
         blocking_store.delete(tag)
-        with blocking_store._connections()._direct_lock:
+        with blocking_store._engine_connections.current()._direct_lock:
             blocking_store.delete(tag)
     return blocking_store
 
@@ -78,7 +78,7 @@ def interrupt() -> None:
 
 def wait_for_watchers(store: Store, count: int) -> None:
     """Wait until so many threads wait for events."""
-    eventually(lambda: len(store._connections().thread()._calls) == count)
+    eventually(lambda: len(store._engine_connections.current().thread()._calls) == count)
 
 
 def test_each_thread_gets_its_own_answers(
@@ -248,7 +248,7 @@ def test_signal_handler_uses_the_store_and_waits_for_threads_that_do(
 
     handled: list[bytes] = []
     store.put(tag, "own")
-    core = store._connections().direct.core
+    core = store._engine_connections.current().direct.core
     monkeypatch.setattr(core, "step", partial(signal_in_mid_step, core))
     with signal_handler(handle):
         assert store.get(tag).value == b"own"
@@ -268,7 +268,9 @@ def test_unexpected_exception_in_the_shared_connection_leaves_the_store_usable(
     store: Store, tag: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     watch = store.watch(tag)
-    monkeypatch.setattr(store._connections().thread().connection, "step", lambda: 1 / 0)
+    monkeypatch.setattr(
+        store._engine_connections.current().thread().connection, "step", lambda: 1 / 0
+    )
     with pytest.raises(ConnectionFailed, match="ZeroDivisionError"):
         next(watch)
     with store.watch(tag, after=watch.after) as again:

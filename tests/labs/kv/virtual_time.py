@@ -112,7 +112,8 @@ class SimulatedClient(Store):
         self, cluster: Cluster, clock: VirtualClock, name: str, servers: Any, seconds: float
     ) -> None:
         self.core = RoutingCore(servers, Random(cluster.queue.rng.getrandbits(64)))
-        self._clock, self._timeout_ns = clock, to_nanos(seconds)
+        self._clock, self._engine_timeout_ns = clock, to_nanos(seconds)
+        self._engine_connections: Any = self
         self._process = cluster.start(name, "client", self.core)
         self._finished = clock.event()
 
@@ -132,7 +133,7 @@ class SimulatedClient(Store):
             after = self.run(operations.watch_start(begin, last)).revision
         return SimulatedWatch(self, StoreWatch(self.core, begin, last, after))
 
-    def _connections(self) -> Any:
+    def current(self) -> Any:
         return self
 
     def exchange(self, plans: Sequence[Any], timeout: Nanos | None) -> list[PendingRequest]:
