@@ -11,7 +11,7 @@ from engine.kv.sharding import ShardConfiguration
 from engine.record import Record
 from engine.wire.codec import register_message
 
-CLIENT_REQUEST, CLIENT_RESPONSE = 160, 161
+CLIENT_REQUEST, CLIENT_RESPONSE, CLIENT_REQUESTS = 160, 161, 179
 
 FRAME_BYTES_MAX = 12 << 20
 """Limit of a frame. It is forwarded to other replicas whole, together with other data. The limit of
@@ -173,7 +173,7 @@ class Configuration(Record):
     configuration: ShardConfiguration | None
 
 
-@register_message(179)
+@register_message(CLIENT_REQUESTS)
 class ClientRequests(Record):
     """Frames for several shards of one group, each as in a `ClientRequest`. They arrive together,
     so the group appends them to its log as one entry."""

@@ -92,7 +92,7 @@ class CommandLog:
 class CommandLogHandler(RequestHandler):
     """Handles requests for the command log: append, count, and read applied entries."""
 
-    bulk_kind = SUBMIT
+    bulk_kinds = (SUBMIT,)
 
     def __init__(self) -> None:
         super().__init__()

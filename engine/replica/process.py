@@ -94,7 +94,7 @@ def serve(
             state = request_handler.read_snapshot(snapshot_chunks(snapshots, retained[0].last))
         addresses = {"health": reports.probe_address} if reports.probe_address else {}
         for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
-            endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kind)
+            endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kinds)
             listeners.append(endpoint)
             addresses[name] = advertised or endpoint.address
         gateway = gateway_factory() if gateway_factory is not None else None
@@ -184,13 +184,13 @@ def _run(
 
 
 def _open_listener(
-    name: str, member_dir: MemberDirectory, config: ReplicaConfig, bulk_kind: int
+    name: str, member_dir: MemberDirectory, config: ReplicaConfig, bulk_kinds: tuple[int, ...]
 ) -> Listener:
     """Open one of the `ENDPOINTS`."""
     return Listener(
         getattr(config, name) or f"ipc://{os.path.join(member_dir.path, name)}",
         token=config.token,
         roles=(ENDPOINTS[name],),
-        batched_kind=bulk_kind if name == "clients" else None,
+        batched_kinds=bulk_kinds if name == "clients" else (),
         readers=name == "clients",
     )

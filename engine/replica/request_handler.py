@@ -98,8 +98,8 @@ class RequestHandler:
     """
 
     replica: Replica
-    bulk_kind = 0
-    """Kind number of the messages that clients send in bulk."""
+    bulk_kinds: tuple[int, ...] = ()
+    """Kind numbers of the messages that clients send in bulk."""
     peer_message_classes = frozenset[type]()
     """Classes of the messages that request handlers of different replicas exchange."""
     reader_message_classes = frozenset[type]({GetCount})

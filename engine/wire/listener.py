@@ -51,9 +51,9 @@ class Listener(Closeable):
 
     `ipc://*` creates a private directory, removed by `close`; `address` is then the real address.
     `token` is the path of a token file or of keys, for TCP. `cluster` 0 draws a random number.
-    Roles not listed are refused. Messages of `batched_kind` are not decoded: all of one `poll` are
-    returned as one `RequestBatch`. With `readers`, keys of that role may connect as clients, and
-    their messages are returned as `FromReader`. Raises RefusedError, UsageError.
+    Roles not listed are refused. Messages of `batched_kinds` are not decoded: all of one `poll`
+    are returned as one `RequestBatch`. With `readers`, keys of that role may connect as clients,
+    and their messages are returned as `FromReader`. Raises RefusedError, UsageError.
 
     If another program removes the file of an ipc socket, `check_socket` creates it again.
     """
@@ -65,7 +65,7 @@ class Listener(Closeable):
         cluster: int = 0,
         token: str | None = None,
         roles: Sequence[str] = ("worker",),
-        batched_kind: int | None = None,
+        batched_kinds: tuple[int, ...] = (),
         readers: bool = False,
     ) -> None:
         self._directory = ""
@@ -83,7 +83,7 @@ class Listener(Closeable):
         self.roles = frozenset(roles)
         if token is not None and address.startswith("tcp://"):
             self._load_credentials(token, self.roles | {READER} if readers else self.roles)
-        self._batched_kind = batched_kind
+        self._batched_kinds = batched_kinds
         self._batched_requests: list[tuple[Link, bytes]] = []
         self._links_by_header: dict[bytes, tuple[bytes, Link]] = {}
         """(route, link) of a client, by the header of its batched messages without the length."""
@@ -251,7 +251,7 @@ class Listener(Closeable):
     def _handle_frame(self, route: bytes, frame: bytes) -> None:
         if (plain := decode_plain_frame(frame, self.cluster)) is not None:
             kind, number, value = plain
-            if number and kind != self._batched_kind:
+            if number and kind not in self._batched_kinds:
                 self._handle_link_message(route, number, value)
                 return
         try:
@@ -259,7 +259,7 @@ class Listener(Closeable):
             if cluster not in (0, self.cluster):
                 self._refuse(route, "cluster", "This server belongs to another job or cluster.")
                 return
-            is_batched = number and kind == self._batched_kind and not self._is_reader(number)
+            is_batched = number and kind in self._batched_kinds and not self._is_reader(number)
             value = bytes(body) if is_batched else decode_body(kind, body)
         except envelope.VersionError as error:
             self._refuse(route, "version", f"The server does not support {error}.")
@@ -393,8 +393,7 @@ class Listener(Closeable):
         del self._number_of_node[peer.link.role, peer.link.node]
         del self._number_of_nonce[peer.link.role, peer.nonce]
         self._down_since.pop(number, None)
-        self._links_by_header.pop(self._header_prefix(number), None)
-        self._routes.pop(peer.link, None)
+        self._forget_route(number, peer.link)
         if self._curve is not None:
             self._curve.release_link(number)
 
@@ -416,9 +415,10 @@ class Listener(Closeable):
 
     def _mark_up(self, route: bytes, number: int, peer: _Peer) -> None:
         """Record that a client is connected, over this route."""
-        if self._batched_kind is not None:
+        if self._batched_kinds:
             if not self._is_reader(number):
-                self._links_by_header[self._header_prefix(number)] = route, peer.link
+                for prefix in self._header_prefixes(number):
+                    self._links_by_header[prefix] = route, peer.link
             self._routes[peer.link] = route, number
         if peer.route != route or not peer.up:
             self._peers[number] = peer._replace(route=route, up=True)
@@ -431,13 +431,18 @@ class Listener(Closeable):
         if peer is not None and peer.up:
             self._peers[number] = peer._replace(up=False)
             self._down_since[number] = monotonic()
-            self._links_by_header.pop(self._header_prefix(number), None)
-            self._routes.pop(peer.link, None)
+            self._forget_route(number, peer.link)
             self._events.append(LinkChanged(peer.link, False))
 
-    def _header_prefix(self, number: int) -> bytes:
-        """Return the header of a batched message on this link, without the length."""
-        return envelope.pack(self._batched_kind or 0, self.cluster, number, b"")[:PREFIX_BYTES]
+    def _forget_route(self, number: int, link: Link) -> None:
+        for prefix in self._header_prefixes(number):
+            self._links_by_header.pop(prefix, None)
+        self._routes.pop(link, None)
+
+    def _header_prefixes(self, number: int) -> list[bytes]:
+        """Return the headers of batched messages on this link, without the length."""
+        kinds = self._batched_kinds
+        return [envelope.pack(kind, self.cluster, number, b"")[:PREFIX_BYTES] for kind in kinds]
 
     def _send_keepalives(self) -> None:
         # The monitor reports that a connection closed, not which one, and maybe before the socket

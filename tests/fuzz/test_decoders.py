@@ -57,7 +57,7 @@ def test_corpus_samples_are_accepted() -> None:
 @pytest.fixture
 def listener() -> Iterator[Listener]:
     roles = ("client", "worker", "replica")
-    with Listener("ipc://*", cluster=0x0102, roles=roles, batched_kind=160) as made:
+    with Listener("ipc://*", cluster=0x0102, roles=roles, batched_kinds=(160,)) as made:
         yield made
 
 

@@ -24,6 +24,7 @@ from engine.kv.format_level import FORMAT_LEVEL
 from engine.kv.hosts.first_start import GetStartState, running_state
 from engine.kv.messages import (
     CLIENT_REQUEST,
+    CLIENT_REQUESTS,
     CLIENT_RESPONSE,
     EXECUTE,
     FRAME_BYTES_MAX,
@@ -102,7 +103,7 @@ Frames = list[tuple[Link, bytes]]
 class KvRequestHandler(RequestHandler):
     """Client requests of the store, and the adapter between its state machine and Raft."""
 
-    bulk_kind = CLIENT_REQUEST
+    bulk_kinds = (CLIENT_REQUEST, CLIENT_REQUESTS)
     peer_message_classes = frozenset(
         {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport, MemoryReport}
     )
@@ -446,7 +447,7 @@ class KvRequestHandler(RequestHandler):
             if self.deadlines.are_overdue():
                 return
             store.idle_time = self.replicated_time(self.replica.environment.now()) - store.time
-        answers = answer_frames(store.read, self._confirmed_reads, ITERATION_ANSWER_BYTES)
+        answers = self._read_frames(self._confirmed_reads, ITERATION_ANSWER_BYTES)
         store.idle_time = 0
         count = len(answers)
         batch, self._confirmed_reads = self._confirmed_reads[:count], self._confirmed_reads[count:]
@@ -456,6 +457,10 @@ class KvRequestHandler(RequestHandler):
         now = self.replica.environment.now()
         self.slowlog.on_reads_ended(batch, answers, now, answered)
         self.read_batching.on_replies_sent(len(batch), len(self._pending_reads), now)
+
+    def _read_frames(self, frames: Frames, bytes_max: int) -> list[bytes]:
+        """Return the answers to frames of reads, until they have `bytes_max` bytes."""
+        return answer_frames(self.store.read, frames, bytes_max)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         """Send the answers to request frames, all answers for one client in a single message if

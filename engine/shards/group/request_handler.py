@@ -137,11 +137,12 @@ class ShardRequestHandler(ControllerRequestHandler):
                 ControllerRequestHandler.add_requests(self, [(link, body)])
                 continue
             try:
-                _, frame = msgpack.unpackb(body, use_list=False, max_ext_len=0)
+                _, content = msgpack.unpackb(body, use_list=False, max_ext_len=0)
             except (ValueError, TypeError):
                 self.malformed += 1
                 continue
-            super().reply_rejected([(link, frame)], reason, NO_NODE, unknown=False)
+            frames = content if type(content) is tuple else (content,)
+            super().reply_rejected([(link, one) for one in frames], reason, NO_NODE, unknown=False)
 
     def _rejection(self, link: Link) -> str:
         """Return why no request of a client may be carried out, or ""."""
@@ -224,6 +225,11 @@ class ShardRequestHandler(ControllerRequestHandler):
             super().reply_rejected(unsharded, SHARDED_STORE, NO_NODE, unknown=False)
             requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
         super().reply_rejected(requests, reason, leader, unknown=unknown)
+
+    def _read_frames(self, frames: Frames, bytes_max: int) -> list[bytes]:
+        if self.group_state is None:
+            return ControllerRequestHandler._read_frames(self, frames, bytes_max)
+        return self.group_state.read_frames(frames, bytes_max)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
         if self.is_sharded and REFUSED in answers:

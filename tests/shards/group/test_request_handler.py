@@ -12,6 +12,7 @@ from shards.simulated_store import CONTROLLER, Probe, SimulatedStore, StoreClien
 from engine.kv import commands as c
 from engine.kv.client import operations
 from engine.kv.messages import (
+    FOREIGN_STORE,
     LOCAL,
     READ,
     SHARDED_STORE,
@@ -21,6 +22,7 @@ from engine.kv.messages import (
     ClientResponse,
     Configuration,
     GetConfiguration,
+    GetGroups,
     GetTime,
     GetWatchStatus,
     Time,
@@ -40,6 +42,7 @@ from engine.kv.sharding import (
 )
 from engine.raft.messages import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
+from engine.sansio import Link
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
 from engine.shards.group.conversion import NO_CONSENT
 from engine.shards.group.group_state import GroupState
@@ -56,6 +59,7 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
 )
+from engine.wire.codec import encode
 
 SHARDS = 2
 
@@ -94,6 +98,18 @@ def test_frames_are_answered_or_refused_by_their_shard(combined: bool) -> None:
         assert sorted(refused) == sorted(numbers[2:])
         assert {message.reason for message in rejected} == {SHARDED_STORE}
         assert wrong_shard == WrongShard(1, (numbers[1],), 2, configuration)
+
+
+def test_all_frames_of_a_message_for_another_store_are_rejected() -> None:
+    store = SimulatedStore(SHARDS)
+    numbers = [number_for(1, shard) for shard in range(SHARDS)]
+    leader, link = store.groups[1].leader(), Link("client", 77, 0)
+    assert leader is not None
+    leader.handler.handle_request(link, GetGroups("another store"))
+    request = ClientRequests(WRITE, tuple(map(put_frame, numbers)))
+    leader.handler.add_requests([(link, encode(request)[1])])
+    answers = [send.message for send in leader.handler.take_sends() if send.link == link]
+    assert answers == [Rejected(1, tuple(numbers), FOREIGN_STORE, 0, False)]
 
 
 def test_unsharded_store_refuses_frames_that_name_a_shard() -> None:
