@@ -82,3 +82,13 @@ class OrderedHashTable:
 
         The scan ends after `keys_max` keys, or once `bytes_max` bytes are reached.
         """
+
+    def pack_step(
+        self, head: bytes, start: bytes, keys_max: int, bytes_max: int, preserved: OrderedHashTable
+    ) -> tuple[bytes, int, bytes] | None:
+        """Scan as `scan` does, with the records of `preserved` in place of the current ones. Those
+        have one more byte, or are empty for keys to leave out; the ones that were used are removed.
+
+        Return `head` followed by the msgpack of [[key, …], [record, …]], the number of these keys,
+        and the last key that was examined; None if there is no key from `start` on. MemoryError.
+        """

@@ -7,14 +7,16 @@ cimport cython
 import os
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from key_table_api cimport (
-    TABLE_KEY_MAX, TABLE_RECORD_MAX, key_table, table_begin, table_distance, table_end, table_entry,
-    table_find, table_get, table_hash, table_hashed, table_key, table_next, table_position,
-    table_previous, table_put, table_record, table_remove, table_seek, table_skip, table_spot,
-    table_spot_at
+    TABLE_KEY_MAX, TABLE_RECORD_MAX, key_table, table_begin, table_compare, table_distance,
+    table_end, table_entry, table_find, table_get, table_hash, table_hashed, table_key, table_next,
+    table_position, table_prefetch_ahead, table_previous, table_put, table_record, table_remove,
+    table_seek, table_skip, table_spot, table_spot_at
 )
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
+from msgpack_buffer cimport put_array, put_bytes
 
 cdef extern from "key_slots.h":
     uint64_t key_slot(const uint8_t *key, size_t size) noexcept
@@ -54,6 +56,34 @@ cdef int _put(OrderedHashTable table, bytes key, bytes record) except -1:
     if table_put(impl, hash, slot, _at(key), size, _at(record), record_size):
         raise MemoryError
     return 0
+
+
+cdef struct Row:
+    table_entry *entry
+    size_t record_size
+
+
+cdef inline size_t _packed_size(size_t size) noexcept:
+    return size + (2 if size < 1 << 8 else 3 if size < 1 << 16 else 5)
+
+
+cdef bytes _pack_rows(bytes head, Row *rows, size_t count):
+    """Return `head` and the msgpack of [[key, …], [record, …]]."""
+    cdef uint8_t header[5]
+    cdef size_t n, header_size = put_array(header, count) - header
+    cdef size_t size = PyBytes_GET_SIZE(head) + 1 + 2 * header_size
+    for n in range(count):
+        size += _packed_size(rows[n].entry.key_size) + _packed_size(rows[n].record_size)
+    cdef bytes packed = PyBytes_FromStringAndSize(NULL, size)
+    cdef uint8_t *at = <uint8_t *> PyBytes_AS_STRING(packed)
+    memcpy(at, _at(head), PyBytes_GET_SIZE(head))
+    at = put_array(put_array(at + PyBytes_GET_SIZE(head), 2), count)
+    for n in range(count):
+        at = put_bytes(at, table_key(rows[n].entry), rows[n].entry.key_size)
+    at = put_array(at, count)
+    for n in range(count):
+        at = put_bytes(at, table_record(rows[n].entry), rows[n].record_size)
+    return packed
 
 
 def siphash(bytes secret not None, bytes key not None):
@@ -199,3 +229,43 @@ cdef class OrderedHashTable:
             records.append(_record(entry))
             size += entry.key_size + <int64_t> entry.record_size
         return keys, records, table_next(&self.impl.order, &spot) != NULL
+
+    def pack_step(
+        self, bytes head not None, bytes start not None, size_t keys_max, int64_t bytes_max,
+        OrderedHashTable preserved not None
+    ):
+        cdef table_spot spot = _seek(self, start), old_spot = _seek(preserved, start)
+        cdef table_entry *entry = table_next(&self.impl.order, &spot)
+        cdef table_entry *old = table_next(&preserved.impl.order, &old_spot)
+        cdef table_entry *last = NULL
+        cdef size_t count = 0, examined = 0
+        cdef int64_t size = 0
+        cdef int order
+        cdef list used = []
+        cdef Row *rows = <Row *> PyMem_Malloc(keys_max * sizeof(Row))
+        if rows == NULL:
+            raise MemoryError
+        try:
+            while examined < keys_max and size < bytes_max and (entry != NULL or old != NULL):
+                examined += 1
+                order = 1 if old == NULL else -1 if entry == NULL \
+                    else table_compare(table_key(old), old.key_size, entry)
+                last = entry if order > 0 else old
+                if order >= 0:
+                    table_prefetch_ahead(&self.impl.order, spot, entry)
+                    entry = table_next(&self.impl.order, &spot)
+                if order <= 0:
+                    used.append(_key(old))
+                    old = table_next(&preserved.impl.order, &old_spot)
+                if order > 0 or last.record_size:
+                    rows[count] = Row(last, last.record_size - (order <= 0))
+                    size += last.key_size + <int64_t> rows[count].record_size
+                    count += 1
+            if last == NULL:
+                return None
+            step = _pack_rows(head, rows, count), count, _key(last)
+        finally:
+            PyMem_Free(rows)
+        for key in used:
+            table_remove(&preserved.impl, _at(key), PyBytes_GET_SIZE(key))
+        return step

@@ -36,6 +36,10 @@ cdef extern from "key_table.h":
     size_t table_distance(const table_order *order, table_spot first, table_spot last) noexcept
     size_t table_position(const table_order *order, table_spot spot) noexcept
     table_entry *table_next(const table_order *order, table_spot *spot) noexcept
+    void table_prefetch_ahead(
+        const table_order *order, table_spot spot, const table_entry *similar
+    ) noexcept
+    int table_compare(const uint8_t *key, size_t size, const table_entry *entry) noexcept
     table_entry *table_previous(const table_order *order, table_spot *spot) noexcept
     int table_begin(key_table *impl, const uint64_t *secret) noexcept
     void table_end(key_table *impl) noexcept

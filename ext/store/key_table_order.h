@@ -101,6 +101,15 @@ static inline table_entry *table_next(const table_order *order, table_spot *spot
     return spot->leaf < order->count ? order->leaves[spot->leaf]->entries[spot->at++] : NULL;
 }
 
+/* Begin to fetch an entry that a scan will reach soon, assuming that it has the size of `similar`. */
+static inline void
+table_prefetch_ahead(const table_order *order, table_spot spot, const table_entry *similar) {
+    size_t at = spot.at + 8, size = table_bytes(similar->key_size, similar->record_size);
+    if (spot.leaf >= order->count || at >= order->used[spot.leaf]) return;
+    for (size_t offset = 0; offset < size && offset < 512; offset += 64)
+        __builtin_prefetch((const char *)order->leaves[spot.leaf]->entries[at] + offset);
+}
+
 /* Move back and return the entry there; NULL at the beginning. */
 static inline table_entry *table_previous(const table_order *order, table_spot *spot) {
     if (!spot->at) {

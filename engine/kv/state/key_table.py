@@ -21,6 +21,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Sequence
 
+import msgpack  # type: ignore[import-untyped]
+
 from engine.kernels.key_table import OrderedHashTable
 from engine.kv.containers import ID_BYTES, KIND_SHIFT, PACKED, STRING, VERSION_MASK
 from engine.record import Record
@@ -206,45 +208,24 @@ class SnapshotIterator:
         if key not in self._preserved:
             self._preserved[key] = b"" if old is None else old + b"\0"
 
-    def read_chunk(self, bytes_max: int) -> tuple[list[bytes], list[bytes]] | None:
-        """Return the next keys and their records, limited in bytes and in number. The lists may be
-        empty; None means that the iteration is complete."""
-        if self.cursor >= self._end:
+    def read_packed(self, head: bytes, bytes_max: int) -> tuple[bytes, int] | None:
+        """Return `head` followed by the msgpack of the next keys and their records, limited in
+        bytes and in number, and that number. It may be 0; None means that the iteration is
+        complete."""
+        records, step = self._key_table.records, None
+        if self.cursor < self._end:
+            step = records.pack_step(head, self.cursor, STEP_KEYS, bytes_max, self._preserved)
+        if step is None:
             self.end()
             return None
-        keys, records, more = self._key_table.records.scan(self.cursor, STEP_KEYS, bytes_max)
-        if not self._preserved:
-            if not keys:
-                self.end()
-                return None
-            self.cursor = keys[-1] + b"\0"
-            return keys, records
-        current: dict[bytes, bytes | None] = dict(zip(keys, records, strict=True))
-        merged = self._merge_preserved(current, keys[-1] if more else None, bytes_max)
-        self.cursor = merged[-1][0] + b"\0"
-        existing = [(key, record) for key, record in merged if record is not None]
-        return [key for key, _ in existing], [record for _, record in existing]
+        packed, count, last = step
+        self.cursor = last + b"\0"
+        return packed, count
 
-    def _merge_preserved(
-        self, found: dict[bytes, bytes | None], upto: bytes | None, bytes_max: int
-    ) -> list[tuple[bytes, bytes | None]]:
-        """Merge the current records, which were read up to a key, with the preserved ones, of which
-        there is at least one. Keys that were created after the start have None as their record."""
-        keys, records, more = self._preserved.scan(self.cursor, STEP_KEYS, bytes_max)
-        if more:
-            upto = keys[-1] if upto is None else min(upto, keys[-1])
-        found.update(zip(keys, [old[:-1] if old else None for old in records], strict=True))
-        preserved_keys, size = set(keys), 0
-        merged: list[tuple[bytes, bytes | None]] = []
-        for key in sorted(found):
-            if size >= bytes_max or (upto is not None and key > upto):
-                break
-            record = found[key]
-            merged.append((key, record))
-            size += 0 if record is None else len(key) + len(record)
-            if key in preserved_keys:
-                del self._preserved[key]
-        return merged
+    def read_chunk(self, bytes_max: int) -> tuple[list[bytes], list[bytes]] | None:
+        """Return the keys and records of `read_packed` as lists."""
+        step = self.read_packed(b"", bytes_max)
+        return None if step is None else tuple(msgpack.unpackb(step[0]))
 
     def end(self) -> None:
         """Stop preserving records for this iterator."""

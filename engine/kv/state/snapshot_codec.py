@@ -93,10 +93,11 @@ def encode_snapshot(
         for batch in _split(events, lambda event: len(event[2]) + len(event[3])):
             yield pack_chunk(HISTORY, batch)
         for kind, iterator in (KEYS, key_iterator), (ROWS, row_iterator):
-            while found := _next_keys(iterator):
-                counts[kind] += len(found[0])
+            while step := _next_keys(kind, iterator):
+                chunk, count = step
+                counts[kind] += count
                 # A step returns no keys if all that it examined were created after the start.
-                yield pack_chunk(kind, found) if found[0] else b""
+                yield chunk if count else b""
         yield pack_chunk(END, _end(len(leases), len(sessions), len(events), *counts.values()))
     finally:
         key_iterator.end()
@@ -107,10 +108,10 @@ def _end(*counts: int) -> tuple[int, ...]:
     return counts if counts[-1] else counts[:-1]
 
 
-def _next_keys(snapshot: SnapshotIterator) -> tuple[list[bytes], list[bytes]] | None:
+def _next_keys(kind: int, snapshot: SnapshotIterator) -> tuple[bytes, int] | None:
     if snapshot.ended:
         raise RuntimeError("the snapshot was cancelled when the next one started")
-    return snapshot.read_chunk(CHUNK_BYTES)
+    return snapshot.read_packed(bytes((kind,)), CHUNK_BYTES)
 
 
 def _split(items: list[Any], size_of: Callable[[Any], int]) -> Iterator[list[Any]]:
