@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 
 SNAPSHOT_BYTES = 64 << 20
+"""Default log size between snapshots, which grows with the state. Any other size is fixed."""
 SNAPSHOT_PAUSE = 3
 """Pause between the parts of a snapshot, relative to the time that a part takes."""
 CACHE_BYTES = 16 << 20
@@ -61,6 +63,8 @@ def serve(argv: list[str]) -> int:
     from engine.replica.config import ServerLimits
 
     limits = ServerLimits(0, flags.snapshot_bytes, snapshot_pause=SNAPSHOT_PAUSE)
+    if flags.snapshot_bytes == SNAPSHOT_BYTES:
+        limits = limits._replace(snapshot_bytes_max=sys.maxsize)
     config = replica_config(flags, limits, cache_bytes=CACHE_BYTES)
     if has_cluster_file(flags.dir):
         _serve_host(flags, argv, config)
@@ -125,7 +129,7 @@ def _options(
 
 
 def store_flags(parser: Parser) -> None:
-    help_text = "log size at which a snapshot is taken (default: 64 MiB); 0 for never"
+    help_text = "log size between snapshots (default: 64 MiB, or more for more data); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
     quota_flag(parser)
 

@@ -74,8 +74,9 @@ class Applier:
 
     def read_snapshot(self, work: ReadSnapshot) -> object:
         """Read a snapshot, on any thread. Raises DamagedData or OSError."""
-        chunks = snapshot_chunks(self.snapshots, work.last)
-        return self.state.read_snapshot(self._count_bytes(chunks))
+        snapshot = _require_snapshot(self.snapshots, work.last)
+        read, count = self.state.read_snapshot, self._count_bytes
+        return self.snapshots.load(snapshot, lambda chunks: read(count(chunks)))
 
     def _count_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         for chunk in chunks:
@@ -100,7 +101,11 @@ def find_snapshot(snapshots: SnapshotStore, last: int) -> Snapshot | None:
 
 def snapshot_chunks(snapshots: SnapshotStore, last: int) -> Iterator[bytes]:
     """Read the snapshot that ends with this entry in chunks. Raises DamagedData or OSError."""
+    return snapshots.read_chunks(_require_snapshot(snapshots, last), check_digest=False)
+
+
+def _require_snapshot(snapshots: SnapshotStore, last: int) -> Snapshot:
     snapshot = find_snapshot(snapshots, last)
     if snapshot is None:
         raise DamagedData(f"snapshot {last}", 0, "the file is missing")
-    return snapshots.read_chunks(snapshot)
+    return snapshot

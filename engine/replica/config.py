@@ -30,6 +30,8 @@ class ServerLimits(Record):
     """Log space in bytes that is reserved for terms and votes when the disk is full."""
     apply_bytes: int = 1 << 20
     """Size of the entries that are applied in one iteration of the event loop."""
+    snapshot_bytes_max: int = 0
+    """Limit up to which `snapshot_bytes` grows with the size of the last snapshot."""
 
 
 class ReplicaConfig(Record):

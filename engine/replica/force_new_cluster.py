@@ -110,7 +110,7 @@ class SurvivorLog(Closeable):
             raise
 
     def _recover(self, path: str) -> None:
-        recovered, retained = recover(GROUP, self._log, self._snapshots)
+        recovered, retained, _ = recover(GROUP, self._log, self._snapshots)
         if recovered.missing_until is not None:
             raise RefusedError(
                 f"The log in {path} is damaged and lacks entries up to "

@@ -17,7 +17,6 @@ from engine.errors import EngineError
 from engine.raft.config import FIXED_TIMEOUTS, LAN_TIMEOUTS, MILLISECOND, RaftConfig
 from engine.raft.validation import ValidatingRaft
 from engine.replica.address_handler import AddressHandler
-from engine.replica.apply_loop import snapshot_chunks
 from engine.replica.bootstrap import check_members, open_log
 from engine.replica.command_log import CommandLogHandler
 from engine.replica.config import GROUP, ReplicaConfig
@@ -77,7 +76,9 @@ def serve(
         reports = reporters.enter_context(reporting(config, "loading"))
         log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
-        recovered, retained = recover(GROUP, log, snapshots)
+        request_handler = request_handler or CommandLogHandler()
+        # A large snapshot takes seconds, so it is read before peers can connect.
+        recovered, retained, state = recover(GROUP, log, snapshots, request_handler.read_snapshot)
         check_members(member_dir, recovered)
         member, incarnation = member_dir.member, new_incarnation()
         settings = RaftConfig(member, GROUP, config.timeouts, replication_delay=REPLICATION_DELAY)
@@ -87,11 +88,6 @@ def serve(
         )
         rng = random.Random(incarnation ^ member)
         raft = _node_class(config)(settings, recovered, retained, rng)
-        request_handler = request_handler or CommandLogHandler()
-        # Read a large snapshot, which takes seconds, before peers can connect.
-        state = None
-        if retained:
-            state = request_handler.read_snapshot(snapshot_chunks(snapshots, retained[0].last))
         addresses = {"health": reports.probe_address} if reports.probe_address else {}
         for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
             endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kinds)

@@ -7,7 +7,7 @@ thread: never on the event loop, and never on the thread that syncs the log.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from engine.errors import DamagedData
 from engine.kernels.wal_records import record_size
@@ -28,6 +28,7 @@ from engine.replica.apply_loop import Applier, ReadSnapshot, find_snapshot
 from engine.replica.config import ServerLimits
 from engine.replica.disk_space import WRITES_PER_MAINTENANCE, Maintain, SpaceKeeper
 from engine.replica.snapshots import (
+    CheckSnapshot,
     CloseSnapshot,
     Release,
     SnapshotDownload,
@@ -54,7 +55,7 @@ from engine.storage.log_format import STATE_BYTES, record_bytes
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WriteAheadLog
 
-Work = Maintain | ReadSnapshot | Release | WriteChunk | CloseSnapshot
+Work = Maintain | ReadSnapshot | Release | WriteChunk | CloseSnapshot | CheckSnapshot
 """Jobs that the server starts itself; their numbers are negative, unlike those of the node."""
 
 
@@ -67,24 +68,34 @@ def _entry_bytes(entries: tuple[Entry, ...]) -> int:
 
 
 def recover(
-    group: int, log: WriteAheadLog, snapshots: SnapshotStore
-) -> tuple[RecoveredLog, list[SnapshotMetadata]]:
-    """Return the recovered log and the verified snapshots, newest first.
+    group: int,
+    log: WriteAheadLog,
+    snapshots: SnapshotStore,
+    decode: Callable[[Iterator[bytes]], object] = lambda chunks: None,
+) -> tuple[RecoveredLog, list[SnapshotMetadata], object]:
+    """Return the recovered log, the newest intact snapshot if there is one, and the state that
+    `decode` has made of its chunks. Older snapshots are not read.
 
     If the snapshot before the log's first entry is missing, the log is unusable. It is discarded,
     but its end is remembered: the member must receive all entries up to there before it votes.
     """
     empty = SnapshotMarker(group, 0, 0, b"")
     recovered = log.recovered.get(group) or RecoveredLog(0, 0, empty, [], [], [], None)
-    verified = [metadata_of(found) for found in snapshots.find() if snapshots.verify(found)]
     base = recovered.base.last
-    if base <= (verified[0].last if verified else 0):
-        return recovered, [snapshot for snapshot in verified if snapshot.last >= base]
+    for found in snapshots.find():
+        if found.last >= base:
+            try:
+                return recovered, [metadata_of(found)], snapshots.load(found, decode)
+            except DamagedData:
+                if snapshots.verify(found):  # the file is intact, and `decode` has refused it
+                    raise
+    if not base:
+        return recovered, [], None
     last_term = recovered.terms[-1] if recovered.terms else recovered.base.term
     end = LogEnd(last_term, base + len(recovered.terms))
     missing_until = max(end, recovered.missing_until or end)
     log.reset_group(group, missing_until)
-    return RecoveredLog(recovered.term, recovered.vote, empty, [], [], [], missing_until), []
+    return RecoveredLog(recovered.term, recovered.vote, empty, [], [], [], missing_until), [], None
 
 
 class RaftServer(Server):
@@ -167,6 +178,8 @@ class RaftServer(Server):
             if event.error:
                 raise DamagedData(f"snapshot {work.last}", 0, event.error)
             self._restore(work, event.result)
+        elif type(work) is CheckSnapshot:
+            self.taker.on_checked(work, is_intact=bool(event.result))
         elif (saved := self.taker.on_job_finished(work, event)) is not None:
             self.space.on_snapshot_saved()
             return [saved]
@@ -206,7 +219,10 @@ class RaftServer(Server):
         """Return bytes of a snapshot; empty if it is missing or damaged, and then its receiver
         tries again."""
         snapshot = find_snapshot(self.snapshots, last)
-        return self.snapshots.read(snapshot, offset, size) if snapshot else b""
+        data = self.snapshots.read(snapshot, offset, size) if snapshot else b""
+        if snapshot is None or offset + size >= snapshot.size or not data:
+            self.taker.check_sent(last)
+        return data
 
     # --- committed entries -----------------------------------------------------------------------
 
@@ -287,4 +303,7 @@ class RaftServer(Server):
                 return None
             case ReadSnapshot():
                 return self.applier.read_snapshot(work)
+            case CheckSnapshot():
+                snapshot = find_snapshot(self.snapshots, work.last)
+                return snapshot is not None and self.snapshots.verify(snapshot)
         return self.taker.work(work)

@@ -23,6 +23,10 @@ POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
 """Interval at which a state that cannot be saved is tried again."""
 SMALL_SNAPSHOT_BYTES = 1 << 20
 """Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
+LOG_PER_SNAPSHOT = 1
+"""Size of the entries between two large snapshots, relative to the first of them. A snapshot then
+adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
+but the log takes more disk, and a start more time."""
 
 
 class WriteChunk(Record):
@@ -33,6 +37,12 @@ class WriteChunk(Record):
 
 class CloseSnapshot(Record):
     """Job: verify and sync the complete snapshot, and delete old ones."""
+
+
+class CheckSnapshot(Record):
+    """Job: return whether the snapshot that ends with entry `last` is still intact."""
+
+    last: int
 
 
 class Release(Record):
@@ -53,7 +63,7 @@ class SnapshotTaker:
         environment: Environment,
         applier: Applier,
         limits: ServerLimits,
-        start_job: Callable[[WriteChunk | CloseSnapshot | Release], None],
+        start_job: Callable[[WriteChunk | CloseSnapshot | CheckSnapshot | Release], None],
     ) -> None:
         self._raft, self._environment, self._applier = raft, environment, applier
         self._limits, self._start_job = limits, start_job
@@ -77,6 +87,9 @@ class SnapshotTaker:
         """True if the state was replaced since the current snapshot was started."""
         self._chunk_started_at: Nanos = 0
         self._retry_at: Nanos = 0
+        self._is_checking = False
+        self._damaged_index = 0
+        """Last entry of a snapshot that was found damaged."""
 
     def take_if_due(self, now: Nanos) -> None:
         """Continue the current snapshot, or start one if a limit is reached."""
@@ -84,7 +97,7 @@ class SnapshotTaker:
         if self.chunks is not None:
             self._write_chunk_if_due()
         elif not self._applier.awaits_snapshot and (
-            self.has_applied_enough() or self._is_idle(now)
+            self.has_applied_enough() or self._is_idle(now) or self._is_newest_damaged()
         ):
             self._begin(self._limits.snapshot_pause)
 
@@ -98,11 +111,31 @@ class SnapshotTaker:
 
     def has_applied_enough(self) -> bool:
         """Return whether the entries since the last snapshot have reached a limit."""
-        if every := self._limits.snapshot_every:
-            snapshots = self._raft.snapshots.retained
-            if self._applier.applied_index - (snapshots[0].last if snapshots else 0) >= every:
-                return True
-        return 0 < self._limits.snapshot_bytes <= self._applier.applied_bytes
+        limits, applier, snapshots = self._limits, self._applier, self._raft.snapshots.retained
+        last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
+        if 0 < limits.snapshot_every <= applier.applied_index - last:
+            return True
+        if not 0 < limits.snapshot_bytes <= applier.applied_bytes:
+            return False
+        return applier.applied_bytes >= min(LOG_PER_SNAPSHOT * size, limits.snapshot_bytes_max)
+
+    def check_sent(self, last: int) -> None:
+        """Verify a snapshot whose end was sent. Its receiver refuses a damaged one and requests it
+        again, for ever unless another one replaces it."""
+        if not self._is_checking and last != self._damaged_index:
+            self._is_checking = True
+            self._start_job(CheckSnapshot(last))
+
+    def on_checked(self, work: CheckSnapshot, *, is_intact: bool) -> None:
+        """Handle the end of a `CheckSnapshot` job."""
+        self._is_checking = False
+        if not is_intact:
+            self._damaged_index = max(self._damaged_index, work.last)
+
+    def _is_newest_damaged(self) -> bool:
+        """Return whether the newest snapshot is damaged, and a later one can be taken."""
+        snapshots, damaged = self._raft.snapshots.retained, self._damaged_index
+        return bool(snapshots) and snapshots[0].last == damaged < self._applier.applied_index
 
     def _is_idle(self, now: Nanos) -> bool:
         """Return whether no entry has come for a while, and a small snapshot would cover more

@@ -20,14 +20,17 @@ Worked example: the header of group 1 up to entry 5 of term 3, with an empty con
 
 A snapshot is written, or received, under a temporary name (`.taking`, `.receiving` after its own),
 verified, synced, and only then renamed: the one before stays until that has happened.
+
+The CRCs and the length cover every byte but the digest, which takes twenty times as long to check.
+So a member checks it only for a file that it receives or sends, and not when it loads its own.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from engine.errors import DamagedData, RefusedError
 from engine.kernels.checksum import crc32c
@@ -48,6 +51,8 @@ CHUNK_BYTES_MAX = 1 << 30
 SYNC_BYTES = 1 << 20
 """Bytes written between syncs: a burst would delay the syncs of the log."""
 TAKING, RECEIVING = ".taking", ".receiving"
+
+T = TypeVar("T")
 
 
 class Snapshot(Record):
@@ -100,17 +105,28 @@ class SnapshotStore:
             for _ in self.read_chunks(snapshot):
                 pass
         except (DamagedData, FileNotFoundError):
+            self._verified.discard(snapshot.name)
             return False
         self._verified.add(snapshot.name)
         return True
 
-    def read_chunks(self, snapshot: Snapshot) -> Iterator[bytes]:
+    def read_chunks(self, snapshot: Snapshot, *, check_digest: bool = True) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, each verified; at the end the whole file is verified.
 
         Raises DamagedData, OSError.
         """
         with closing(self.directory.open(snapshot.name)) as file:
-            yield from read_file_chunks(file, snapshot)
+            yield from read_file_chunks(file, snapshot, check_digest=check_digest)
+
+    def load(self, snapshot: Snapshot, decode: Callable[[Iterator[bytes]], T]) -> T:
+        """Return what `decode` makes of the chunks of a snapshot, which is read once. Raises
+        DamagedData, also for damage behind the last chunk that `decode` has read; OSError."""
+        chunks = self.read_chunks(snapshot, check_digest=False)
+        state = decode(chunk for chunk in chunks)  # `decode` cannot close `chunks`
+        for _ in chunks:
+            pass
+        self._verified.add(snapshot.name)
+        return state
 
     def read(self, snapshot: Snapshot, offset: int, size: int) -> bytes:
         """Read bytes of the file, to be sent; fewer only at its end, none if it was removed. Raises
@@ -148,18 +164,18 @@ class SnapshotStore:
             self._verified.discard(name)
             self.directory.remove(name)
 
-    def commit(self, file: File, expected: Snapshot) -> Snapshot:
+    def commit(self, file: File, expected: Snapshot, *, check_digest: bool) -> Snapshot:
         """Verify the temporary file of a snapshot, make it durable, rename it and close it. Raises
         DamagedData (it is removed then), OSError."""
         try:
-            return self._publish(file, expected)
+            return self._publish(file, expected, check_digest)
         except DamagedData:
             self.directory.remove(expected.name)
             raise
         finally:
             file.close()
 
-    def _publish(self, file: File, expected: Snapshot) -> Snapshot:
+    def _publish(self, file: File, expected: Snapshot, check_digest: bool) -> Snapshot:
         last, term, _, announced, temporary = expected
         size = file.size()
         if size != announced:
@@ -168,7 +184,7 @@ class SnapshotStore:
         header = read_header(file, temporary, self.group)
         if header is None or (header.last, header.term) != (last, term):
             raise DamagedData(temporary, 0, f"it is not the snapshot up to {last} of term {term}")
-        for _ in read_file_chunks(file, header):
+        for _ in read_file_chunks(file, header, check_digest=check_digest):
             pass
         file.sync()
         name = self.file_name(last, term)
@@ -213,7 +229,7 @@ class SnapshotWriter:
         self._append(TRAILER.pack(0, 0, self._offset + TRAILER.size, b"")[:-DIGEST_BYTES])
         self._append(self._digest.digest())
         written = Snapshot(self._last, self._term, b"", self._offset, self._name)
-        return self._store.commit(self._file, written)
+        return self._store.commit(self._file, written, check_digest=False)
 
     def abandon(self) -> None:
         """Remove the unfinished snapshot. Raises OSError."""
@@ -262,7 +278,7 @@ class SnapshotReceiver:
     def finish(self) -> Snapshot:
         """Verify the file, make it durable and rename it. Raises DamagedData (it is removed then),
         OSError."""
-        return self._store.commit(self._file, self._expected)
+        return self._store.commit(self._file, self._expected, check_digest=True)
 
 
 # --- the format ----------------------------------------------------------------------------------
@@ -299,7 +315,9 @@ def read_header(file: File, name: str, group: int) -> Snapshot | None:
     return Snapshot(last, term, config, size, name)
 
 
-def read_file_chunks(file: File, snapshot: Snapshot) -> Iterator[bytes]:
+def read_file_chunks(
+    file: File, snapshot: Snapshot, *, check_digest: bool = True
+) -> Iterator[bytes]:
     """Yield the chunks of a file with this snapshot's header. Raises DamagedData, OSError."""
     name, size = snapshot.name, file.size()
     digest = new_digest()
@@ -324,12 +342,13 @@ def read_file_chunks(file: File, snapshot: Snapshot) -> Iterator[bytes]:
         crc = crc32c(body, crc)
         if not body or crc != expected:
             raise DamagedData(name, offset, "a chunk does not verify")
-        digest.update(body)
+        if check_digest:
+            digest.update(body)
         offset += length
         yield body
     rest = file.read(offset, TRAILER.size - CHUNK.size + 1)
     digest.update(rest[: TRAILER.size - CHUNK.size - DIGEST_BYTES])
     length = int.from_bytes(rest[:8], "little")
-    is_valid = rest[8:] == digest.digest() and length == size == offset + len(rest)
-    if expected or not is_valid:
+    is_complete = length == size == offset + len(rest) == offset + TRAILER.size - CHUNK.size
+    if expected or not is_complete or (check_digest and rest[8:] != digest.digest()):
         raise DamagedData(name, offset, "its end does not verify")

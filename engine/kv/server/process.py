@@ -71,7 +71,10 @@ def _fit_into_memory(config: ReplicaConfig, memory: int) -> ReplicaConfig:
         cache_bytes=min(config.log.cache_bytes, memory // 32),
         segment_bytes=min(config.log.segment_bytes, memory >> 22 << 20),
     )
-    limits = config.limits._replace(snapshot_bytes=min(config.limits.snapshot_bytes, memory // 4))
+    limits = config.limits._replace(
+        snapshot_bytes=min(config.limits.snapshot_bytes, memory // 4),
+        snapshot_bytes_max=min(config.limits.snapshot_bytes_max, memory // 4),
+    )
     return config._replace(log=log, limits=limits)
 
 

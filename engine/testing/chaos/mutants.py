@@ -178,7 +178,7 @@ def decode_unchecked(data: bytes, position: int, *arguments: Any) -> list[Any]:
     return entries
 
 
-def _read_chunks_unchecked(file: Any, snapshot: Any) -> Any:
+def _read_chunks_unchecked(file: Any, snapshot: Any, **_: bool) -> Any:
     from engine.storage.snapshots import CHUNK, HEADER
 
     at = HEADER.size + len(snapshot.config)

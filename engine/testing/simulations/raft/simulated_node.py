@@ -141,7 +141,7 @@ class SimulatedNode(Process):
         disk.synchronous = True
         self.log = WriteAheadLog.open(disk, log_config, lambda: rng.getrandbits(64))
         store = SnapshotStore(disk, GROUP)
-        recovered, snapshots = recover(GROUP, self.log, store)
+        recovered, snapshots, _ = recover(GROUP, self.log, store)
         disk.synchronous = False
         cluster.checker.on_recovered(self, recovered)
         config = RaftConfig(
