@@ -99,8 +99,7 @@ class StoreTarget(Target):
         except OSError:
             is_well = False
         self._answers.clear()
-        oldest = next(iter(self._frames.in_flight.values()), (now,))[0]
-        if not is_well or now - oldest > ANSWER_TIMEOUT:
+        if not is_well or self._frames.is_overdue(now, ANSWER_TIMEOUT):
             self._fall_back(clients, now)
         if self._step_at is not None:
             self._step_library(clients, done, now)
@@ -151,13 +150,11 @@ class StoreTarget(Target):
         its session, so it is carried out once."""
         self._disconnect()
         self._leaders.clear()
-        for _, route, batch, sessions in self._frames.in_flight.values():
-            for position, client in enumerate(batch):
-                request = self._submit(clients, client, route >> 1, now)
-                if sessions:
-                    request.session_key, request.send_count = sessions[position], 1
-            self.retried += len(batch)
-        self._frames.in_flight.clear()
+        for client, route, session in self._frames.take_unanswered():
+            request = self._submit(clients, client, route >> 1, now)
+            if session is not None:
+                request.session_key, request.send_count = session, 1
+            self.retried += 1
 
     # --- the library ------------------------------------------------------------------------------
 

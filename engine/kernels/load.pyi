@@ -68,8 +68,6 @@ class StoreFrames:
 
     routes: list[Sequence[Any] | None]
     """Connections to the leader for each route, which is 2 * shard + mode; None if unknown."""
-    in_flight: dict[int, tuple[int, int, list[int], list[list[Any]]]]
-    """Time, route, clients and each write's [session, sequence] by frame number, oldest first."""
 
     def __init__(
         self,
@@ -88,6 +86,13 @@ class StoreFrames:
     def accept(self, frames: list[bytes], done: list[int]) -> bool:
         """Append the clients of answer frames to `done`. Returns False if a frame is malformed,
         unknown or has an answer other than OK; its requests stay in flight."""
+
+    def is_overdue(self, now: int, timeout: int) -> bool:
+        """Return whether a frame has been in flight for longer than `timeout`."""
+
+    def take_unanswered(self) -> list[tuple[int, int, list[Any] | None]]:
+        """Forget the requests in flight, and return client, route and, for a write, [session,
+        sequence] of each."""
 
 def split_messages(
     frames: list[bytes], on_other: Callable[[bool, bytes], None], data: bytes | bytearray

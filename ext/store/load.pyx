@@ -5,10 +5,10 @@
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
-from cpython.mem cimport PyMem_Calloc, PyMem_Free
+from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Realloc
 from libc.math cimport ceil
 from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memchr, memcpy
+from libc.string cimport memchr, memcpy, memset
 from msgpack_buffer cimport (
     Buffer, array, big, binary, natural, put, put_array, put_big, put_bytes, put_integer,
     put_little, skip, space, take,
@@ -29,8 +29,10 @@ cdef enum:
     PUT = 2
     GET = 32
     SHARD_BITS = 14
+    COUNTER_BITS = 48
     FRAME_BYTES = 1 << 19
     FRAME_REQUESTS = 256
+    CLIENT_BITS = 24    # of the counter in a frame's number: its first client
     ENVELOPE = 28
     CLIENT_RESPONSE = 161
     CLIENT_REQUESTS = 179
@@ -235,16 +237,57 @@ cdef class Clients:
 # --- the store's protocol ------------------------------------------------------------------------
 
 
+cdef struct Request:
+    int route
+    int next          # client in the same queue or frame
+    int length        # of the frame in flight that begins with this request; 0 if there is none
+    uint64_t number   # of that frame
+    int64_t sent_at
+
+
+cdef struct Queues:
+    Queue *by_name
+    int *used         # names of the queues that are not empty
+    int used_count
+
+
+cdef int _create_queues(Queues *queues, Py_ssize_t count) except -1:
+    queues.by_name = <Queue *> PyMem_Calloc(count, sizeof(Queue))
+    queues.used = <int *> PyMem_Calloc(count, sizeof(int))
+    if not queues.by_name or not queues.used:
+        raise MemoryError
+    return 0
+
+
+cdef inline void _enqueue(Queues *queues, int name, Request *requests, int client) noexcept:
+    cdef Queue *queue = &queues.by_name[name]
+    if queue.length:
+        requests[queue.last].next = client
+    else:
+        queue.first, queues.used[queues.used_count] = client, name
+        queues.used_count += 1
+    queue.last, queue.length = client, queue.length + 1
+
+
+cdef inline void _clear(Queues *queues) noexcept:
+    while queues.used_count:
+        queues.used_count -= 1
+        queues.by_name[queues.used[queues.used_count]].length = 0
+
+
 @cython.final
 cdef class StoreFrames:
     cdef bytes value
     cdef Py_ssize_t connections, shards
-    cdef uint64_t counter
+    cdef uint64_t packs
     cdef object new_session
     cdef list idle_sessions
+    cdef Request *requests  # by client
+    cdef list sessions      # by client: that of its last write
+    cdef Queues by_connection, by_route
+    cdef int64_t sent_since  # no frame in flight is older
     cdef Buffer buffer
     cdef readonly list routes
-    cdef readonly dict in_flight
 
     def __cinit__(
         self, bytes value not None, Py_ssize_t connections, Py_ssize_t shards,
@@ -253,19 +296,43 @@ cdef class StoreFrames:
         if connections < 1 or not 0 <= shards <= 1 << SHARD_BITS:
             raise ValueError("invalid number of connections or shards")
         self.value, self.connections, self.shards = value, connections, shards
-        self.new_session, self.in_flight = new_session, {}
+        self.new_session, self.sessions = new_session, []
         self.routes = [None] * (2 * max(shards, 1))
         self.idle_sessions = idle_sessions
+        _create_queues(&self.by_connection, connections)
+        _create_queues(&self.by_route, len(self.routes))
 
     def __dealloc__(self):
         PyMem_Free(self.buffer.at)
+        PyMem_Free(self.requests)
+        PyMem_Free(self.by_connection.by_name)
+        PyMem_Free(self.by_connection.used)
+        PyMem_Free(self.by_route.by_name)
+        PyMem_Free(self.by_route.used)
 
-    def pack(self, Clients clients not None, list due not None, now):
-        cdef Py_ssize_t size = len(clients.name), route, place, number
-        cdef Py_ssize_t limit = min(FRAME_BYTES // (size + len(self.value) + 64), FRAME_REQUESTS)
-        cdef list batches = [], messages = [], unrouted = [], batch
-        cdef dict open_batches = {}, open_messages = {}
+    cdef int _reserve(self, Py_ssize_t count) except -1:
+        """Make room for the requests of this number of clients."""
+        cdef Py_ssize_t known = len(self.sessions)
+        cdef Request *requests
+        if count >= 1 << CLIENT_BITS:
+            raise ValueError("too many clients")
+        if count > known:
+            requests = <Request *> PyMem_Realloc(self.requests, count * sizeof(Request))
+            if not requests:
+                raise MemoryError
+            memset(requests + known, 0, (count - known) * sizeof(Request))
+            self.requests = requests
+            self.sessions += [None] * (count - known)
+        return 0
+
+    def pack(self, Clients clients not None, list due not None, int64_t now):
+        cdef Py_ssize_t size = len(clients.name)
+        cdef list messages = [], unrouted = []
         cdef Client *client
+        cdef int number, route, n
+        self._reserve(clients.count)
+        self.packs = (self.packs + 1) % (1 << COUNTER_BITS - CLIENT_BITS)
+        _clear(&self.by_connection)
         for number in due:
             client = clients._client(number)
             route = client.mode
@@ -273,85 +340,130 @@ cdef class StoreFrames:
                 route += 2 * (key_slot(clients._key(client), size) * self.shards >> SHARD_BITS)
             if self.routes[route] is None:
                 unrouted.append((number, route))
-                continue
-            place = route * self.connections + number % self.connections
-            batch = open_batches.get(place)
-            if batch is None or len(batch) >= limit:
-                open_batches[place] = batch = []
-                batches.append((place, batch))
-            batch.append(number)
-        for place, batch in batches:
-            route = place // self.connections
-            connection = self.routes[route][place % self.connections]
-            frames = [self._frame(clients, batch, route, now)]
-            if self.shards:
-                count, earlier = open_messages.get((connection, route & 1), (limit, None))
-                if count + len(batch) <= limit:
-                    open_messages[connection, route & 1] = count + len(batch), earlier
-                    earlier += frames
-                    continue
-                open_messages[connection, route & 1] = len(batch), frames
-            messages.append((connection, route & 1, frames))
+            else:
+                self.requests[number].route = route
+                _enqueue(&self.by_connection, number % self.connections, self.requests, number)
+        for n in range(self.by_connection.used_count):
+            self._pack_connection(clients, self.by_connection.used[n], now, messages)
         return messages, unrouted
 
-    cdef bytes _frame(self, Clients clients, list batch, Py_ssize_t route, now):
-        cdef Py_ssize_t size = len(clients.name), shard = route >> 1
-        cdef size_t value_size = 0 if route & 1 else len(self.value)
-        cdef list sessions = [], idle = self.idle_sessions[shard], session
-        cdef uint8_t *start = space(&self.buffer, 16 + len(batch) * (size + value_size + 64))
+    cdef int _pack_connection(
+        self, Clients clients, int index, int64_t now, list messages
+    ) except -1:
+        """Append the messages for the connections with this index, one to each leader."""
+        cdef int limit = FRAME_BYTES // (len(clients.name) + len(self.value) + 64)
+        cdef Queue queue = self.by_connection.by_name[index]
+        cdef tuple open_messages = ({}, {})  # by mode and connection: [requests, frames]
+        cdef list message
+        cdef int client, route, count, n
+        limit = min(max(limit, 1), FRAME_REQUESTS)
+        _clear(&self.by_route)
+        for n in range(queue.length):
+            client, queue.first = queue.first, self.requests[queue.first].next
+            _enqueue(&self.by_route, self.requests[client].route, self.requests, client)
+        for n in range(self.by_route.used_count):
+            route = self.by_route.used[n]
+            queue, connection = self.by_route.by_name[route], self.routes[route][index]
+            while queue.length:
+                count = min(queue.length, limit)
+                message = (<dict> open_messages[route & 1]).get(connection)
+                if message is None or <int> message[0] + count > limit:
+                    message = (<dict> open_messages[route & 1])[connection] = [0, []]
+                    messages.append((connection, route & 1, message[1]))
+                message[0] = <int> message[0] + count
+                (<list> message[1]).append(self._frame(clients, &queue, count, now))
+        return 0
+
+    cdef bytes _frame(self, Clients clients, Queue *queue, int count, int64_t now):
+        """Take requests from a queue, and return their frame."""
+        cdef Request *first = &self.requests[queue.first]
+        cdef Py_ssize_t size = len(clients.name), shard = first.route >> 1
+        cdef size_t value_size = 0 if first.route & 1 else len(self.value)
+        cdef list idle = self.idle_sessions[shard], session
+        cdef uint8_t *start = space(&self.buffer, 16 + count * (size + value_size + 64))
         cdef uint8_t *at
-        cdef uint64_t number
-        self.counter += 1
-        number = SHARDED | self.counter << SHARD_BITS | shard if self.shards else self.counter
-        at = put_integer(put_array(start, len(batch) + 1), number)
-        for client in batch:
-            if route & 1:
+        cdef uint64_t number = self.packs << CLIENT_BITS | queue.first
+        cdef int client, _
+        if self.shards:
+            number = SHARDED | number << SHARD_BITS | shard
+        at = put_integer(put_array(start, count + 1), number)
+        for _ in range(count):
+            client, queue.first = queue.first, self.requests[queue.first].next
+            if first.route & 1:
                 at = put_integer(put_array(at, 2), GET)
                 at = put_bytes(at, clients._key(clients._client(client)), size)
                 continue
             session = idle.pop() if idle else [self.new_session(shard), 0]
             session[1] += 1
-            sessions.append(session)
+            self.sessions[client] = session
             if len(<bytes?> session[0]) != 16:
                 raise ValueError("a session has 16 bytes")
             at = put_bytes(put_array(at, 6), _bytes(session[0]), 16)
             at = put_integer(put_integer(at, session[1]), PUT)
             at = put_bytes(at, clients._key(clients._client(client)), size)
             at = put_integer(put_bytes(at, _bytes(self.value), value_size), 0)
-        self.in_flight[number] = now, route, batch, sessions
+        queue.length -= count
+        first.length, first.number, first.sent_at = count, number, now
         return start[: at - start]
 
     def accept(self, list frames not None, list done not None):
-        cdef const uint8_t *at
-        cdef const uint8_t *end
-        cdef const uint8_t *code
-        cdef uint64_t count = 0, number = 0, fields = 0
         cdef bint all_succeeded = True
-        cdef Py_ssize_t route
-        cdef list batch, sessions
-        cdef bytes frame
+        cdef Request *first
+        cdef int client, _
+        cdef list idle
         for frame in frames:
-            end = _bytes(frame) + len(frame)
-            at = natural(array(_bytes(frame), end, &count), end, &number)
-            if at == NULL or number not in self.in_flight:
+            client = self._answered_client(frame)
+            if client < 0:
                 all_succeeded = False
                 continue
-            _, route, batch, sessions = self.in_flight[number]
-            if count != <uint64_t> len(batch) + 1:
-                at = NULL
-            while at != NULL and count > 1:
-                code = array(at, end, &fields)
-                at = skip(at, end, 0)
-                if at != NULL and (code == NULL or not fields or code[0]):
-                    at = NULL
-                count -= 1
-            if at == NULL:
-                all_succeeded = False
-                continue
-            del self.in_flight[number]
-            done.extend(batch)
-            self.idle_sessions[route >> 1].extend(sessions)
+            first = &self.requests[client]
+            idle = self.idle_sessions[first.route >> 1]
+            for _ in range(first.length):
+                done.append(client)
+                if not first.route & 1:
+                    idle.append(self.sessions[client])
+                client = self.requests[client].next
+            first.length = 0
         return all_succeeded
+
+    cdef int _answered_client(self, bytes frame) except -2:
+        """Return the first client of the frame in flight that has these answers, or -1 unless all
+        of them are OK."""
+        cdef const uint8_t *end = _bytes(frame) + len(frame)
+        cdef const uint8_t *code
+        cdef uint64_t count = 0, number = 0, fields = 0, _
+        cdef const uint8_t *at = natural(array(_bytes(frame), end, &count), end, &number)
+        cdef int client = (number >> SHARD_BITS if self.shards else number) % (1 << CLIENT_BITS)
+        if at == NULL or client >= len(self.sessions) or self.requests[client].number != number:
+            return -1
+        if count < 2 or count - 1 != <uint64_t> self.requests[client].length:
+            return -1
+        for _ in range(count - 1):
+            code = array(at, end, &fields)
+            at = skip(at, end, 0)
+            if at == NULL or code == NULL or not fields or code[0]:
+                return -1
+        return client
+
+    def is_overdue(self, int64_t now, int64_t timeout):
+        cdef Py_ssize_t client
+        if now - self.sent_since > timeout:
+            self.sent_since = now
+            for client in range(len(self.sessions)):
+                if self.requests[client].length:
+                    self.sent_since = min(self.sent_since, self.requests[client].sent_at)
+        return now - self.sent_since > timeout
+
+    def take_unanswered(self):
+        cdef list unanswered = []
+        cdef int first, client, route, _
+        for first in range(len(self.sessions)):
+            client, route = first, self.requests[first].route
+            for _ in range(self.requests[first].length):
+                unanswered.append((client, route, None if route & 1 else self.sessions[client]))
+                client = self.requests[client].next
+            self.requests[first].length = 0
+        return unanswered
 
 
 cdef bytes _wrap_request(Buffer *buffer, bytes header, uint8_t mode, list frames):

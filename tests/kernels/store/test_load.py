@@ -31,7 +31,7 @@ from engine.kv.messages import (
     ClientRequests,
     ClientResponse,
 )
-from engine.kv.sharding import shard_in, shard_of
+from engine.kv.sharding import UNSHARDED, shard_in, shard_of
 from engine.sansio import NEVER, SECOND
 from engine.wire import envelope
 from engine.wire.frames import encode_frame
@@ -150,33 +150,49 @@ def test_frames_carry_each_request_once_to_its_shard(shards, size):
     clients, value = closed_loop(700 if size < 1000 else 20, reads=0.5), bytes(size)
     (frames, idle), due = store_frames(value, 3, shards), clients.due(0)
     packed, unrouted = frames.pack(clients, due, 0)
-    answers, done = [], []
     assert all(sum(map(len, message)) <= 1 << 19 for _, _, message in packed)
     assert size > 1000 or len(packed) == 2 * 3
+    sessions, answered = set(), []
     for connection, mode, frame in [(*way, one) for *way, message in packed for one in message]:
         number, *requests = msgpack.unpackb(frame, use_list=False)
-        _, _, batch, sessions = frames.in_flight[number]
-        for at, (client, request) in enumerate(zip(batch, requests, strict=True)):
+        answer, done = msgpack.packb([number, *[[commands.OK, 1, b"v"]] * len(requests)]), []
+        assert frames.accept([answer], done)
+        assert not frames.accept([answer], done), "a frame is answered once"
+        for client, request in zip(done, requests, strict=True):
             wanted, key = clients.request(client)
             assert (wanted, client % 3) == (mode, connection)
-            put = sessions and (*sessions[at], *commands.put(key, value))
-            assert request == (put or commands.get(key))
-            assert shard_in(number) == shard_of(key, shards) if shards else number < 1 << 20
-        answers.append(msgpack.packb([number, *[[commands.OK, 1, b"v"]] * len(requests)]))
-    assert frames.accept(answers, done)
-    assert (sorted(done), unrouted, frames.in_flight) == (due, [], {})
-    sessions = {session for pool in idle for session, _ in pool}
+            if mode == WRITE:
+                sessions.add(request[0])
+            put = request[0], 1, *commands.put(key, value)
+            assert request == (put if mode == WRITE else commands.get(key))
+            assert shard_in(number) == (shard_of(key, shards) if shards else UNSHARDED)
+        answered += done
+    assert (sorted(answered), unrouted, frames.take_unanswered()) == (due, [], [])
+    assert {session for pool in idle for session, _ in pool} == sessions
     assert len(sessions) == sum(clients.request(client)[0] == WRITE for client in due)
 
 
 @pytest.mark.parametrize(
-    "answer", [[1, [0], [commands.NOT_FOUND, 7]], [1, [0]], [1, [0], []], [1, [0], 0], [9], "x"]
+    "answer",
+    [
+        lambda number: [number, [0], [commands.NOT_FOUND, 7]],
+        lambda number: [number, [0]],
+        lambda number: [number, [0], []],
+        lambda number: [number, [0], 0],
+        lambda number: [number + 1, [0], [0]],
+        lambda number: [number + 9, [0], [0]],
+        lambda number: [2 * number, [0], [0]],
+        lambda number: "x",
+    ],
 )
 def test_frame_without_success_stays_in_flight(answer):
     clients, (frames, _), done = closed_loop(2), store_frames(b"", 1, 0), []
-    frames.pack(clients, clients.due(0), 0)
-    assert not frames.accept([msgpack.packb(answer)], done)
-    assert (done, [*frames.in_flight]) == ([], [1])
+    ((_, _, (frame,)),), _ = frames.pack(clients, clients.due(0), 5)
+    number, *requests = msgpack.unpackb(frame)
+    assert not frames.accept([msgpack.packb(answer(number))], done)
+    assert (done, frames.is_overdue(15, 10), frames.is_overdue(16, 10)) == ([], False, True)
+    assert frames.take_unanswered() == [(n, WRITE, requests[n][:2]) for n in range(2)]
+    assert not frames.is_overdue(17, 10)
 
 
 def test_stream_sends_the_requests_of_the_library_however_full_its_socket_is():
