@@ -210,7 +210,7 @@ class SnapshotTaker:
             self._writer = self.chunks = None
             self._applier.applied_bytes -= min(self._covered_bytes, self._applier.applied_bytes)
             assert isinstance(event.result, Snapshot), event
-            return SnapshotSaved(event.result.last, event.result.size)
+            return SnapshotSaved(event.result.last, event.result.size, self._is_newest_damaged())
         return None
 
     def work(self, work: WriteChunk | CloseSnapshot) -> Snapshot | None:
