@@ -6,7 +6,7 @@ whose blocking client and store are compared with those of today.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
 * *peers*: the loads of `run.py store` that have a target here.
-* *groups*, *move*: those of `run.py shards`.
+* *groups*: the puts of one `AsyncStore` to two groups, against one group.
 * *failover*: the leader is stopped just after 1000 clients have written for three seconds.
 * *idle*: a new store with one key, after ten seconds without requests.
 """
@@ -20,14 +20,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, chdir, closing, contextmanager
-from functools import partial
+from contextlib import ExitStack, closing, contextmanager
 from importlib.util import find_spec
 from itertools import product
 from pathlib import Path
 from statistics import median
 
-import psutil
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts, run_workload
 
@@ -35,6 +33,7 @@ from engine.bench.stopwatch import rotated
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
 from store import failover, shards
+from store.installations import started_store, thread_seconds
 from store.report import store_targets
 from store.servers.base import PEERS
 from store.servers.engine_store import EngineStore
@@ -48,17 +47,6 @@ TURNS = 3
 
 def ratio(value: float | None, reference: float | None) -> float | None:
     return None if value is None or reference is None else value / reference
-
-
-@contextmanager
-def started_store(python: str, folder: Path) -> Iterator[str]:
-    command = [python, "-m", "engine_cmd.main", "kv"]
-    run = partial(subprocess.run, check=True, stdout=subprocess.DEVNULL)
-    run([*command, "up", "--detach", "--dir", str(folder)])
-    try:
-        yield str(folder)
-    finally:
-        run([*command, "down", "--dir", str(folder)])
 
 
 @contextmanager
@@ -131,15 +119,7 @@ def groups(options: Options, work: Path) -> Iterator[Target]:
                 rates.setdefault(folder, []).append(rate)
     one, two = [median(rates[folder][1:]) for folder in folders]
     text = f"two groups ({two:,.0f} puts per second) ÷ one, 64 tasks of an `AsyncStore`"
-    yield Target(text, two / one, shards.GROUPS_GOAL, "x", at_least=True)
-
-
-def move(options: Options, work: Path) -> Iterator[Target]:
-    with chdir(work):
-        _, moves = shards.measure_moves(options.rounds)
-    seconds, _, _, p99 = map(median, zip(*moves, strict=True))
-    yield Target("move of a shard of 100 MiB at half of the peak load", seconds, 4, "s")
-    yield Target("p99 of the other shards during it ÷ before", p99, 1.5, "x")
+    yield Target(text, two / one, 0.85, "x", at_least=True)
 
 
 def stopped_leader(options: Options, work: Path) -> Iterator[Target]:
@@ -151,14 +131,6 @@ def stopped_leader(options: Options, work: Path) -> Iterator[Target]:
             taken.append(ours.measure_failover(signal.SIGSTOP))
     text = f"next write after the leader was stopped ({min(taken):.0f} to {max(taken):.0f} ms)"
     yield Target(text, median(taken), failover.GOALS["stopped"][0], "ms")
-
-
-def thread_seconds(pids: list[int]) -> float:
-    """Return the CPU time of processes, more precisely than in clock ticks where Linux has it."""
-    files = [file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
-    if not files:
-        return sum([sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids])
-    return sum([int(file.read_text().split()[0]) for file in files]) / 1e9
 
 
 def idle(options: Options, work: Path) -> Iterator[Target]:
@@ -180,7 +152,6 @@ PARTS = {
     "clients": clients,
     "peers": peers,
     "groups": groups,
-    "move": move,
     "failover": stopped_leader,
     "idle": idle,
 }

@@ -1,105 +1,103 @@
 """Benchmark of the sharded store.
 
-*placement*: the time in which the shard controller decides on the owners of all shards, after a
-group has joined and after one has left. The store has the largest number of shards and a thousand
-groups. Each figure is the median of its rounds, on one core.
+`--release PYTHON` names the interpreter of an environment with release 0.3. Its stores and those of
+today are measured in turns, with today's clients, and a ratio is that of the medians.
 
-*groups*: puts and gets per second of a store that is not sharded, and of two groups with as many
-shards as `engine shards up` makes. The load generator of `engine bench kv` sends them, and then the
-tasks of one `AsyncStore`; each client uses all shards. Both stores are up, and each load goes to
-them in turns. Two groups write two entries where one group writes one, and the requests of a
-connection are split into more and smaller frames, so on shared cores they are slower.
-
-*move*: a shard of 100 MiB moves back and forth while 64 tasks of an `AsyncStore` write at half of
-their largest rate. The table has the duration of a move, the longest request to that shard, and the
-99th percentile of the latency of all other shards during the move, relative to the seconds before
-it.
+* *groups*: gets and puts per second of two groups with as many shards as `engine shards up` makes,
+  relative to a store that is not sharded. The load generator of `engine bench kv` has 4,000
+  clients, which all use all shards. Two groups write two entries where one group writes one, and
+  the requests of a connection are split into more and smaller frames, so on shared cores they are
+  slower.
+* *move*: the CPU time of all processes of a new store without requests while a shard moves, until
+  they are idle again, so with the snapshots that the move causes.
+* *busy-move*, only on request: the 99th percentile of the latency of all other shards while that
+  shard moves and 64 tasks of an `AsyncStore` write at half of their largest rate.
+* *placement*, only on request: the time in which the shard controller decides on the owners of the
+  largest number of shards, after one of a thousand groups has joined or left.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
-import statistics
+import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, chdir, contextmanager
-from functools import partial
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import count, islice, product
-from operator import ne
+from pathlib import Path
+from statistics import median
 
-from harness.workload import make_parser, print_computer, work_folder
+from harness.targets import Target
+from harness.workload import add_names, make_parser, run_parts
 
+from engine.bench.stopwatch import rotated
 from engine.bench.store_engine import StoreTarget
+from engine.bench.store_workload import Load
 from engine.kv.aio import AsyncStore
 from engine.kv.sharding import NO_GROUP, SHARDS_MAX, shard_of
 from engine.shards.controller import ShardController
 from engine.shards.deployments import local_store
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
-from engine.testing import TemporaryStore
+from store.installations import pids_of, started_store, thread_seconds
 from store.servers.base import VALUE_BYTES
-from store.servers.engine_store import key_generator, run_load
+from store.servers.engine_store import LOADS, key_generator
+
+Options = argparse.Namespace
+OURS, RELEASE = "ours", "release"
+
+
+def interpreters(options: Options) -> dict[str, str]:
+    return {OURS: sys.executable} | ({RELEASE: options.release} if options.release else {})
+
+
+def against_release(text: str, unit: str, taken: Mapping[str, list[float]], bound: float) -> Target:
+    """Return the target for today's median of a figure, relative to that of the release."""
+    each = [
+        ", ".join([f"{value:.3g}" for value in values]) + f" {unit}" for values in taken.values()
+    ]
+    text = f"{text} ({each[0]}) ÷ release 0.3" + "".join([f" ({one})" for one in each[1:]])
+    value = median(taken[OURS]) / median(taken[RELEASE]) if RELEASE in taken else None
+    return Target(text, value, bound, "x")
+
+
+# --- placement ------------------------------------------------------------------------------------
 
 GROUPS = 1000
-PLACEMENT_GOAL = 0.010
-"""Longest time of a decision in seconds."""
+DECISIONS = 100
 
 
-def measure_decision(
-    owners: Sequence[int], groups: Sequence[int], rounds: int
-) -> tuple[float, int]:
-    """Return the median time of a decision in seconds, and the number of shards that it moves."""
-    seconds = []
-    for _ in range(rounds):
-        begin = time.perf_counter()
-        placed = place_shards(owners, groups)
-        seconds.append(time.perf_counter() - begin)
-    return statistics.median(seconds), sum(map(ne, owners, placed))
-
-
-def placement(rounds: int) -> None:
-    """Measure decisions, and print them as a table."""
-    groups = range(1, GROUPS + 1)
-    owners = place_shards((NO_GROUP,) * SHARDS_MAX, groups)
-    changes = {"joined": range(1, GROUPS + 2), "left": range(1, GROUPS)}
-    print(f"Placement of {SHARDS_MAX:,} shards on {GROUPS:,} groups:\n")
-    print("| after a group has | ms | goal | shards moved |\n|---|---|---|---|")
-    for change, present in changes.items():
-        seconds, moved = measure_decision(owners, present, rounds)
-        print(f"| {change} | {1000 * seconds:.2f} | {1000 * PLACEMENT_GOAL:.0f} | {moved} |")
+def placement(options: Options, work: Path) -> Iterator[Target]:
+    owners = place_shards((NO_GROUP,) * SHARDS_MAX, range(1, GROUPS + 1))
+    for change, present in ("joined", range(1, GROUPS + 2)), ("left", range(1, GROUPS)):
+        seconds = []
+        for _ in range(DECISIONS):
+            begin = time.perf_counter()
+            place_shards(owners, present)
+            seconds.append(time.perf_counter() - begin)
+        text = f"placement of {SHARDS_MAX:,} shards after one of {GROUPS:,} groups has {change}"
+        yield Target(text, 1000 * median(seconds), 10, "ms")
 
 
 # --- stores ---------------------------------------------------------------------------------------
 
 CLIENTS = 64
 LOAD_SECONDS = 2.0
-WARM_UP_SECONDS = 8.0
-"""New replicas write their first log segments in the background."""
 LOAD_KEYS = [f"key-{n:012}" for n in range(10_000)]
 """The keys of `key_generator`."""
-GROUPS_CLIENTS = (64, 256, 1000, 4000)
-ASYNC_CLIENTS = (1, 64, 1000)
-STORE_ROUNDS = 5
-GROUPS_GOAL = 0.85
 
 
 @contextmanager
-def sharded_store(shard_count: int) -> Iterator[str]:
-    """Start a sharded store of two groups with three replicas each, and stop it at the end."""
-    with tempfile.TemporaryDirectory(dir=".", prefix="shards-") as folder:
-        paths = [
-            folder,
-            local_store.group_folder(folder, 2),
-            local_store.controllers_folder(folder),
-        ]
-        local_store.start_stores(paths, 3)
-        try:
-            local_store.set_up_sharding(folder, shard_count, shard_count)
-            wait_until_settled(folder)
-            yield folder
-        finally:
-            local_store.stop_stores(folder)
+def sharded_store(python: str, work: Path, *flags: str) -> Iterator[str]:
+    """Start a store of two groups with three replicas each, and remove it at the end."""
+    with (
+        tempfile.TemporaryDirectory(dir=work, prefix="") as parent,
+        started_store(python, Path(parent, "s"), "--groups", "2", *flags, command="shards") as path,
+    ):
+        wait_until_settled(path)
+        yield path
 
 
 def wait_until_settled(folder: str) -> None:
@@ -170,55 +168,48 @@ def measure_async_rate(
     return asyncio.run(measure())
 
 
-def groups(rounds: int) -> None:
-    """Compare two groups with a store that is not sharded."""
+# --- two groups against one -----------------------------------------------------------------------
+
+GROUPS_CLIENTS = 4000
+GROUPS_GOALS = {4: 0.8, 100: 0.5}
+"""Lowest rate of two groups relative to one, by the number of connections to each leader."""
+WARM_UP_TURNS = 4
+"""New replicas write their first log segments in the background."""
+
+
+def groups(options: Options, work: Path) -> Iterator[Target]:
     with ExitStack() as stack:
-        stores = [TemporaryStore(groups=count, proxy=False, dir=".") for count in (0, 2)]
-        one, two = [stack.enter_context(store).cluster for store in stores]
-        targets = {folder: stack.enter_context(StoreTarget(folder)) for folder in (one, two)}
-        generators = {folder: key_generator(target) for folder, target in targets.items()}
-        for generator in generators.values():
-            generator.fill(VALUE_BYTES)
-            run_load(generator, "put", 1000, WARM_UP_SECONDS)
-
-        def measure_rate(kind: str, clients: int, folder: str) -> float:
-            return float(run_load(generators[folder], kind, clients, LOAD_SECONDS)["ops"])
-
-        loads: dict[str, Callable[[str], float]] = {
-            f"{kind} | {clients}": partial(measure_rate, kind, clients)
-            for kind, clients in product(("put", "get"), GROUPS_CLIENTS)
-        }
-        for clients in ASYNC_CLIENTS:
-            loads[f"put, `AsyncStore` | {clients}"] = partial(
-                measure_async_rate, LOAD_KEYS, clients
-            )
-        shards = targets[two].shards
-        print(f"\nTwo groups with {shards} shards, requests per second (goal: {GROUPS_GOAL}):\n")
-        print("| load | clients | one group | two groups | ratio |\n|---|---|---|---|---|")
-        for name, measure in loads.items():
-            rates: dict[str, list[float]] = {one: [], two: []}
-            for turn in range(min(rounds, STORE_ROUNDS)):
-                for folder in rates if turn % 2 else reversed(rates):
-                    rates[folder].append(measure(folder))
-            plain, sharded = map(statistics.median, rates.values())
-            print(f"| {name} | {plain:,.0f} | {sharded:,.0f} | {sharded / plain:.2f} |", flush=True)
+        generators = {}
+        for name, python in interpreters(options).items():
+            stores = started_store(python, work / name), sharded_store(python, work)
+            for number, store in enumerate(stores, 1):
+                target = stack.enter_context(StoreTarget(stack.enter_context(store)))
+                generator = generators[name, number] = key_generator(target)
+                generator.fill(VALUE_BYTES)
+                warm_up = Load(LOADS["put"], GROUPS_CLIENTS, connections=min(GROUPS_GOALS))
+                generator.measure(warm_up, WARM_UP_TURNS * options.seconds)
+        for (connections, goal), kind in product(GROUPS_GOALS.items(), ("get", "put")):
+            requests = Load(LOADS[kind], GROUPS_CLIENTS, connections=connections)
+            rates: dict[tuple[str, int], list[float]] = {key: [] for key in generators}
+            for turn in range(options.rounds):
+                for key in rotated([*generators], turn):
+                    rates[key].append(generators[key].measure(requests, options.seconds).per_second)
+            rate = {key: median(taken) for key, taken in rates.items()}
+            text = f"{kind}s on {connections} connections: two groups ({rate[OURS, 2]:,.0f}) ÷ one"
+            text += f" ({rate[OURS, 1]:,.0f} per second)"
+            if options.release:
+                one, two = rate[RELEASE, 1], rate[RELEASE, 2]
+                text += f"; release 0.3: {two:,.0f} ÷ {one:,.0f} = {two / one:.2f}"
+            yield Target(text, rate[OURS, 2] / rate[OURS, 1], goal, "x", at_least=True)
 
 
-# --- a move under load ----------------------------------------------------------------------------
+# --- moves ----------------------------------------------------------------------------------------
 
-MOVED_BYTES = 100 << 20
 MOVED_VALUE_BYTES = 1000
 MOVE_SHARDS = 8
 MOVED_SHARD = 0
-SETTLE_SECONDS = 5.0
-"""Time in which the snapshots that the last move has caused are completed."""
-BASE_SECONDS = 10.0
-MOVE_FIGURES = {
-    "duration of the move, s": "4",
-    "longest request to the shard, ms": "200",
-    "p99 of the other shards without a move, ms": "",
-    "their p99 during the move, relative to that": "1.5",
-}
+IDLE_SECONDS, IDLE_CORES = 0.5, 0.15
+"""A store is idle if it writes no snapshot and uses less than this share of a core that long."""
 
 
 def keys_of(shard: int, number: int) -> list[str]:
@@ -229,20 +220,22 @@ def keys_of(shard: int, number: int) -> list[str]:
     )
 
 
-def durations(latencies: Latencies, *, moved: bool) -> list[float]:
-    """Return the sorted durations of the requests to the moved shard, or to all others."""
-    return sorted(
-        [
-            seconds
-            for seconds, key in latencies
-            if (shard_of(key.encode(), MOVE_SHARDS) == MOVED_SHARD) == moved
-        ]
-    )
+def wait_until_idle(folder: str) -> float:
+    """Return the CPU time that the processes of a store have used when they become idle."""
+    pids = pids_of(folder)
+    while True:
+        before, is_writing = thread_seconds(pids), any(Path(folder).rglob("snapshot-*.taking"))
+        time.sleep(IDLE_SECONDS)
+        if not is_writing and thread_seconds(pids) - before < IDLE_CORES * IDLE_SECONDS:
+            return before
 
 
-def p99_of_others(latencies: Latencies) -> float:
-    others = durations(latencies, moved=False)
-    return others[int(0.99 * (len(others) - 1))]
+@contextmanager
+def store_with_large_shard(python: str, options: Options, work: Path) -> Iterator[str]:
+    with sharded_store(python, work, "--shards", str(MOVE_SHARDS)) as folder:
+        keys = keys_of(MOVED_SHARD, options.megabytes * 1_000_000 // MOVED_VALUE_BYTES)
+        asyncio.run(write_keys(folder, keys, "x" * MOVED_VALUE_BYTES))
+        yield folder
 
 
 def move_to_other_group(folder: str) -> None:
@@ -251,56 +244,51 @@ def move_to_other_group(folder: str) -> None:
     wait_until_settled(folder)
 
 
-async def measure_move(folder: str, keys: Sequence[str], rate: float) -> tuple[float, ...]:
-    """Return the figures of one move, in the order of `MOVE_FIGURES`."""
+def move(options: Options, work: Path) -> Iterator[Target]:
+    pythons = interpreters(options)
+    seconds: dict[str, list[float]] = {name: [] for name in pythons}
+    for turn in range(options.moves):
+        for name in rotated([*pythons], turn):
+            with store_with_large_shard(pythons[name], options, work) as folder:
+                before = wait_until_idle(folder)
+                move_to_other_group(folder)
+                seconds[name].append(wait_until_idle(folder) - before)
+    text = f"CPU time for moving a quiet shard of {options.megabytes} MB"
+    yield against_release(text, "s", seconds, 0.65)
+
+
+async def p99_during_move(folder: str, keys: Sequence[str], rate: float) -> float:
+    """Return the 99th percentile of the latencies of the shards that stay, in milliseconds."""
     async with AsyncStore(folder) as store:
-        await load(store, keys, asyncio.sleep(SETTLE_SECONDS), rate=rate)
-        before = await load(store, keys, asyncio.sleep(BASE_SECONDS), rate=rate)
-        begin = time.perf_counter()
+        await load(store, keys, asyncio.sleep(LOAD_SECONDS), rate=rate)
         during = await load(store, keys, asyncio.to_thread(move_to_other_group, folder), rate=rate)
-        seconds = time.perf_counter() - begin
-    base, p99 = p99_of_others(before), p99_of_others(during)
-    return seconds, 1000 * durations(during, moved=True)[-1], 1000 * base, p99 / base
+    others = [one for one, key in during if shard_of(key.encode(), MOVE_SHARDS) != MOVED_SHARD]
+    return 1000 * sorted(others)[int(0.99 * (len(others) - 1))]
 
 
-def measure_moves(rounds: int) -> tuple[float, list[tuple[float, ...]]]:
-    """Move a large shard while clients write; return their rate, and the figures of each move."""
-    large = keys_of(MOVED_SHARD, 1000 + MOVED_BYTES // MOVED_VALUE_BYTES)
+def busy_move(options: Options, work: Path) -> Iterator[Target]:
+    pythons, rate = interpreters(options), 0.0
     keys = [key for shard in range(MOVE_SHARDS) for key in keys_of(shard, 1000)]
-    with sharded_store(MOVE_SHARDS) as folder:
-        asyncio.run(write_keys(folder, large, "x" * MOVED_VALUE_BYTES))
-        rate = max([measure_async_rate(keys, CLIENTS, folder) for _ in range(4)]) / 2
-        moves = [
-            asyncio.run(measure_move(folder, keys, rate)) for _ in range(min(rounds, STORE_ROUNDS))
-        ]
-    return rate, moves
+    p99: dict[str, list[float]] = {name: [] for name in pythons}
+    for turn in range(options.moves):
+        for name in rotated([*pythons], turn):
+            with store_with_large_shard(pythons[name], options, work) as folder:
+                wait_until_idle(folder)
+                rate = rate or measure_async_rate(keys, CLIENTS, folder) / 2
+                p99[name].append(asyncio.run(p99_during_move(folder, keys, rate)))
+    text = f"p99 of the other shards during a move, at {rate:,.0f} puts per second"
+    yield against_release(text, "ms", p99, 1)
 
 
-def move(rounds: int) -> None:
-    """Measure moves, and print them as a table."""
-    rate, moves = measure_moves(rounds)
-    print(f"\nA shard of {MOVED_BYTES >> 20} MiB moves at {rate:,.0f} puts per second:\n")
-    print("| figure | median | each | goal |\n|---|---|---|---|")
-    for (name, goal), values in zip(MOVE_FIGURES.items(), zip(*moves, strict=True), strict=True):
-        each = ", ".join([f"{value:.3g}" for value in values])
-        print(f"| {name} | {statistics.median(values):.3g} | {each} | {goal} |")
-
-
-MEASUREMENTS: dict[str, Callable[[int], None]] = {
-    "placement": placement,
-    "groups": groups,
-    "move": move,
-}
+PARTS = {"groups": groups, "move": move, "busy-move": busy_move, "placement": placement}
 
 
 def main() -> int:
-    parser = make_parser(__doc__, rounds=100)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(MEASUREMENTS)}")
-    flags = parser.parse_args()
-    if unknown := set(flags.names) - MEASUREMENTS.keys():
-        parser.error(f"unknown measurements: {', '.join(sorted(unknown))}")
-    print_computer("\n")
-    with work_folder(flags.folder, "shards") as work, chdir(work):
-        for name in flags.names or MEASUREMENTS:
-            MEASUREMENTS[name](flags.rounds)
-    return 0
+    parser = make_parser(__doc__, rounds=3)
+    add_names(parser, "--parts", PARTS, default="groups,move")
+    add = parser.add_argument
+    add("--release", metavar="PYTHON", help="interpreter that has release 0.3 of engine")
+    add("--seconds", type=float, default=1.0, help="of each turn")
+    add("--moves", type=int, default=1, help="of each installation, each in a new store")
+    add("--megabytes", type=int, default=100, help="of the shard that moves")
+    return run_parts("shards", PARTS, parser.parse_args())

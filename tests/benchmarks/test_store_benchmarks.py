@@ -57,6 +57,14 @@ def test_one_command_prints_the_targets_of_requests(results_of):
     assert goals[-1]["met"], "the disk space of an idle store"
 
 
+@in_soak
+def test_one_command_prints_the_targets_of_shards(results_of):
+    flags = "--parts", "all", "--megabytes", "5", "--release", sys.executable
+    goals = results_of("shards", *SHORT, *flags)["goals"]
+    assert [goal["bound"] for goal in goals] == [0.8, 0.8, 0.5, 0.5, 0.65, 1, 10, 10]
+    assert all(goal["value"] > 0 for goal in goals)
+
+
 def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
     require_program("redis-server")
     import_or_skip("lupa", "lua")
