@@ -83,6 +83,7 @@ class SnapshotTaker:
         self._written_bytes = 0
         self._covered_bytes = 0
         """Size of the applied entries that the current snapshot covers."""
+        self._copied_bytes = 0
         self._state_replaced = False
         """True if the state was replaced since the current snapshot was started."""
         self._chunk_started_at: Nanos = 0
@@ -117,7 +118,14 @@ class SnapshotTaker:
             return True
         if not 0 < limits.snapshot_bytes <= applier.applied_bytes:
             return False
-        return applier.applied_bytes >= min(LOG_PER_SNAPSHOT * size, limits.snapshot_bytes_max)
+        distance = max(limits.snapshot_bytes, LOG_PER_SNAPSHOT * size) + self._copied_bytes
+        return applier.applied_bytes >= min(distance, limits.snapshot_bytes_max)
+
+    def add_copied_bytes(self, size: int) -> None:
+        """Postpone the next snapshot for entries that hold this much of the state as compactly as a
+        snapshot, which would save neither disk nor time at the start. A negative size is that of
+        such state that was dropped."""
+        self._copied_bytes = max(0, self._copied_bytes + size)
 
     def check_sent(self, last: int) -> None:
         """Verify a snapshot whose end was sent. Its receiver refuses a damaged one and requests it
@@ -164,6 +172,7 @@ class SnapshotTaker:
             self._writer, self._retry_at = None, now + POSTPONED_SNAPSHOT_INTERVAL
             return
         self._covered_bytes, self._pause, self._written_bytes = applier.applied_bytes, pause, 0
+        self._copied_bytes = 0
         self._write_next_chunk()
 
     def _position(self) -> tuple[int, int, bytes]:
@@ -195,7 +204,7 @@ class SnapshotTaker:
 
     def on_state_replaced(self) -> None:
         """Mark the current snapshot as outdated: the rest of its chunks no longer exists."""
-        self._state_replaced = self.chunks is not None
+        self._state_replaced, self._copied_bytes = self.chunks is not None, 0
 
     def on_job_finished(self, work: object, event: JobFinished) -> SnapshotSaved | None:
         """Continue after a job; return the event for the Raft node if the snapshot is complete."""

@@ -64,6 +64,9 @@ class Addressed(Record):
 TAKES_EFFECTS = 1 << 61
 """Flag in the number of a `FetchShard` of a group with format level 3. A shard of that level is not
 handed to any other, which could not load it; releases before 0.3 ignore the flag."""
+TAKES_LARGE_PARTS = 1 << 60
+"""Flag in that number while the group has no requests of clients, which large parts would delay,
+and the connection is fast. Releases before 0.4 ignore it."""
 
 
 @register_message(184)

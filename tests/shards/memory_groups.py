@@ -113,6 +113,7 @@ class MemoryGroup:
         self.leader, self.term = 0, 1
         self.mover: ShardMover | None = None
         self.is_down = False
+        self.count_requests: Callable[[], int] | None = None
         self.clock_offset: Nanos = 0
         """Replicated time of this group minus the time of the network."""
         self.proposed: list[LogCommand] = []
@@ -196,7 +197,9 @@ class MemoryNetwork:
                 continue
             if group.mover is None:
                 send = self.send_from(group)
-                group.mover = ShardMover(group.state, group.term, send, self.part_bytes)
+                group.mover = ShardMover(
+                    group.state, group.term, send, self.part_bytes, "", group.count_requests
+                )
             proposed, group.proposed = group.proposed, group.mover.step(self.now)
             for command in proposed:
                 is_busy = True

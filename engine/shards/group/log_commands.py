@@ -27,6 +27,11 @@ ShardItem: TypeAlias = tuple[int, tuple[bytes, ...]]
 followed the snapshot."""
 
 
+def item_bytes(item: ShardItem) -> int:
+    """Return the size of the chunk or the frames of an item."""
+    return sum(map(len, item[1]))
+
+
 @register_message(190)
 class EnableSharding(Record):
     """Turn the store of one group into a sharded one, of which this is group `group`. It keeps its
@@ -133,7 +138,7 @@ def decode_command(entry: bytes) -> LogCommand | None:
     if len(entry) < 2 or entry[0] != COMMAND_VERSION or entry[1] not in _KINDS:
         return None
     try:
-        command = decode(entry[1], entry[2:])
+        command = decode(entry[1], memoryview(entry)[2:])
     except DecodeError:
         return None
     return command if isinstance(command, LogCommand) else None

@@ -12,6 +12,8 @@ in `GroupState`, so a new leader continues from there. Its work, which never wai
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.messages import Configuration
 from engine.kv.state.state_machine import KvStateMachine
@@ -26,6 +28,7 @@ from engine.shards.group.log_commands import (
     LogCommand,
     RecordIdentities,
     ResumeShard,
+    item_bytes,
 )
 from engine.shards.group.shard_copy import ShardCopy
 from engine.shards.messages import (
@@ -36,6 +39,7 @@ from engine.shards.messages import (
     PENDING,
     SUPERSEDED,
     TAKES_EFFECTS,
+    TAKES_LARGE_PARTS,
     WAIT,
     Addressed,
     Admission,
@@ -55,6 +59,11 @@ FETCHES_MAX = 4
 """Number of shards that are copied at the same time."""
 PART_BYTES = 1 << 17
 """Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
+LARGE_PART_FACTOR = 8
+"""Factor by which parts are larger while both groups are quiet. That saves most of the entries, but
+a request would wait several milliseconds for each."""
+QUIET_AFTER: Nanos = SECOND // 5
+"""Time without requests of clients after which a group is quiet."""
 LOADS_MAX = 4
 """Number of parts of a shard that may be on their way to the log while the next one is fetched."""
 OVERRUNS_MAX = 8
@@ -73,9 +82,11 @@ class ShardFetch:
     __slots__ = (
         "address",
         "ahead",
+        "asked_at",
         "candidate",
         "failures",
         "group",
+        "is_fast",
         "leader",
         "loads",
         "next_at",
@@ -92,6 +103,9 @@ class ShardFetch:
         """Number of requests in a row that `group` could not answer."""
         self.address = self.leader = ""
         self.next_at: Nanos = 0
+        self.asked_at: Nanos = 0
+        self.is_fast = False
+        """Set if a large part would arrive in time, at the speed of the last part."""
         self.loads = 0
         """Number of parts that have arrived and are being appended to the log."""
         self.ahead: tuple[int, int] | None = None
@@ -104,6 +118,7 @@ class ShardFetch:
 
     def try_next_server(self) -> None:
         self.server, self.failures, self.leader = self.server + 1, self.failures + 1, ""
+        self.is_fast = False
 
     def try_next_group(self) -> None:
         self.candidate, self.failures, self.leader = self.candidate + 1, 0, ""
@@ -112,7 +127,8 @@ class ShardFetch:
 class ShardMover:
     """Moves shards for the leader of a group. Call `step` in each iteration of the event loop,
     `on_message` for messages of other groups, and `on_applied` for each applied command.
-    `identity` is the one that the group gets if it has none yet."""
+    `identity` is the one that the group gets if it has none yet. `count_requests` returns the
+    number of requests that the group has answered; without it, all parts are small."""
 
     def __init__(
         self,
@@ -121,9 +137,12 @@ class ShardMover:
         send: Send,
         part_bytes: int = PART_BYTES,
         identity: str = "",
+        count_requests: Callable[[], int] | None = None,
     ) -> None:
         self._state, self._term, self._send = state, term, send
-        self._part_bytes = part_bytes
+        self._part_bytes, self._count_requests = part_bytes, count_requests
+        self._requests = -1
+        self._quiet_at: Nanos = 0
         self._now: Nanos = 0
         self._commands: list[LogCommand] = []
         self._in_flight: set[tuple[type, int]] = set()
@@ -166,6 +185,15 @@ class ShardMover:
 
     def _wake_now(self) -> None:
         self.next_wakeup = self._now
+
+    def _is_quiet(self) -> bool:
+        """Return whether the group has had no requests for `QUIET_AFTER`, as far as the calls of
+        this method can tell."""
+        if self._count_requests is None:
+            return False
+        if (requests := self._count_requests()) != self._requests:
+            self._requests, self._quiet_at = requests, self._now + QUIET_AFTER
+        return self._now >= self._quiet_at
 
     # --- commands ---------------------------------------------------------------------------------
 
@@ -283,10 +311,11 @@ class ShardMover:
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
         fetch.number = self._number | TAKES_EFFECTS * (state.format_level >= EFFECTS_LEVEL)
+        fetch.number |= TAKES_LARGE_PARTS * (self._is_quiet() and fetch.is_fast)
         digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
         position = (fetch.loads and fetch.ahead) or (arriving.copy, arriving.position)
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
-        fetch.address = server
+        fetch.address, fetch.asked_at = server, self._now
         if server:
             self._ask(fetch.group, server, request)
 
@@ -313,6 +342,8 @@ class ShardMover:
                 0,
                 0,
             )
+            size, took = sum(map(item_bytes, part.items)), self._now - fetch.asked_at
+            fetch.is_fast = took * LARGE_PART_FACTOR * self._part_bytes < size * RESPONSE_TIMEOUT
             end = part.copy, part.position + len(part.items)
             fetch.ahead = end if part.digest is None else None
             content = part.copy, part.position, part.items, part.digest
@@ -378,7 +409,9 @@ class ShardMover:
             return
         is_frozen = shard in self._state.frozen
         cannot_catch_up = not is_frozen and copy.overruns >= OVERRUNS_MAX
-        is_complete = not cannot_catch_up and copy.read(self._part_bytes)
+        is_large = self._is_quiet() and request.number & TAKES_LARGE_PARTS
+        size = self._part_bytes * (LARGE_PART_FACTOR if is_large else 1)
+        is_complete = not cannot_catch_up and copy.read(size)
         if cannot_catch_up or (is_complete and not is_frozen):
             copy.waiting = link, request
             self._propose(FreezeShard(0, shard, request.since, request.group))

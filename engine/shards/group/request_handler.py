@@ -44,6 +44,7 @@ from engine.shards.group.log_commands import (
     SNAPSHOT_CHUNK,
     AdoptConfiguration,
     EnableSharding,
+    LoadShard,
     LogCommand,
     decode_command,
     encode_command,
@@ -119,6 +120,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         self._mover: ShardMover | None = None
         self._mover_term = 0
         self._move_log: MoveLog | None = None
+        self._copied_sizes: dict[int, int] = {}
+        """Size of each shard that was copied from another group, after its last part."""
         self._expected_stores: dict[Link, str] = {}
         """Store that each client expects, until it is certain to be this one."""
         self.listed_controllers: Callable[[], Iterable[str]] = tuple
@@ -343,6 +346,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         only: int | None = getattr(command, "shard", None)
         shards = range(state.shard_count) if only is None else [only]
         for shard in shards:
+            if isinstance(command, LoadShard) or shard in self._copied_sizes:
+                self._count_copy(state, shard, has_grown=isinstance(command, LoadShard))
             if self._shard_watchers is not None and shard not in state.serving:
                 self._send_notifications(self._shard_watchers.last_reports(shard))
                 for link, numbers in self._shard_watchers.cancel_shard(shard):
@@ -353,6 +358,16 @@ class ShardRequestHandler(ControllerRequestHandler):
             for line in self._move_log.lines(shards, self._mover.source_of):
                 self.log_info(line)
             self._mover.on_applied(command)
+
+    def _count_copy(self, state: GroupState, shard: int, *, has_grown: bool) -> None:
+        """Keep the parts of a shard from causing a snapshot, until the shard is dropped."""
+        held = state.arriving.get(shard) or state.serving.get(shard) or state.frozen.get(shard)
+        if held is None:
+            self.replica.taker.add_copied_bytes(-self._copied_sizes.pop(shard, 0))
+        elif has_grown:
+            size = held.machine.size
+            self.replica.taker.add_copied_bytes(size - self._copied_sizes.get(shard, 0))
+            self._copied_sizes[shard] = size
 
     def served_machines(self) -> Mapping[int, KvStateMachine]:
         if self.group_state is None:
@@ -459,12 +474,17 @@ class ShardRequestHandler(ControllerRequestHandler):
                 return []
             identity = state.identity or new_identity(self._random_bytes)
             self._mover_term, self._move_log = raft.term, MoveLog(state)
-            self._mover = ShardMover(state, raft.term, self.send, self.part_bytes, identity)
+            self._mover = ShardMover(
+                state, raft.term, self.send, self.part_bytes, identity, self._count_requests
+            )
             self._mover.follower.listed_controllers = self.listed_controllers
         proposed = self._mover.step(now)
         if now >= self._old_locks.due_at:
             proposed += self._old_locks.step(now)
         return map(self._propose_command, proposed)
+
+    def _count_requests(self) -> int:
+        return self.outcomes["write_requests"] + self.outcomes["read_requests"]
 
     def _stop_mover(self) -> None:
         if self._mover is not None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Link, Nanos
 from engine.shards.group.held_shards import Tap
-from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem
+from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem, item_bytes
 from engine.shards.messages import FetchShard, ShardPart
 
 CATCH_UP_BYTES_MAX = 2 << 20
@@ -42,7 +42,7 @@ class ShardCopy:
         """Collect more items, up to this size; return whether there are no others. After the
         snapshot, twice the size of the latest writes is added."""
         if self._chunks is None:
-            written = sum([sum(map(len, frames)) for _, frames in self.tap[self._backlog :]])
+            written = sum(map(item_bytes, self.tap[self._backlog :]))
             self.overruns += written > CATCH_UP_BYTES_MAX
             size += min(2 * written, CATCH_UP_BYTES_MAX)
         while size > 0 and self._chunks is not None:
@@ -54,7 +54,7 @@ class ShardCopy:
                 size -= len(chunk)
         taken = 0
         while size > 0 and taken < len(self.tap):
-            size -= sum(map(len, self.tap[taken][1])) + 1
+            size -= item_bytes(self.tap[taken]) + 1
             taken += 1
         self._unsent += self.tap[:taken]
         del self.tap[:taken]

@@ -18,11 +18,12 @@ from engine.kv.sharding import shard_of
 from engine.kv.state import snapshot_codec
 from engine.sansio import SECOND, Nanos, peer
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
-from engine.shards.group.log_commands import SNAPSHOT_CHUNK, FreezeShard, LoadShard
+from engine.shards.group.log_commands import SNAPSHOT_CHUNK, FreezeShard, LoadShard, item_bytes
 from engine.shards.group.mover import (
     COPY_TIMEOUT,
     DOUBLINGS_MAX,
     FETCHES_MAX,
+    LARGE_PART_FACTOR,
     LOADS_MAX,
     RESPONSE_TIMEOUT,
     RETRY_INTERVAL,
@@ -278,6 +279,27 @@ def test_frozen_shard_is_copied_in_parts() -> None:
     sizes = [sum(len(data) for _, group in part.items for data in group) for part in parts]
     assert len(parts) > 5
     assert max(sizes) < 3 * network.part_bytes
+
+
+@pytest.mark.parametrize("obstacle", ["none", "busy holder", "busy owner", "slow connection"])
+def test_parts_are_large_only_between_quiet_groups_with_a_fast_connection(obstacle: str) -> None:
+    network = store_of_one_group(1, 2, key_count=100)
+    values, busy = network.values(), {"busy holder": 1, "busy owner": 2}.get(obstacle)
+    for number, group in network.groups.items():
+        group.count_requests = (lambda: network.now) if number == busy else (lambda: 7)
+        group.elect(0)
+
+    def delay(message: Message) -> None:
+        if isinstance(message.content, ShardPart):
+            network.now += RESPONSE_TIMEOUT // (2 if obstacle == "slow connection" else 16)
+
+    network.on_delivery = delay
+    network.join(2)
+    network.change(assign_shard, 0, 2)
+    network.settle()
+    sizes = [sum(map(item_bytes, part.items)) for part in contents(network, ShardPart)]
+    assert (max(sizes) >= LARGE_PART_FACTOR * network.part_bytes) == (obstacle == "none")
+    assert (network.holders(), network.values()) == ({0: 2}, values)
 
 
 @pytest.mark.parametrize("mutant", ["resumed_while_copied", "shard_served_before_it_arrives"])

@@ -42,6 +42,7 @@ from engine.kv.sharding import (
 )
 from engine.raft.messages import NOT_LEADER as NOT_LEADER_REASON
 from engine.replica.client_messages import AdminReply, Rejected
+from engine.replica.config import ServerLimits
 from engine.sansio import Link
 from engine.shards.configurations import assign_shard, join_groups, leave_groups
 from engine.shards.group.conversion import NO_CONSENT
@@ -325,3 +326,22 @@ def test_new_client_reaches_a_group_that_has_left(monkeypatch: pytest.MonkeyPatc
         pass
     assert StoreClient(store).run(operations.put(keys_of(shard, SHARDS, 1)[0], b"v")) == 1
     assert store.served_shards()[shard] == 2
+
+
+def test_shard_that_arrives_causes_no_snapshot_until_it_is_dropped() -> None:
+    store = SimulatedStore(1, groups=2)
+    store.join(2)
+    store.change(assign_shard, 0, 1)
+    store.settle()
+    client = StoreClient(store)
+    client.run(operations.put(b"large", bytes(100_000)))
+    client.run(operations.compact(1))
+    leader = store.groups[2].shard_leader()
+    assert leader is not None
+    replica = leader.handler.replica
+    replica.taker._limits = ServerLimits(0, 50_000, snapshot_bytes_max=1 << 40)
+    for owner in (2, 1):
+        store.change(assign_shard, 0, owner)
+        store.settle()
+        store.idle()
+        assert bool(replica.raft.snapshots.retained) == (owner == 1)
