@@ -13,12 +13,15 @@ def split_requests(
     reads: list[tuple[Link, bytes]],
     frame_max: int,
     sharded: bool = False,
+    operations: int = 0,
 ) -> list[tuple[Link, bytes]]:
     """Append the frames of `ClientRequest` and `ClientRequests` bodies, each with its link, to the
     writes and the reads.
 
     Returns all other bodies: those with another mode, longer than `frame_max` bytes, malformed, or
-    not in the shortest msgpack form; also those that name a shard, unless the store is `sharded`.
+    not in the shortest msgpack form; also those that name a shard, unless the store is `sharded`,
+    and those that may have an op code of the other mode, or one without its bit in `operations`
+    (0: no check).
     Such a frame of a well-formed `ClientRequests` is returned as the body of a `ClientRequest`.
     """
 

@@ -29,6 +29,13 @@ AUTH_FAILURES_MAX = 3
 DEFAULT_USER = "default"
 """User of an AUTH command without a user name."""
 
+_READER_COMMANDS = """
+    subscribe psubscribe unsubscribe punsubscribe pubsub script multi exec discard watch unwatch
+    ping echo select auth hello acl info config command client cluster readonly readwrite asking
+    reset quit time"""
+READER_COMMANDS = frozenset(_READER_COMMANDS.split())
+"""Commands that a reader may send besides those with the flag `readonly`."""
+
 WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 AUTH_REQUIRED = "NOAUTH Authentication required."
 HELLO_REQUIRES_AUTH = (
@@ -48,15 +55,12 @@ def find_unauthenticated_command(args: Sequence[bytes]) -> Command:
 
 
 def find_read_only_command(args: Sequence[bytes]) -> Command:
-    """Look up a command as `find_command` does; raise CommandError if it may write or publish.
+    """Look up a command as `find_command` does; raise CommandError unless a reader may send it.
 
-    A command that accesses keys is refused unless it is marked as read-only. So are those that
-    affect the scripts of other clients.
+    A reader may not publish, or affect the scripts of other clients.
     """
     command = find_command(args)
-    accesses_keys = command.run is not None or command.first_key or "movablekeys" in command.flags
-    accesses_keys = accesses_keys or "write" in command.flags or command.name == "publish"
-    if accesses_keys and command.name != "watch" and "readonly" not in command.flags:
+    if "readonly" not in command.flags and command.name not in READER_COMMANDS:
         name = command.name
     elif command.name == "script" and args[1].lower() in (b"flush", b"kill"):
         name = f"script|{args[1].lower().decode()}"

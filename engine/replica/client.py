@@ -27,7 +27,7 @@ from engine.replica.client_messages import (
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner, Client, ClientOptions
 from engine.sansio import SECOND, Link, Nanos
-from engine.wire.read_only import READ_ONLY_KEY
+from engine.wire.key_roles import READ_ONLY_KEY
 
 LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before the next attempt if no leader is known."""

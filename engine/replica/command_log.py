@@ -133,9 +133,8 @@ class CommandLogHandler(RequestHandler):
         if type(request) is GetCount:
             context = self.add_callback(self._on_count_confirmed, (link, request.number))
             return [RequestReadIndex(context)]
-        if link.role == "client":
-            if type(request) is Submit:
-                self.malformed += 1  # valid ones arrive in bulk
+        if type(request) is Submit:
+            self.malformed += 1  # valid ones arrive in bulk
         elif type(request) is ReadApplied:
             self._waiting_readers[link] = request
         elif type(request) is Start:

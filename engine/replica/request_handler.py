@@ -21,11 +21,11 @@ from engine.raft.messages import (
     TransferLeadership,
 )
 from engine.record import Record
+from engine.replica import rights
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import (
     CLIENT_ROLES,
     AdminReply,
-    GetCount,
     GetStatus,
     Reconfigure,
     Rejected,
@@ -41,7 +41,6 @@ from engine.sansio import (
     RequestBatch,
     Send,
 )
-from engine.wire.read_only import READ_ONLY_KEY, FromReader
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -102,8 +101,6 @@ class RequestHandler:
     """Kind numbers of the messages that clients send in bulk."""
     peer_message_classes = frozenset[type]()
     """Classes of the messages that request handlers of different replicas exchange."""
-    reader_message_classes = frozenset[type]({GetCount})
-    """Classes of the requests that change nothing, which readers may send too."""
 
     def __init__(self) -> None:
         self.malformed = 0
@@ -133,15 +130,7 @@ class RequestHandler:
         self._queued_requests += batch
 
     def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
-        """Handle another request of a client or administrator; return events for the Raft node."""
-        return []
-
-    def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
-        """Handle a request of a client that may only read, or refuse it."""
-        if type(request) in self.reader_message_classes:
-            return self.handle_request(link, request)
-        if type(number := getattr(request, "number", None)) is int:
-            self.send(link, Rejected(self.replica.raft.node_id, (number,), READ_ONLY_KEY, 0, False))
+        """Handle another request that its sender may send; return events for the Raft node."""
         return []
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
@@ -198,10 +187,17 @@ class RequestHandler:
         for event in events:
             if type(event) is RequestBatch:
                 self.add_requests(event.requests)
-            elif type(event) is Received and event.link.role in CLIENT_ROLES:
-                translated += self._handle_request(event.link, event.message)
-            elif type(event) is Received and type(event.message) in self.peer_message_classes:
-                self.on_peer_message(event.link, event.message)
+            elif type(event) is Received:
+                kind = type(event.message)
+                if event.link.role in CLIENT_ROLES:
+                    translated += self._handle_request(event.link, event.message)
+                elif kind.__name__ not in rights.PEER_MESSAGES:
+                    self.malformed += 1
+                    self._refuse_message(event.link, event.message, rights.PEER)
+                elif kind in self.peer_message_classes:
+                    self.on_peer_message(event.link, event.message)
+                else:
+                    translated.append(event)
             else:
                 if type(event) is LinkChanged and event.up:
                     self.on_connect(event.link)
@@ -254,23 +250,30 @@ class RequestHandler:
         return self._context
 
     def _handle_request(self, link: Link, request: object) -> list[RaftEvent]:
-        if type(request) is FromReader:
-            return self.handle_reader_request(link, request.message)
-        if link.role == "admin":
-            if type(request) is GetStatus:
-                self.send(link, self.status(request.number))
-                return []
-            if isinstance(request, Reconfigure | RequestTransfer):
-                origin = link, request.number
-                if origin in self._pending_changes:
-                    return []  # a retry of a pending request
-                self._pending_changes.add(origin)
-                context = self.add_callback(self._on_admin_result, origin)
-                if isinstance(request, Reconfigure):
-                    return [ChangeMembers(context, request.members)]
-                self._pending_transfers.append(context)
-                return [TransferLeadership(context, request.target)]
+        if rights.refusal(role := rights.role_of(link), type(request).__name__):
+            self._refuse_message(link, request, role)
+            return []
+        if type(request) is GetStatus:
+            self.send(link, self.status(request.number))
+            return []
+        if isinstance(request, Reconfigure | RequestTransfer):
+            origin = link, request.number
+            if origin in self._pending_changes:
+                return []  # a retry of a pending request
+            self._pending_changes.add(origin)
+            context = self.add_callback(self._on_admin_result, origin)
+            if isinstance(request, Reconfigure):
+                return [ChangeMembers(context, request.members)]
+            self._pending_transfers.append(context)
+            return [TransferLeadership(context, request.target)]
         return self.handle_request(link, request)
+
+    def _refuse_message(self, link: Link, message: object, role: str) -> None:
+        if type(message) is not Rejected:  # or two replicas would refuse each other for ever
+            number = getattr(message, "number", None)
+            numbers = (number,) if type(number) is int else ()
+            reason = rights.refusal(role, type(message).__name__)
+            self.send(link, Rejected(self.replica.raft.node_id, numbers, reason, 0, False))
 
     # --- short iterations: see `engine.replica.replica_server` -----------------------------------
 

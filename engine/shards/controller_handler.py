@@ -9,7 +9,7 @@ from collections.abc import Callable
 from engine.kv import commands
 from engine.kv.messages import Configuration, GetConfiguration
 from engine.kv.server.request_handler import KvRequestHandler
-from engine.kv.sharding import ShardConfiguration
+from engine.kv.sharding import NEWEST_CONFIGURATION, ShardConfiguration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.messages import Propose
 from engine.raft.node import NO_NODE
@@ -35,6 +35,12 @@ class ControllerRequestHandler(KvRequestHandler):
         self._registry_proposals: list[Propose] = []
         """Changes of the registry that the next iteration proposes."""
         self._logged_refusals: deque[tuple[str, int]] = deque(maxlen=LOGGED_REFUSALS_MAX)
+
+    def is_controller(self) -> bool:
+        return (
+            NEWEST_CONFIGURATION in self.state_machine.key_table.records
+            and self._controller_store.configuration(-1) is not None
+        )
 
     @property
     def _is_up_to_date(self) -> bool:

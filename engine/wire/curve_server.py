@@ -25,9 +25,15 @@ import zmq
 from engine.errors import RefusedError
 from engine.record import Record
 from engine.wire import addresses
-from engine.wire.keyring import ROLE_PERMISSIONS, Keyring, check_curve_support, new_key_pair
+from engine.wire.key_roles import READER
+from engine.wire.keyring import (
+    REVOKED,
+    ROLE_PERMISSIONS,
+    Keyring,
+    check_curve_support,
+    new_key_pair,
+)
 from engine.wire.monitored_socket import STATUS_FULL, count_refused, retry_interrupted
-from engine.wire.read_only import READER
 
 HANDLER = "inproc://zeromq.zap.01"
 DOMAIN = b"engine"
@@ -90,7 +96,7 @@ class CurveServer:
         """Sender of the message that is being handled."""
         self._roles, self._counts = roles, counts
         self._links: dict[int, tuple[str, str, int]] = {}
-        """(key, role, descriptor of its connection) by link number."""
+        """(key, role of the key, descriptor of its connection) by link number."""
         self._test_key = ""
         self._test_address = ""
         self._open_fds: set[int] = set()
@@ -289,16 +295,18 @@ class CurveServer:
         entry = self.keyring.allowed.find(key)
         if why or entry is None:
             return "", why or "stranger"
-        return entry.name, "" if self._link_role(role) in ROLE_PERMISSIONS[entry.role] else "claim"
+        claimed = READER if role == "client" and entry.role == READER else role
+        return entry.name, "" if claimed in ROLE_PERMISSIONS[entry.role] else "claim"
 
-    def _link_role(self, role: str) -> str:
-        """Return the role that the current sender gets for a hello as `role`."""
+    @property
+    def sender_role(self) -> str:
+        """Return the role of the current sender's key."""
         entry = self.keyring.allowed.find(self.sender.key)
-        return READER if role == "client" and entry is not None and entry.role == READER else role
+        return REVOKED if entry is None else entry.role
 
-    def bind_link(self, number: int, role: str) -> None:
-        """Bind a link to the key of the current sender."""
-        self._links[number] = self.sender.key, self._link_role(role), self.sender.fd
+    def bind_link(self, number: int) -> None:
+        """Bind a link to the key of the current sender, and to its role."""
+        self._links[number] = self.sender.key, self.sender_role, self.sender.fd
 
     def is_reader(self, number: int) -> bool:
         """Return whether a link may only read. It is dropped when the role of its key changes."""
@@ -331,7 +339,7 @@ class CurveServer:
         return monotonic() >= self._next_check
 
     def revoked_links(self, down: Container[int]) -> list[int]:
-        """Return links whose keys are no longer allowed, and close the connections of such keys.
+        """Return links whose keys have lost their role, and close the connections of such keys.
         `down` are the links without a connection."""
         self._next_check = monotonic() + REVOCATION_CHECK_SECONDS
         allowed = self.keyring.allowed
@@ -341,7 +349,7 @@ class CurveServer:
         revoked = []
         for number, (key, role, fd) in self._links.items():
             entry = allowed.find(key)
-            if entry is None or role not in ROLE_PERMISSIONS[entry.role]:
+            if entry is None or entry.role != role:
                 revoked.append(number)
                 self.close_connection(fd)
         if lost := {key for key in self._accepted_keys if self.rejection_reason(key)}:

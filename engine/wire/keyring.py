@@ -44,7 +44,7 @@ import stat
 from engine.bounded_input import read_limited
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.record import Record
-from engine.wire.read_only import READER
+from engine.wire.key_roles import READER
 
 ALLOWED = "allowed"
 SECRET, PUBLIC = ".secret", ".public"

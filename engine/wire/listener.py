@@ -17,8 +17,8 @@ from engine.wire import addresses, envelope, handshake, token_auth
 from engine.wire.codec import DecodeError
 from engine.wire.envelope import PREFIX_BYTES
 from engine.wire.frames import decode_body, decode_plain_frame, encode_frame
+from engine.wire.key_roles import LINK_CLASSES, READER
 from engine.wire.monitored_socket import MonitoredSocket, count_refused
-from engine.wire.read_only import READER, FromReader
 
 if TYPE_CHECKING:
     from engine.wire.curve_server import CurveServer
@@ -53,7 +53,7 @@ class Listener(Closeable):
     `token` is the path of a token file or of keys, for TCP. `cluster` 0 draws a random number.
     Roles not listed are refused. Messages of `batched_kinds` are not decoded: all of one `poll`
     are returned as one `RequestBatch`. With `readers`, keys of that role may connect as clients,
-    and their messages are returned as `FromReader`. Raises RefusedError, UsageError.
+    and their messages are not batched (`engine.wire.key_roles`). Raises RefusedError, UsageError.
 
     If another program removes the file of an ipc socket, `check_socket` creates it again.
     """
@@ -289,8 +289,7 @@ class Listener(Closeable):
             self._batched_requests.append((peer.link, value))
         elif not isinstance(value, handshake.Resume):
             self._counts["received"] += 1
-            message = FromReader(value) if self._is_reader(number) else value
-            self._events.append(Received(peer.link, message))
+            self._events.append(Received(peer.link, value))
 
     def _is_reader(self, number: int) -> bool:
         return self._curve is not None and self._curve.is_reader(number)
@@ -359,7 +358,8 @@ class Listener(Closeable):
             node = hello.node
             if node == -1:
                 node, self._next_node = self._next_node, self._next_node + 1
-            link = Link(hello.role, node, hello.incarnation, principal)
+            key_role = "" if self._curve is None else self._curve.sender_role
+            link = LINK_CLASSES.get(key_role, Link)(hello.role, node, hello.incarnation, principal)
             if not self._replace_earlier(link):
                 self._refuse(route, "stale", f"A later {link.role} {node} is already connected.")
                 return
@@ -368,7 +368,7 @@ class Listener(Closeable):
             self._number_of_node[link.role, node] = number
             self._number_of_nonce[link.role, hello.nonce] = number
             if self._curve is not None:
-                self._curve.bind_link(number, link.role)
+                self._curve.bind_link(number)
             self._events.append(LinkChanged(link, True))
         self._mark_up(route, number, peer := self._peers[number])
         self._send(route, number, handshake.Welcome(peer.link.node, peer.link.incarnation))

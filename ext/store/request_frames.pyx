@@ -9,7 +9,8 @@ from frame_numbers cimport frame_shard
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 from msgpack_buffer cimport (
-    array, big, binary, integer, little, put_array, put_bytes, put_integer, put_little
+    array, big, binary, integer, little, natural, put_array, put_bytes, put_integer, put_little,
+    skip,
 )
 
 cdef extern from "key_slots.h":
@@ -21,6 +22,8 @@ cdef enum:
     ROW = 8        # bytes for each frame in the entry's table
     WRITE = 0
     READ = 1
+    TXN = 9
+    FIRST_READ = 32
     BIN_HEAD = 5   # maximum bytes of a msgpack byte string's header
     FRAMES_MAX = 1 << 20  # in one message: the codec's limit of an array
 
@@ -30,9 +33,59 @@ cdef uint64_t TIME_MAX = <uint64_t> 1 << 62
 # --- requests ------------------------------------------------------------------------------------
 
 
-cdef bint _may_queue(bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded) noexcept:
+cdef inline const uint8_t *_skip_values(
+    const uint8_t *at, const uint8_t *end, uint64_t count
+) noexcept:
+    while at != NULL and count:
+        at, count = skip(at, end, 0), count - 1
+    return at
+
+
+cdef inline const uint8_t *_operation(
+    const uint8_t *at, const uint8_t *end, uint64_t before, uint64_t operations, uint64_t *op,
+    uint64_t *arguments
+) noexcept:
+    """Read a request up to its op code, which follows `before` fields; NULL unless it is one of the
+    `operations`."""
+    cdef uint64_t count = 0
+    at = natural(_skip_values(array(at, end, &count), end, before), end, op)
+    if at == NULL or count <= before or op[0] > 63 or not operations >> op[0] & 1:
+        return NULL
+    arguments[0] = count - before - 1
+    return at
+
+
+cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
+    """Return whether a frame is certain to have only these operations, also in its transactions."""
+    cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
+    cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
+    cdef uint64_t count = 0, op = 0, arguments = 0, in_branch = 0
+    cdef int branch
+    at = skip(array(at, end, &count), end, 0)
+    while at != NULL and count > 1:
+        at = _skip_values(at, end, arguments)  # of the previous request
+        at = _operation(at, end, 2 if mode == WRITE else 0, operations, &op, &arguments)
+        if at == NULL or (op < FIRST_READ) != (mode == WRITE):
+            return False
+        if op == TXN:
+            at = skip(at, end, 0) if arguments == 3 else NULL
+            for branch in range(2):
+                at = array(at, end, &in_branch)
+                while at != NULL and in_branch:
+                    at = _operation(at, end, 0, operations, &op, &arguments)
+                    at, in_branch = _skip_values(at, end, arguments), in_branch - 1
+            arguments = 0
+        count -= 1
+    return at != NULL
+
+
+cdef bint _may_queue(
+    bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded, uint64_t operations
+) noexcept:
     """Return whether a frame needs no further look before it joins the writes or the reads."""
     if mode > READ or PyBytes_GET_SIZE(frame) > frame_max:
+        return False
+    if operations and not _has_only(frame, <int> mode, operations):
         return False
     return sharded or frame_shard(frame) < 0
 
@@ -47,7 +100,8 @@ cdef bytes _single_request(uint64_t mode, bytes frame):
 
 
 cdef bint _split_frames(
-    link, bytes body, list writes, list reads, list rest, Py_ssize_t frame_max, bint sharded
+    link, bytes body, list writes, list reads, list rest, Py_ssize_t frame_max, bint sharded,
+    uint64_t operations
 ) except -1:
     """Split the body of a `ClientRequests`; return False, without any effect, if it is not one."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(body)
@@ -68,7 +122,7 @@ cdef bint _split_frames(
     for _ in range(count):
         at = binary(at, end, &found, &size)
         frame = PyBytes_FromStringAndSize(<const char *> found, size)
-        if _may_queue(frame, mode, frame_max, sharded):
+        if _may_queue(frame, mode, frame_max, sharded, operations):
             (writes if mode == WRITE else reads).append((link, frame))
         else:
             rest.append((link, _single_request(mode, frame)))
@@ -76,7 +130,8 @@ cdef bint _split_frames(
 
 
 def split_requests(
-    batch, list writes not None, list reads not None, Py_ssize_t frame_max, bint sharded=False
+    batch, list writes not None, list reads not None, Py_ssize_t frame_max, bint sharded=False,
+    uint64_t operations=0
 ):
     cdef list rest = []
     cdef const uint8_t *at
@@ -92,10 +147,10 @@ def split_requests(
             head = 3 + wide
             if size >= head and <uint64_t> (size - head) == big(at + 3, wide):
                 frame = PyBytes_FromStringAndSize(<const char *> at + head, size - head)
-                if _may_queue(frame, at[1], frame_max, sharded):
+                if _may_queue(frame, at[1], frame_max, sharded, operations):
                     (writes if at[1] == WRITE else reads).append((link, frame))
                     continue
-        if not _split_frames(link, body, writes, reads, rest, frame_max, sharded):
+        if not _split_frames(link, body, writes, reads, rest, frame_max, sharded, operations):
             rest.append(pair)
     return rest
 

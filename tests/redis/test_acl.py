@@ -13,10 +13,9 @@ from raw_redis_client import RawRedisClient, encode_command
 from support import ci_or_full, eventually
 
 from engine.redis import acl
-from engine.redis.acl import WRONG_PASSWORD, find_read_only_command, find_unauthenticated_command
+from engine.redis.acl import WRONG_PASSWORD
 from engine.redis.commands.command_table import COMMANDS
 from engine.redis.commands.scripts import SCRIPTS
-from engine.redis.replies import CommandError
 
 NO_AUTH = b"-NOAUTH Authentication required.\r\n"
 WRONGPASS = f"-{WRONG_PASSWORD}\r\n".encode()
@@ -83,16 +82,6 @@ def test_unauthenticated_replies_match_redis(server: InProcessGateway) -> None:
             assert received.startswith(b"-NOAUTH HELLO must be called with the client already")
         assert client.call("quit") == b"+OK\r\n"
     assert server.machine.revision == 0
-
-
-def test_unauthenticated_clients_may_only_authenticate_or_leave() -> None:
-    refused = set()
-    for name, command in COMMANDS.items():
-        try:
-            find_unauthenticated_command([name.encode(), *[b"x"] * (abs(command.arity) - 1)])
-        except CommandError:
-            refused.add(name)
-    assert COMMANDS.keys() - refused == {"auth", "hello", "reset", "quit"}
 
 
 @pytest.mark.parametrize("size", [1, 7, 1 << 16])
@@ -262,19 +251,32 @@ WRITE_COMMANDS = """
     blpop brpop blmove brpoplpush blmpop sadd srem spop smove sinterstore sunionstore sdiffstore
     zadd zincrby zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
     bzpopmin bzpopmax bzmpop zrangestore zunionstore zinterstore zdiffstore xadd xdel xtrim"""
+READ_COMMANDS = """
+    exists touch type ttl pttl expiretime pexpiretime get mget strlen getrange substr hget hmget
+    hgetall hkeys hvals hlen hexists hstrlen hrandfield hscan llen lindex lrange lpos smembers
+    sismember smismember scard srandmember sscan sinter sunion sdiff sintercard zscore zmscore
+    zcard zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore
+    zrangebylex zrevrangebylex zcount zlexcount zunion zinter zdiff zintercard xlen xrange
+    xrevrange xread xinfo evalsha_ro eval_ro subscribe psubscribe unsubscribe punsubscribe
+    pubsub script scan keys dbsize randomkey multi exec discard watch unwatch ping echo select
+    auth hello acl info config command client cluster readonly readwrite asking reset quit time"""
+GUEST_COMMANDS = {"auth", "hello", "reset", "quit"}
 
 
-def test_read_only_role_excludes_exactly_the_write_commands(server: InProcessGateway) -> None:
-    """The list is complete, so that a new command needs a decision."""
-    writes = set()
+@pytest.mark.parametrize("user", ["", "bob", "alice"])
+def test_every_command_follows_its_row(server: InProcessGateway, user: str) -> None:
+    """The lists are complete, so that a new command needs a decision."""
+    writes = set(WRITE_COMMANDS.split())
+    assert sorted([*writes, *READ_COMMANDS.split()]) == sorted(COMMANDS)
+    refused = set()
     for name, command in COMMANDS.items():
-        args = [name.encode(), *[b"1"] * (max(2, abs(command.arity)) - 1)]
-        try:
-            find_read_only_command(args)
-        except CommandError as problem:
-            if str(problem).startswith("NOPERM"):
-                writes.add(name)
-    assert writes == set(WRITE_COMMANDS.split())
+        with connect(server, user) as client:  # no command blocks with these arguments
+            if client.call(name, *["x"] * (abs(command.arity) - 1)).startswith(
+                (b"-NOPERM", NO_AUTH)
+            ):
+                refused.add(name)
+    assert refused == {"": COMMANDS.keys() - GUEST_COMMANDS, "bob": writes, "alice": set()}[user]
+    assert (server.machine.revision > 0) == (user == "alice")
 
 
 def test_read_only_user_cannot_write(server: InProcessGateway) -> None:

@@ -15,8 +15,8 @@ from engine.kv.cluster_file import ClusterFile, HostReplica
 from engine.storage.files import DirectoryLock, write_atomically
 from engine.waiting import Deadline
 from engine.wire import keyring
+from engine.wire.key_roles import READER
 from engine.wire.keyring import Allowed
-from engine.wire.read_only import READER
 
 KEYS = "keys"
 REPLICA, ADMIN, CLIENT = "replica", "admin", "client"

@@ -46,12 +46,17 @@ from engine.kv.messages import (
 from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.deadlines import Deadlines
+from engine.kv.server.frame_rights import (
+    CLIENT_OPERATIONS,
+    CONTROLLER_OPERATIONS,
+    check_frame,
+    newer_operation_refusal,
+)
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.server.limit_figures import add_limit_figures
 from engine.kv.server.maintenance import Maintenance
 from engine.kv.server.memory_watch import MemoryReport
 from engine.kv.server.published import PublishedMessages
-from engine.kv.server.read_only import allowed_frame, newer_operation_refusal, refusal_frame
 from engine.kv.server.replicated_store import (
     EXECUTOR,
     CommandExecutor,
@@ -69,9 +74,11 @@ from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
 from engine.replica.disk_recovery import MAJORITY_LOST, AnnounceMember, DiskRecovery
 from engine.replica.request_handler import ENTRY_BYTES_MAX, RequestHandler
+from engine.replica.rights import role_of
 from engine.runtime.histogram import READ_DURATION, WRITE_DURATION
 from engine.sansio import NEVER, PEER, SECOND, Link, Nanos, ReadState, Send, earliest
 from engine.storage.entries import COMMAND, Entry
+from engine.wire.key_roles import ReaderLink
 
 EXPIRY_INTERVAL: Nanos = SECOND // 20
 """Interval between entries that only expire leases."""
@@ -107,7 +114,6 @@ class KvRequestHandler(RequestHandler):
     peer_message_classes = frozenset(
         {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport, MemoryReport}
     )
-    reader_message_classes = frozenset({GetTime, Watch, GetWatchStatus})
     digest_interval = DIGEST_INTERVAL
     """Number of entries between two comparisons of state digests."""
 
@@ -163,7 +169,8 @@ class KvRequestHandler(RequestHandler):
 
     def add_requests(self, batch: Iterable[tuple[Link, bytes]]) -> None:
         writes, reads, sharded = self._queued_requests, self._pending_reads, self.is_sharded
-        others = split_requests(batch, writes, reads, FRAME_BYTES_MAX, sharded)
+        unchecked = CONTROLLER_OPERATIONS if self.is_controller() else CLIENT_OPERATIONS
+        others = split_requests(batch, writes, reads, FRAME_BYTES_MAX, sharded, unchecked)
         for link, body in others:
             try:
                 mode, frame = msgpack.unpackb(body, use_list=False, max_ext_len=0)
@@ -178,6 +185,8 @@ class KvRequestHandler(RequestHandler):
             elif not sharded and shard_of_frame(frame) != UNSHARDED:
                 number = frame_number(frame) or 0
                 self.send(link, WrongShard(self.replica.raft.node_id, (number,), NO_GROUP, -1))
+            elif (frame := self._allowed_frame(link, mode, frame)) is None:
+                continue
             elif mode == WRITE:
                 self._queued_requests.append((link, frame))
             elif mode == READ:
@@ -190,6 +199,20 @@ class KvRequestHandler(RequestHandler):
             else:
                 self.malformed += 1
         self.slowlog.on_arrivals(len(self._queued_requests), len(self._pending_reads))
+
+    def is_controller(self) -> bool:
+        """Return whether the keys of this store are those of a shard controller."""
+        return False
+
+    def _allowed_frame(self, link: Link, mode: object, frame: bytes) -> bytes | None:
+        """Return the frame to carry out, or refuse it and return None."""
+        verdict = check_frame(role_of(link), mode, frame, is_controller=self.is_controller())
+        if verdict.answer is not None:
+            self.outcomes["rejected"] += 1
+            self.send(link, ClientResponse(self.replica.raft.node_id, (verdict.answer,)))
+        elif verdict.frame is None:
+            self.malformed += 1
+        return verdict.frame
 
     def start_executor(self) -> CommandExecutor | None:
         """Return the executor, or None if this replica cannot have one."""
@@ -242,21 +265,15 @@ class KvRequestHandler(RequestHandler):
         elif type(request) is GetWatchStatus:
             status = self.watchers.get_status(link, request.number)
             self.send(link, WatchStatus(node_id, request.number, *status))
-        elif link.role == "admin":
+        elif isinstance(request, (ClientRequest, ClientRequests)):
+            frames = request.frames if isinstance(request, ClientRequests) else (request.frame,)
+            if type(link) is ReaderLink:  # `add_requests` lets the writes of clients pass
+                checked = [self._allowed_frame(link, request.mode, frame) for frame in frames]
+                frames = tuple(filter(None, checked))
+            pack = msgpack.Packer().pack
+            self.add_requests([(link, pack((request.mode, frame))) for frame in frames])
+        else:
             self.maintenance.handle_request(link, request)
-        return []
-
-    def handle_reader_request(self, link: Link, request: object) -> list[RaftEvent]:
-        if not isinstance(request, (ClientRequest, ClientRequests)):
-            return super().handle_reader_request(link, request)
-        for frame in request.frames if isinstance(request, ClientRequests) else (request.frame,):
-            if (allowed := allowed_frame(request.mode, frame)) is not None:
-                self.add_requests([(link, msgpack.packb((request.mode, allowed)))])
-            elif (refusal := refusal_frame(frame)) is not None:
-                self.outcomes["rejected"] += 1
-                self.send(link, ClientResponse(self.replica.raft.node_id, (refusal,)))
-            else:
-                self.malformed += 1
         return []
 
     def on_connect(self, link: Link) -> None:

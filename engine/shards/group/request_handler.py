@@ -15,7 +15,6 @@ from engine.kv import commands
 from engine.kv.messages import (
     FOREIGN_STORE,
     SHARDED_STORE,
-    ClientRequests,
     Configuration,
     GetConfiguration,
     GetGroups,
@@ -91,12 +90,6 @@ class ShardRequestHandler(ControllerRequestHandler):
         ShardPart,
         TakeoverStates,
     }
-    reader_message_classes = ControllerRequestHandler.reader_message_classes | {
-        GetConfiguration,
-        GetGroupDetails,
-        GetGroups,
-        GetShards,
-    }
 
     _old_locks: OldLockSearch
     part_bytes = PART_BYTES
@@ -163,10 +156,7 @@ class ShardRequestHandler(ControllerRequestHandler):
 
     def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
         state, node_id = self.group_state, self.replica.raft.node_id
-        if type(request) is ClientRequests:
-            pack = msgpack.Packer().pack
-            self.add_requests([(link, pack((request.mode, frame))) for frame in request.frames])
-        elif isinstance(request, (GetTime, Watch, GetWatchStatus)):
+        if isinstance(request, (GetTime, Watch, GetWatchStatus)):
             return self._handle_shard_request(link, request)
         elif type(request) is GetGroups:
             if request.store:
@@ -176,7 +166,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetConfiguration:
             if link not in self._expected_stores or not self._rejection(link):
                 self._send_configuration(link, request)
-        elif type(request) is RequestSharding and link.role == "admin":
+        elif type(request) is RequestSharding:
             self._request_sharding(link, request)
         elif type(request) is GetShards:
             self.send(link, self._group_shards(request.number))

@@ -15,16 +15,12 @@ from engine.errors import EngineError, RefusedError
 from engine.kv import commands
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.store import Store
-from engine.kv.messages import EXECUTE, LOCAL, READ, WRITE, ClientRequests, ClientResponse
-from engine.kv.server.read_only import allowed_frame, refusal_frame
+from engine.kv.messages import LOCAL, READ, WRITE
 from engine.kv.validation import WRITES
-from engine.redis.executor.requests import pack_request
-from engine.replica.client import AdminCall, AdminClient, CommandClient
-from engine.runtime.blocking_client import CallRunner
-from engine.sansio import SECOND, Link, Nanos
+from engine.replica.client import AdminClient, CommandClient
 from engine.storage.member_dir import create_member_dir
+from engine.wire.key_roles import READ_ONLY_KEY
 from engine.wire.keyring import parse_allowed
-from engine.wire.read_only import READ_ONLY_KEY
 from engine_cmd.main import main
 
 PUT = commands.put(b"k", b"changed")
@@ -108,32 +104,6 @@ def test_every_write_is_refused_in_every_mode(server: Server) -> None:
     assert server.last_entry() == last
 
 
-class FrameCall(AdminCall):
-    def on_message(self, now: Nanos, link: Link, message: Any) -> None:
-        self.finish(message)
-
-
-def test_frames_for_several_shards_are_refused(server: Server) -> None:
-    frame = commands.pack_frame(5, commands.request(b"", 1, PUT))
-    runner = CallRunner(token=server.keys.path("reader"))
-    request = ClientRequests(WRITE, (frame,))
-    response = runner.run(FrameCall(server.clients, set(), request, int(WATCHDOG * SECOND)))
-    runner.close()
-    assert type(response) is ClientResponse
-    assert commands.unpack_answers(response.frames[0]) == (5, [(commands.REFUSED, READ_ONLY_KEY)])
-
-
-def test_frames_for_the_executor_are_refused(server: Server) -> None:
-    task = 0, False, -1, [(b"set", b"k", b"x")], None
-    request = ClientRequests(EXECUTE, (pack_request(5, 0, bytes(16), 1, [task], {}),))
-    runner = CallRunner(token=server.keys.path("reader"))
-    response = runner.run(FrameCall(server.clients, set(), request, int(WATCHDOG * SECOND)))
-    runner.close()
-    assert set(commands.unpack_answers(response.frames[0])[1]) == {
-        (commands.REFUSED, READ_ONLY_KEY)
-    }
-
-
 def test_commands_exit_with_6(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     flags = ["--keys", server.keys.path("reader"), "--timeout", str(WATCHDOG), "--cluster"]
     for words in (["put", "k", "x"], ["put", "k", "x", "--ttl", "5"], ["lease", "grant", "5"]):
@@ -191,8 +161,3 @@ def test_list_of_keys_hides_readers_from_releases_without_the_role(server: Serve
     assert [line for line in text.splitlines() if key in line] == [f"#+ reader {key} reader"]
     assert parse_allowed(f"reader {key} a")[key].role == parse_allowed(text)[key].role == "reader"
     assert parse_allowed(f"#+ client {key} a\n#reader {key} a\n#+ a comment") == {}
-
-
-@pytest.mark.parametrize("frame", [b"", b"\xc1", b"\x05", b"\x91\x01", b"\x92\xc0\x90"])
-def test_malformed_frames_are_dropped(frame: bytes) -> None:
-    assert allowed_frame(WRITE, frame) is allowed_frame(READ, frame) is refusal_frame(frame) is None

@@ -11,8 +11,8 @@ from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.commands import OPERATIONS
 from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL, encode_level
+from engine.kv.server.frame_rights import newer_operation_refusal
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
-from engine.kv.server.read_only import newer_operation_refusal
 from engine.kv.sharding import number_for
 from engine.kv.state.state_machine import KvStateMachine
 from engine.raft.membership import JOINING, VOTER, Configuration, Member, Membership

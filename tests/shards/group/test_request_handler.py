@@ -186,7 +186,8 @@ def test_operators_turn_a_store_into_a_group() -> None:
 def test_clients_cannot_turn_a_store_into_a_group() -> None:
     store = SimulatedStore(SHARDS, sharded=False)
     address, probe = store.leader_address(1), Probe(store)
-    (answer,) = probe.ask(address, sharding_request(1, holds_all=True), GetShards(8))
+    refusal, answer = probe.ask(address, sharding_request(1, holds_all=True), GetShards(8))
+    assert refusal.reason == "RequestSharding is accepted only at the admin endpoint"
     assert (answer.number, answer.group, answer.shards) == (8, 0, ())
 
 

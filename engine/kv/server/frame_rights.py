@@ -1,0 +1,123 @@
+"""Check of request frames against `engine.replica.rights`, and the answers that refuse them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, TypeGuard
+
+from engine.kv import commands
+from engine.kv.format_level import FIRST_LEVEL, refusal
+from engine.kv.messages import EXECUTE, LOCAL, READ, WRITE
+from engine.kv.validation import unpack_frame, well_formed_write
+from engine.record import Record
+from engine.replica import rights
+from engine.wire.key_roles import CLIENT, READ_ONLY_KEY, READER
+
+OPERATION_NAMES = {code: row.name for code, row in commands.OPERATIONS.items()} | {31: "call"}
+"""Names of the op codes in the table of rights; 31 is `engine.replicated.calls.CALL`."""
+CONTROLLER_NEEDS_ADMIN = (
+    "this key has the role client, but only the admin's key may change the shard controller"
+)
+_SEND_ALONE = commands.TOO_LARGE, "answer"
+"""Answer after which clients of all releases send a request again, in a frame of its own."""
+
+
+def _mask(role: str) -> int:
+    return sum(1 << op for op, name in OPERATION_NAMES.items() if not rights.refusal(role, name))
+
+
+CLIENT_OPERATIONS = _mask(CLIENT)
+"""Bits of the op codes that need no check if a client or an admin sends them."""
+CONTROLLER_OPERATIONS = _mask(READER) & ~(1 << commands.TXN)
+"""The same at the shard controller. A transaction that only reads must lose its session."""
+
+
+class Verdict(Record):
+    """Frame to carry out, or else the answer that refuses it; neither if it is malformed."""
+
+    frame: bytes | None
+    answer: bytes | None = None
+
+
+def check_frame(role: str, mode: object, frame: bytes, *, is_controller: bool) -> Verdict:
+    """Check all operations of a frame. If one is refused, none is carried out, and the client is
+    made to repeat the others."""
+    if is_controller and role == CLIENT:
+        return _check_frame(READER, mode, frame, CONTROLLER_NEEDS_ADMIN)
+    return _check_frame(role, mode, frame, READ_ONLY_KEY if role == READER else "")
+
+
+def _check_frame(role: str, mode: object, frame: bytes, read_only_reason: str) -> Verdict:
+    if mode not in (WRITE, READ, LOCAL):
+        reason = rights.refusal(role, "execute" if mode == EXECUTE else "frame of this mode")
+        if not reason:
+            return Verdict(frame)
+        return Verdict(None, refusal_frame(frame, read_only_reason or reason))
+    message = unpack_frame(frame)
+    if not _is_frame(message):
+        return Verdict(None if role == READER else frame)  # the state machine drops it
+    number, *requests = message
+    if mode == WRITE:
+        requests = [request[2:] if type(request) is tuple else None for request in requests]
+    reasons = [_refusal(role, request, is_write=mode == WRITE) for request in requests]
+    if any(reasons):
+        answers = [
+            (commands.REFUSED, read_only_reason or reason) if reason else _SEND_ALONE
+            for reason in reasons
+        ]
+        return Verdict(None, commands.pack_frame(number, *answers))
+    if role != READER or mode != WRITE:
+        return Verdict(frame)
+    if not well_formed_write(message):
+        return Verdict(None, refusal_frame(frame, read_only_reason))
+    # These are transactions that only read. The store would keep their sessions.
+    return Verdict(commands.pack_frame(number, *[commands.request(b"", 1, r) for r in requests]))
+
+
+def _refusal(role: str, command: object, *, is_write: bool) -> str:
+    """Return why a command is refused, or ""."""
+    ops = list(_op_codes(command))
+    for op in ops:
+        if op not in OPERATION_NAMES:
+            return refusal(f"operation {op}")
+        if reason := rights.refusal(role, OPERATION_NAMES[op]):
+            return reason
+    if ops and (ops[0] < commands.GET) != is_write:
+        return f"{OPERATION_NAMES[ops[0]]} is not a {'write' if is_write else 'read'}"
+    return ""
+
+
+def _is_frame(message: object) -> TypeGuard[tuple[Any, ...]]:
+    """Return whether a decoded message is [number, anything, …], which can be answered."""
+    if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
+        return False
+    return type(message[0]) is int
+
+
+def refusal_frame(frame: bytes, reason: str) -> bytes | None:
+    """Return the answer frame that refuses all requests of a frame, or None if it is malformed."""
+    message = unpack_frame(frame)
+    if not _is_frame(message):
+        return None
+    return commands.pack_frame(message[0], *[(commands.REFUSED, reason)] * (len(message) - 1))
+
+
+def newer_operation_refusal(frame: bytes) -> bytes | None:
+    """Return the answer to a frame of writes that the state machine has dropped, if the reason is
+    an operation above the first format level, known to this release or not."""
+    message = unpack_frame(frame)
+    for request in message[1:] if type(message) is tuple else ():
+        for op in _op_codes(request[2:] if type(request) is tuple else None):
+            row = commands.OPERATIONS.get(op)
+            if op >= commands.PUT and (row is None or row.level > FIRST_LEVEL):
+                return refusal_frame(frame, refusal(f"operation {op}"))
+    return None
+
+
+def _op_codes(command: object, *, is_in_txn: bool = False) -> Iterator[int]:
+    """Yield the op code of a command that may be malformed, and those in its branches."""
+    if type(command) is tuple and command and type(command[0]) is int:
+        yield command[0]
+        for branch in command[2:4] if command[0] == commands.TXN and not is_in_txn else ():
+            for operation in branch if type(branch) is tuple else ():
+                yield from _op_codes(operation, is_in_txn=True)
