@@ -13,9 +13,12 @@ import fcntl
 import os
 import stat
 
-from engine.errors import RefusedError
+from engine.errors import RefusedError, UsageError
 from engine.runtime.stderr_log import log_warning
+from engine.storage.filesystem import LocalDirectory
 from engine.wire.addresses import private_address
+
+FREE_BYTES_MIN = 16 << 20
 
 
 class SocketDirectory:
@@ -64,12 +67,13 @@ class SocketDirectory:
 
     def remove(self) -> None:
         """Remove the folder with its content, after all replicas have stopped, and release the
-        lock."""
+        lock. On a full disk it stays, since the next start could not create it."""
         if self._descriptor < 0:
             return
         try:
             self.ensure_exists()
-            remove_socket_directory(self.path)
+            if LocalDirectory(self.path).free_bytes() >= FREE_BYTES_MIN:
+                remove_socket_directory(self.path)
         except (OSError, RefusedError):
             pass  # the folder is gone, or another cluster uses it
         os.close(self._descriptor)
@@ -78,7 +82,13 @@ class SocketDirectory:
 
 def create_socket_directory() -> str:
     """Create a private folder for sockets, with a short unique name. Raises UsageError."""
-    return os.path.abspath(os.path.dirname(private_address().removeprefix("ipc://")))
+    try:
+        return os.path.abspath(os.path.dirname(private_address().removeprefix("ipc://")))
+    except OSError as error:
+        raise UsageError(
+            f"The folder for sockets, {error.filename}, cannot be created ({error.strerror}): free "
+            "a few kilobytes on its disk."
+        ) from None
 
 
 def remove_socket_directory(path: str) -> None:

@@ -16,6 +16,8 @@ from engine.storage import files
 
 IOV_MAX = 1024
 """Maximum number of buffers in one system call."""
+UNLIMITED = 1 << 62
+"""Free space of a disk whose size is unknown."""
 
 
 class File(Protocol):
@@ -57,6 +59,9 @@ class Directory(Protocol):
 
     def sync(self) -> None:
         """Return when changes of names survive power loss."""
+
+    def free_bytes(self) -> int:
+        """Return the free space of its disk, which other programs may share. Raises OSError."""
 
 
 class LocalFile(files.OpenFile):
@@ -112,6 +117,11 @@ class LocalDirectory(files.OpenFile):
 
     def sync(self) -> None:
         files.sync_directory(self.path)
+
+    def free_bytes(self) -> int:
+        stats = os.statvfs(self.path)
+        # Some network and FUSE file systems report no size at all.
+        return stats.f_bavail * stats.f_frsize if stats.f_blocks else UNLIMITED
 
     def fileno(self) -> int:
         """Return a descriptor of the directory, so that other threads can sync it; open until

@@ -99,6 +99,14 @@ class Recovery:
             self.groups[number] = GroupIndex(number)
         return self.groups[number]
 
+    @property
+    def can_continue(self) -> bool:
+        """Return whether records may be appended at `end`. They would overwrite the only evidence
+        of damage, if there is any."""
+        is_damaged = any(finding.damage for finding in self.findings) or self._unconfirmed
+        live = [one.segment.number for one in live_segments(self.segments)]
+        return not is_damaged and segment_of(self.end) in live
+
     def durable_end(self) -> tuple[int, int]:
         """Return the last record boundary that is known to be durable: (position, CRC of the record
         before)."""

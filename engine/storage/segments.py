@@ -5,7 +5,7 @@ filled with zeros in advance, in small steps that are synced one by one: a burst
 delay every other sync for a tenth of a second. Segments that are no longer needed are recycled.
 
 A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
-store with few writes takes little space.
+store with few writes takes little space. On a disk with little free space they stay small.
 """
 
 from __future__ import annotations
@@ -114,6 +114,9 @@ def close_all(segments: list[Segment]) -> None:
 SMALL_SEGMENT: int = 1 << 20
 """Size of a segment that is created while an append waits for it."""
 FIRST_SPARE: int = 4 << 20
+SPARE_MIN: int = 2 << 20
+FREE_SPACE_SHARE = 16
+"""A spare above `SPARE_MIN` takes at most this fraction of the free space."""
 
 
 def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
@@ -124,24 +127,14 @@ def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
     return min(segment_bytes, size_with_room) if fits_segment else size_with_room
 
 
-def create_opening_segment(
-    directory: Directory, pool: SegmentPool, sizes: tuple[int, int]
-) -> tuple[File, int]:
-    """Create the file `opening` full of zeros and return (file, size). Raises DiskFull, OSError.
-
-    It has the first size; if there is no space for it, a spare that takes the second size of
-    records is used.
-    """
-    size, record_bytes_needed = sizes
-    try:
-        return create_filled_file(directory, OPENING, size), size
-    except OSError as error:
-        spare = pool.take(record_bytes_needed) if is_disk_full(error) else None
-        if spare is None:
-            raise full_disk_error(error, f"to open the log ({size} bytes)") from None
-    name, file, size = spare
-    directory.rename(name, OPENING)
-    return file, size
+def rewrite(segment: Segment, begin: int, end: int) -> None:
+    """Write the bytes from `begin` to `end` again, zeros after them, and the second header. This
+    needs no disk space. Raises OSError."""
+    file, last = segment.file, segment.size - HEADER_BYTES
+    for offset in range(begin, end, len(ZEROS)):
+        file.write(offset, [file.read(offset, min(len(ZEROS), end - offset))])
+    write_zeros(file, end, last)
+    file.write(last, [file.read(last, HEADER_BYTES)])
 
 
 def create_filled_file(directory: Directory, name: str, size: int) -> File:
@@ -160,7 +153,7 @@ class SegmentPool:
     """Preallocated files, of zeros or obsolete records, that are used as the next segments."""
 
     def __init__(self, directory: Directory, settings: WalConfig) -> None:
-        """Adopt the existing spare files. Raises OSError."""
+        """Take all existing spare files as ready, until `sort_out`. Raises OSError."""
         self.directory, self._size_max = directory, settings.segment_bytes
         self.size = min(FIRST_SPARE, self._size_max)
         """Size of the next spare."""
@@ -171,12 +164,18 @@ class SegmentPool:
         self._next = 0
         for name in directory.names():
             if name.startswith(SPARE):
-                self._adopt(name)
+                file = directory.open(name)
+                self.ready.append((name, file, file.size()))
+                self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
 
-    def _adopt(self, name: str) -> None:
-        file = self.directory.open(name)
-        size = file.size()
-        self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
+    def sort_out(self) -> None:
+        """Keep only the spares that a new log would create. Not for a full disk, where they may
+        hold the last space for votes. Raises OSError."""
+        found, self.ready = self.ready, []
+        for spare in found:
+            self._adopt(*spare)
+
+    def _adopt(self, name: str, file: File, size: int) -> None:
         if size == self.size and self._accepts_more:
             self.ready.append((name, file, size))
         elif size < self.size and self._filling is None and len(self.ready) < self.target:
@@ -231,10 +230,14 @@ class SegmentPool:
         none."""
         for index, spare in enumerate(self.ready):
             if record_capacity(spare[2]) >= size:
-                if spare[2] >= self.size:
+                if spare[2] >= self.size and self._may_take(2 * self.size):
                     self.size = min(2 * self.size, self._size_max)
                 return self.ready.pop(index)
         return None
+
+    def _may_take(self, size: int) -> bool:
+        """Return whether a spare of this size leaves enough of the disk to other files."""
+        return size <= SPARE_MIN or FREE_SPACE_SHARE * size <= self.directory.free_bytes()
 
     def has_room_for(self, size: int) -> bool:
         """Return whether `take` would find a spare."""
@@ -244,6 +247,8 @@ class SegmentPool:
         """Return the spare to fill in the next step: (name, file, bytes done). None on a full disk.
         Raises OSError."""
         if self._filling is None:
+            while not self._may_take(self.size):
+                self.size = max(self.size // 2, SPARE_MIN)
             name = self._new_name()
             try:
                 self._filling = (name, self.directory.create(name), 0)

@@ -7,7 +7,8 @@ run in another thread meanwhile. Nothing counts as durable before `mark_synced`.
 Every open begins a new segment, whose first records have the complete state of each group, together
 with the entries that were not known to be durable: after a failed fsync, data that was read may be
 only in the page cache. The segment is renamed to its final name when it is durable, so that a crash
-while opening changes nothing.
+while opening changes nothing. On a full disk the last segment is continued instead, after the same
+bytes were written again in their place.
 
 Invariants, which `check` asserts with those of each `GroupIndex`:
 
@@ -31,6 +32,7 @@ from engine.storage.entries import (
     LogWrite,
     SnapshotMarker,
 )
+from engine.storage.files import is_disk_full
 from engine.storage.filesystem import Directory, File
 from engine.storage.log_format import (
     HEAD_BYTES,
@@ -53,9 +55,11 @@ from engine.storage.segments import (
     SegmentPool,
     WalConfig,
     close_all,
-    create_opening_segment,
+    create_filled_file,
+    full_disk_error,
     open_segments,
     opening_segment_size,
+    rewrite,
 )
 
 __all__ = ["DiskFull", "WriteAheadLog"]
@@ -122,7 +126,7 @@ class WriteAheadLog:
         try:
             recovery = Recovery(segments)
             log = cls(directory, settings, salts, recovery)
-            log._write_opening_segment(max([0, segment_of(recovery.end), *log._segments]) + 1)
+            log._begin(recovery)
         except BaseException:
             close_all(segments) if log is None else log.close()
             raise
@@ -130,16 +134,62 @@ class WriteAheadLog:
 
     # --- opening ---------------------------------------------------------------------------------
 
-    def _write_opening_segment(self, number: int) -> None:
-        """Write the segment that each open of the log begins; it is durable on return."""
+    def _begin(self, recovery: Recovery) -> None:
+        """Make the recovered log durable, and choose the segment that it continues in."""
         groups = self._sorted_groups()
         tails = [read_unsynced_tail(self._segments, group, self._durable) for group in groups]
         size = sum(map(record_size, tails)) + self._head_bytes()
+        needed, more = size + STATE_BYTES * len(groups), self._head_bytes() + self._reserve
+        total = opening_segment_size(needed, self._settings.segment_bytes, more)
+        number = max([0, segment_of(recovery.end), *self._segments]) + 1
+        try:
+            file = create_filled_file(self._directory, OPENING, total)
+        except OSError as error:
+            if not is_disk_full(error):
+                raise
+            if recovery.can_continue:
+                self._continue_last_segment(recovery)
+            elif (spare := self._pool.take(needed)) is not None:
+                self._directory.rename(spare[0], OPENING)
+                self._write_opening_segment(number, *spare[1:], tails, size)
+            else:
+                raise full_disk_error(error, f"to open the log ({total} bytes)") from None
+        else:
+            self._write_opening_segment(number, file, total, tails, size)
+            self._pool.sort_out()
+        self.recovered = {group.number: group.to_recovered_log() for group in groups}
+
+    def _continue_last_segment(self, recovery: Recovery) -> None:
+        """Continue after the last live record, which needs no disk space. A torn batch after it is
+        erased first, so that none of its records can ever become live."""
+        first, last = segment_of(self._durable), segment_of(recovery.end)
+        for number, segment in sorted(self._segments.items()):
+            if number > last:  # oldest first: a later one keeps the earlier ones dead
+                self._pool.remove(self._segments.pop(number))
+                self._directory.sync()
+            elif number >= first and segment.header is not None:
+                end = offset_of(recovery.end if number == last else segment.limit)
+                rewrite(segment, offset_of(self._durable) if number == first else 0, end)
+                segment.file.sync()
+        self._directory.sync()
+        self._active, self._chain = self._segments[last], recovery.chain
+        self._durable = self._end = recovery.end
+        numbers = tuple(sorted(self._groups))
+        batch = self._new_batch(self._head_bytes(), plain=False)
+        for group in self._sorted_groups():
+            group.pin(0)
+            group.write_segment_head(batch)  # the segment may have lost its own
+        self._add_batch(batch, numbers, numbers)
+        self.mark_synced(self.sync())
+
+    def _write_opening_segment(
+        self, number: int, file: File, total: int, tails: list[tuple[Entry, ...]], size: int
+    ) -> None:
+        """Write `size` bytes of records to the file `OPENING` of `total` bytes, and make it the
+        active segment; it is durable on return."""
+        groups = self._sorted_groups()
         states = STATE_BYTES * len(groups)
         header = SegmentHeader(number, self._salts(), self._end, self._chain)
-        more, segment_bytes = self._head_bytes() + self._reserve, self._settings.segment_bytes
-        sizes = opening_segment_size(size + states, segment_bytes, more), size + states
-        file, total = create_opening_segment(self._directory, self._pool, sizes)
         segment = Segment(number, file, header, total)
         self._segments[number] = self._active = segment
         batch = RecordBatch(size, segment.seed, segment.start, self._chain, self._durable)
@@ -161,7 +211,6 @@ class WriteAheadLog:
         self._end, self._chain = watermark_batch.position, watermark_batch.previous
         for group in groups:
             group.pin(0)
-        self.recovered = {group.number: group.to_recovered_log() for group in groups}
 
     def _sorted_groups(self) -> list[GroupIndex]:
         return [self._groups[number] for number in sorted(self._groups)]
@@ -285,6 +334,10 @@ class WriteAheadLog:
     def free_bytes(self) -> int:
         """Return the bytes of records that `append` can still take without new disk space."""
         return max(0, self._free_with_reserve() - self._reserve)
+
+    def free_disk_bytes(self) -> int:
+        """Return the free space of the disk. Raises OSError."""
+        return self._directory.free_bytes()
 
     def _free_with_reserve(self) -> int:
         return self._active.limit - self._end + self._pool.free_bytes(self._head_bytes())

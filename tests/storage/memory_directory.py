@@ -78,6 +78,9 @@ class MemoryDirectory:
     def used_bytes(self) -> int:
         return sum(len(inode.data) for inode in self.files.values())
 
+    def free_bytes(self) -> int:
+        return max(0, self.capacity - self.used_bytes())
+
     # --- crashes ---------------------------------------------------------------------------------
 
     def copy(self) -> MemoryDirectory:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import random
 from bisect import bisect_right
 from typing import Any
@@ -25,7 +26,7 @@ from support import ci_or_full
 from engine.storage.entries import CONFIG, Append, HardState, SnapshotMarker
 from engine.storage.log_format import offset_of
 from engine.storage.segments import WalConfig
-from engine.storage.wal import WriteAheadLog
+from engine.storage.wal import DiskFull, WriteAheadLog
 
 
 def reopened(folder: MemoryDirectory, settings: WalConfig = TINY, seed: int = 2) -> WriteAheadLog:
@@ -242,7 +243,58 @@ def test_recovered_entries_are_durable_after_open() -> None:
             assert log_contents(reopened(left)) == found
 
 
-def test_unsynced_tail_is_rewritten_after_failed_sync() -> None:
+@pytest.mark.parametrize("seed", range(ci_or_full(6, 200)))
+def test_log_continues_on_full_disk_after_power_failures(seed: int) -> None:
+    """The open is interrupted at each operation. What it has found stays, and so does what is
+    written over a torn batch."""
+    rng, first, settings = random.Random(seed), MemoryDirectory(), WalConfig(2048, 1, 100, 2048)
+    writer = LogWriter(reopened(first, settings))
+    run_random_writes(writer, rng, 25)
+    versions, continued = writer.possible_states(), 0
+    for torn in crash_states(first, 4, rng):
+        for at in itertools.count(1):
+            folder = torn.copy()
+            folder.capacity = 0
+            fail_at(folder, at, Crash)
+            try:
+                log = reopened(folder, settings)
+            except (Crash, DiskFull) as error:
+                for left in crash_states(folder, 2, rng):
+                    check_whole(reopened(left, settings, seed=at), versions)
+                if isinstance(error, Crash):
+                    continue
+                break
+            folder.hook, folder.capacity = lambda operation, name: None, 1 << 20
+            found = versions[check_whole(log, versions)]
+            log.mark_synced(log.sync())
+            log.append([HardState(77, 1, 1)])
+            log.mark_synced(log.sync())
+            log.check()
+            for left in crash_states(folder, 2, rng):
+                later = log_contents(reopened(left, settings, seed=3))
+                assert later.pop(77)[0] == (1, 1)
+                assert later == found
+            continued += 1
+            break
+    assert continued
+
+
+def test_torn_batch_does_not_return_on_full_disk() -> None:
+    """Its later records would verify again if the first one were written at the same place."""
+    folder, settings = MemoryDirectory(), WalConfig(8192, 1, 1000, 2048)
+    log = reopened(folder, settings)
+    log.append([Append(1, 1, (entry(1, b"kept"),))])
+    log.mark_synced(log.sync())
+    log.append([Append(1, 2, (entry(1, b"lost" * 400), entry(1, b"torn")))])
+    (data,) = [inode.data for inode in folder.files.values()]
+    data[data.index(b"lost")] ^= 1
+    folder.capacity = 0
+    assert len(reopened(folder, settings).recovered[1].terms) == 1
+    assert b"torn" not in data
+
+
+@pytest.mark.parametrize("capacity", [0, 1 << 20], ids=["full", "free"])
+def test_unsynced_tail_is_rewritten_after_failed_sync(capacity: int) -> None:
     folder = MemoryDirectory()
     writer = LogWriter(reopened(folder))
     writer.append_and_sync(HardState(1, 1, 1), Append(1, 1, (entry(1, b"safe"),)))
@@ -262,6 +314,7 @@ def test_unsynced_tail_is_rewritten_after_failed_sync() -> None:
         writer.log.sync()
     with pytest.raises(OSError, match="broken"):
         writer.log.append([HardState(1, 2, 2)])
+    folder.capacity = capacity
     log = reopened(folder)
     assert [one.body for one in log.entries(1, 1, 2, 100)] == [b"safe", b"in the cache only"]
     left = folder.after_crash(lambda: False, lambda size: size)

@@ -18,7 +18,7 @@ from engine.storage.entries import CONFIG, Append, HardState, LogEnd, SnapshotMa
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.log_format import STATE_BYTES, segment_of
 from engine.storage.log_index import GroupIndex, encoded_size
-from engine.storage.segments import WalConfig
+from engine.storage.segments import SPARE_MIN, WalConfig
 from engine.storage.wal import DiskFull, WriteAheadLog
 
 
@@ -486,17 +486,49 @@ def test_configurations_may_use_reserve() -> None:
     assert not refused(log, Append(1, index, (entry(1, b"." * 100, CONFIG),)))
 
 
-def test_log_on_full_disk_opens_with_spare_segment() -> None:
-    folder = MemoryDirectory()
-    writer = LogWriter(opened(folder))
-    writer.append_and_sync(Append(1, 1, (entry(1, b"."),)))
+def test_log_on_full_disk_opens_again_and_again_and_takes_votes() -> None:
+    folder, settings = MemoryDirectory(), WalConfig(16384, 1, 1000, 2048)
+    writer = LogWriter(opened(folder, settings))
     finish_maintenance(writer.log)
-    folder.capacity = folder.used_bytes()
-    assert log_contents(opened(folder)) == writer.reference.snapshot()
-    names = folder.names()
+    folder.capacity, index = 0, 1  # other programs use what is released
+    while not refused(writer.log, write := Append(1, index, (entry(1, b"." * 300),))):
+        writer.reference.apply(write)
+        index += 1
+    for term in range(2, 10):
+        writer.log = opened(folder, settings, term)
+        assert log_contents(writer.log) == writer.reference.snapshot()
+        writer.append_and_sync(HardState(1, term, 1))
+        writer.log.check()
+    folder.capacity = 1 << 20
+    assert log_contents(opened(folder, settings)) == writer.reference.snapshot()
+
+
+def test_damaged_log_on_full_disk_is_never_overwritten() -> None:
+    """The records behind the damage are the only evidence that entries are missing."""
+    folder, settings = MemoryDirectory(), WalConfig(8192, 1, 1000, 2048)
+    writer = LogWriter(opened(folder, settings))
+    for index in range(1, 5):
+        writer.append_and_sync(Append(1, index, (entry(1, b"entry %d" % index),)))
+    data = folder.files[folder.names()[0]].data
+    data[data.index(b"entry 2")] ^= 1
+    before, folder.capacity = bytes(data), 0
     with pytest.raises(DiskFull, match="no space to open the log"):
-        opened(folder)
-    assert folder.names() == names
+        opened(folder, settings)
+    assert [inode.data for inode in folder.files.values()] == [before]
+    folder.capacity = 1 << 20
+    finish_maintenance(writer.log)
+    folder.capacity = 0
+    assert opened(folder, settings).recovered[1].missing_until == LogEnd(1, 4), "in the spare"
+
+
+def test_segments_stay_small_on_a_small_disk() -> None:
+    folder = MemoryDirectory()
+    folder.capacity = 40 << 20
+    log = opened(folder, WalConfig(cache_bytes=0, step_bytes=1 << 20))
+    for index in range(1, 20):
+        finish_maintenance(log)
+        log.append([Append(1, index, (entry(1, bytes(1 << 19)),))])
+    assert max(len(inode.data) for inode in folder.files.values()) == SPARE_MIN
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a file system")

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from random import Random
 
 from engine.record import Record
+from engine.storage.filesystem import UNLIMITED
 from engine.testing.simulator.event_queue import Crashed
 from engine.testing.simulator.inode import Inode, split_by_sector, survival_odds
 
@@ -374,6 +375,10 @@ class SimulatedDisk:
     def used_bytes(self) -> int:
         """Return the total size of all named files: removing a file frees its space at once."""
         return sum(len(inode.data) for inode in self._names.values())
+
+    def free_bytes(self) -> int:
+        """Return the number of bytes by which the files can still grow."""
+        return UNLIMITED if self.capacity is None else max(0, self.capacity - self.used_bytes())
 
     def unsynced_count(self) -> int:
         """Return the number of writes and changes of names that no finished sync covers."""
