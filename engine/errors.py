@@ -8,7 +8,7 @@ a bug and is shown with its traceback.
 from __future__ import annotations
 
 __all__ = [
-    "ConnectionFailed", "DamagedData", "EngineError", "JobFailed", "NotFoundError",
+    "ConnectionFailed", "DamagedData", "EngineError", "JobFailed", "NoSpaceError", "NotFoundError",
     "OutcomeUnknown", "RefusedError", "UsageError", "unreadable_file",
 ]  # fmt: skip
 
@@ -64,6 +64,17 @@ class RefusedError(EngineError):
     """The operation was refused because it would destroy data or break a guarantee."""
 
     exit_code = 6
+
+
+class NoSpaceError(RefusedError, ConnectionFailed):
+    """A write was refused because the disks of too many replicas are full. It can be repeated
+    later, as after a `ConnectionFailed`."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args or [
+            "Nothing was done: the disk is full at too many replicas (see `engine kv status`); "
+            "free some space, and writes resume by themselves."
+        ])  # fmt: skip
 
 
 class JobFailed(EngineError):

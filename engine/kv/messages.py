@@ -214,7 +214,11 @@ class TakeSnapshot(Record):
 
 @register_message(167)
 class SnapshotTaken(Record):
-    """Snapshot of the log up to entry `last` of `term`, with `size` bytes."""
+    """Snapshot of the log up to entry `last` of `term`, with `size` bytes.
+
+    The size is 0 if the replica has no space for the file. Its data is then encoded while this
+    client fetches it, in order and to its end.
+    """
 
     number: int
     last: int

@@ -126,7 +126,7 @@ class Follower(Role):
         if new and verified < raft.log.last:
             matching = self._matching_count(verified, new)
             verified, new = verified + matching, new[matching:]
-        if new and raft.disk_full:
+        if new and not raft.entries_fit:
             # A full disk still accepts the empty entry of a new leader, so that reads continue.
             new = tuple(takewhile(lambda entry: not entry.body, new))
         if new:

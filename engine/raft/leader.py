@@ -18,6 +18,7 @@ from engine.raft import membership
 from engine.raft.deferred_replication import DeferredReplication
 from engine.raft.membership_change import MembershipChange
 from engine.raft.messages import (
+    DISKS_FULL,
     IDLE,
     Appended,
     AppendEntries,
@@ -72,6 +73,8 @@ class Leader(Role):
         target."""
         self._saw_full_disk = False
         """True if any follower has reported a full disk in this term."""
+        self._handover_at: Nanos = 0
+        """Earliest time at which a blocked leader asks a follower to take over."""
         self._offered_index = 0
         """End of the log when entries were last offered to the followers."""
         self._wake_at: Nanos = raft.now
@@ -120,10 +123,10 @@ class Leader(Role):
         """Return the reason to refuse proposals, "" if there is none. Refusing them when too many
         bytes are uncommitted is the backpressure towards clients."""
         raft = self.raft
+        if (raft.disk_full or self._saw_full_disk) and self._quorum_lacks_space():
+            return DISKS_FULL
         if raft.disk_full:
             return "the disk of the leader is full"
-        if self._saw_full_disk and not raft.membership.has_quorum(self._has_disk_space):
-            return "the disks of too many members are full"
         if self.transfer_target:
             return "a leadership transfer is in progress"
         log, commit = raft.log, raft.commit_index
@@ -132,10 +135,46 @@ class Leader(Role):
             return f"too many bytes are uncommitted ({size:,}, and the limit is {limit:,})"
         return ""
 
+    def lacks_disk_space(self) -> bool:
+        return self.raft.disk_full or (self._saw_full_disk and self._quorum_lacks_space())
+
+    def _quorum_lacks_space(self) -> bool:
+        """Return whether a quorum responds, but too few of those members have disk space."""
+        return not self.raft.membership.has_quorum(self._has_disk_space) and self.has_live_leader()
+
     def _has_disk_space(self, member: int) -> bool:
-        """Return whether a member has disk space, according to its last reply."""
+        """Return whether a member responds, and had disk space at its last reply."""
         progress = self.progress.get(member)
-        return progress is None or not progress.disk_full
+        is_full = self.raft.disk_full if progress is None else progress.disk_full
+        return not is_full and self.is_alive(member)
+
+    def _is_stuck(self, member: int) -> bool:
+        """Return whether a follower has no space for its next entry."""
+        progress, log = self.progress.get(member), self.raft.log
+        if progress is None or not progress.disk_full or progress.state != STREAM:
+            return False
+        first = progress.next
+        return log.base < first <= log.last and log.last_without_body(first) < first
+
+    def _check_blocked(self) -> None:
+        """Find out whether full disks keep the last entry from being committed.
+
+        If that holds for the first entry of this term, the leader cannot even serve reads. A member
+        with a shorter log can: it starts an election, and replaces the entries that it lacks.
+        """
+        raft, has_quorum = self.raft, self.raft.membership.has_quorum
+        stuck = [one for one in self.progress if self._is_stuck(one) and self.is_alive(one)]
+        self.is_blocked = bool(stuck) and not has_quorum(
+            lambda member: member not in stuck and self.is_alive(member)
+        )
+        if raft.commit_index >= self.term_start_index or raft.now < self._handover_at:
+            return
+        stuck.sort(key=lambda member: self.progress[member].next)
+        for count, member in enumerate(stuck, 1):
+            if has_quorum(stuck[:count].__contains__):  # all of these would vote for the last one
+                self._handover_at = raft.now + raft.config.timeouts.election_max
+                self._send_timeout_now(member)
+                return
 
     def _transfer_leadership(self, request: TransferLeadership) -> None:
         raft = self.raft
@@ -331,6 +370,8 @@ class Leader(Role):
                 if raft.role is not self:
                     return
             self._commit_may_advance = False
+        if self._saw_full_disk:
+            self._check_blocked()
         if reads.has_pending:
             reads.start_round()
             if reads.ask_all_at < wake_at:

@@ -14,6 +14,8 @@ from engine.storage.entries import Entry
 from engine.wire.codec import register_message
 
 NOT_LEADER = "this member is not the leader"
+DISKS_FULL = "the disks of too many members are full"
+"""Reason for refusing a proposal that no other leader could commit either."""
 IDLE = 1
 NO_QUORUM = "too few for a quorum"
 """Text in the reason for refusing a membership change whose voters do not respond."""
@@ -208,6 +210,9 @@ class DiskSpace(Record):
     """Event: the disk has space for entries, or has none."""
 
     available: bool
+    entries_fit: bool = False
+    """True if the entries that arrive with this event still fit, although no space is available
+    for further ones."""
 
 
 class LeaderMissed(Record):

@@ -116,6 +116,8 @@ class Raft:
         self.missing_until: LogEnd | None = recovered.missing_until
         """End of the log before a part of it was damaged on disk; None if nothing is missing."""
         self.disk_full = False
+        self.entries_fit = True
+        """False if the leader's entries are dropped for lack of space."""
         self.leader = NO_NODE
         self.leader_seen_at: Nanos = LONG_AGO
         """Time of the last message from the leader."""
@@ -168,6 +170,7 @@ class Raft:
                 self.snapshots.on_snapshot_saved(event)
             elif type(event) is DiskSpace:
                 self.disk_full = not event.available
+                self.entries_fit = event.available or event.entries_fit
                 self.role.on_disk_space_changed()
                 self.snapshots.on_disk_space_changed()
             elif type(event) is LeaderMissed:

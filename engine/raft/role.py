@@ -14,6 +14,9 @@ if TYPE_CHECKING:
 class Role:
     """Role of a member during one term: follower, candidate or leader."""
 
+    is_blocked = False
+    """True for a leader whose last entry no quorum has disk space for."""
+
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
 
@@ -23,6 +26,10 @@ class Role:
     def handle_request(self, request: Request) -> None:
         """Refuse a request that only a leader can handle."""
         self.raft.refuse(request.context, NOT_LEADER)
+
+    def lacks_disk_space(self) -> bool:
+        """Return whether this member leads, and full disks keep it from appending entries."""
+        return False
 
     def has_live_leader(self) -> bool:
         """Return whether this member has recently been in contact with a leader."""

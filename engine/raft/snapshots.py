@@ -45,7 +45,7 @@ class SnapshotTracker:
     def __init__(self, raft: Raft, retained: Sequence[SnapshotMetadata]) -> None:
         self.raft = raft
         self.retained = list(retained)
-        self._job = 0
+        self._job, self._is_finishing = 0, False
         self._received: tuple[Link, InstallSnapshot] | None = None
         """Chunk that the current job processes, with the connection to its sender."""
         if self.retained:
@@ -78,6 +78,7 @@ class SnapshotTracker:
         other members have its content."""
         if self.raft.disk_full and self.retained:
             self._compact(self.retained[0])
+            del self.retained[1:]  # the log no longer continues them
 
     def _compact(self, snapshot: SnapshotMetadata) -> None:
         raft = self.raft
@@ -126,8 +127,10 @@ class SnapshotTracker:
         self._job = 0
         assert self._received is not None
         (link, chunk), raft = self._received, self.raft
+        is_finishing, self._is_finishing = self._is_finishing, False
         if event.error:
-            self._request_chunk(link, chunk, 0)  # the file was deleted: start again
+            if is_finishing:  # else the disk is full: the leader repeats the chunk after a pause
+                self._request_chunk(link, chunk, 0)  # the file was deleted: start again
         elif isinstance(event.result, SnapshotMetadata):
             if not self._is_stale(chunk):
                 self.retained = [event.result]
@@ -136,6 +139,7 @@ class SnapshotTracker:
                     raft.send_after_sync(link, self._match_reply(chunk, chunk.last, lost=False))
         elif event.result == chunk.size:
             self._job = raft.start_job(FinishSnapshot(chunk.last, chunk.last_term, chunk.size))
+            self._is_finishing = True
         else:
             assert isinstance(event.result, int), event
             self._request_chunk(link, chunk, event.result)

@@ -18,6 +18,10 @@ UNKNOWN_OUTCOME = (
     b"may execute it twice\r\n"
 )
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
+NO_DISK_SPACE = (
+    b"-MISCONF No space left on the disks of too many replicas; nothing was executed. Writes "
+    b"resume when there is space\r\n"
+)
 PARTLY_WRITTEN = "UNKNOWN only some of the keys may have been written; repeat the command"
 NEEDS_UPGRADE = (
     b"-ERR this needs a newer release on all replicas of the group, and all must have answered "

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, Unpack
 
-from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import (
+    ConnectionFailed,
+    NoSpaceError,
+    OutcomeUnknown,
+    RefusedError,
+    UsageError,
+)
+from engine.raft.messages import DISKS_FULL
 from engine.replica.client_messages import (
     COMMAND_BYTES_MAX,
     AdminReply,
@@ -130,6 +137,9 @@ class LeaderCall(RetryingCall[Count | int]):
     def _handle_rejection(self, now: Nanos, message: Rejected) -> None:
         if message.reason == READ_ONLY_KEY:
             self.fail(RefusedError(f"Nothing was done: {message.reason}."))
+            return
+        if message.reason == DISKS_FULL:
+            self.fail(NoSpaceError(f"Nothing was done: {message.reason}; free some space."))
             return
         if message.unknown and not self.repeatable:
             self.fail(OutcomeUnknown(f"{message.reason}: it may have been done, or may still be."))

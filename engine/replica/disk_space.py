@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from engine.raft.messages import DiskSpace
+from engine.raft.messages import DiskSpace, Propose, RaftEvent
 from engine.record import Record
 from engine.sansio import SECOND, Environment, Nanos
+from engine.storage.log_format import HEAD_BYTES, STATE_BYTES
 from engine.storage.wal import WriteAheadLog
 
 SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
@@ -19,6 +20,22 @@ LOW_SPACE_FACTOR = 4
 """Maintenance does not pause while the free space is below this multiple of the reserve."""
 WRITES_PER_MAINTENANCE = 16
 """Number of groups of writes between two runs of log maintenance."""
+EARLY_SNAPSHOT_SHARE = 8
+"""A snapshot is taken early when the log since the last one has this fraction of the free space.
+The whole log then takes about half as much as remains free, however many replicas share a disk."""
+EARLY_SNAPSHOT_BYTES_MIN = 1 << 20
+ENTRY_OVERHEAD = HEAD_BYTES + 2 * STATE_BYTES
+"""Log space of an entry besides its body, if it is synced alone."""
+
+
+def needs_early_snapshot(log: WriteAheadLog, entries: int, size: int, snapshot_size: int) -> bool:
+    """Return whether so many entries of this total size have to be removed from the log before the
+    disk is full, and whether a snapshot of about `snapshot_size` bytes may still fit."""
+    size += entries * ENTRY_OVERHEAD
+    if size < EARLY_SNAPSHOT_BYTES_MIN:
+        return False
+    free = log.free_disk_bytes()
+    return EARLY_SNAPSHOT_SHARE * size >= free and free + log.free_bytes() > snapshot_size
 
 
 class Maintain(Record):
@@ -68,6 +85,27 @@ class SpaceKeeper:
             self.has_space = has_space
             return [DiskSpace(has_space)]
         return []
+
+    def admit(self, events: list[RaftEvent], size: int) -> list[RaftEvent]:
+        """Reserve log space for events that add up to `size` bytes, and tell the node if there is
+        none.
+
+        A full disk still takes the leader's entries that fit: they were sent before the leader knew
+        of it, and their clients would otherwise not learn the outcome.
+        """
+        self.margin -= size
+        size += STATE_BYTES
+        if self.has_space:
+            if self._log.reserve(size):
+                return events
+            self.on_writes_refused(size)
+            fits = False
+        elif any(type(event) is Propose for event in events):
+            fits = False
+        else:
+            fits = self._log.reserve(size)
+        # An earlier report of free space was for a smaller size.
+        return [DiskSpace(False, fits), *[one for one in events if type(one) is not DiskSpace]]
 
     def on_writes_refused(self, size: int) -> None:
         """Count the disk as full until the log has space for writes of this size."""

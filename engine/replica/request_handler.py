@@ -353,8 +353,10 @@ class RequestHandler:
     def take_sends(self) -> list[Send]:
         """Return the replies of this iteration."""
         raft = self.replica.raft
-        if self._pending_proposals and not (
-            raft.leader == raft.node_id and raft.term == self._pending_proposals[-1].term
+        if self._pending_proposals and (
+            raft.leader != raft.node_id
+            or raft.term != self._pending_proposals[-1].term
+            or raft.role.is_blocked  # later writes would wait instead of being refused
         ):
             self.fail_pending()
         while self._pending_transfers:

@@ -13,7 +13,6 @@ from engine.errors import DamagedData
 from engine.kernels.wal_records import record_size
 from engine.raft.messages import (
     AppendEntries,
-    DiskSpace,
     FinishSnapshot,
     Propose,
     RaftEvent,
@@ -51,7 +50,7 @@ from engine.sansio import (
 from engine.sansio_server import Server
 from engine.storage.entries import Entry, LogEnd, RecoveredLog, SnapshotMarker
 from engine.storage.files import is_disk_full
-from engine.storage.log_format import STATE_BYTES, record_bytes
+from engine.storage.log_format import record_bytes
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WriteAheadLog
 
@@ -159,15 +158,7 @@ class RaftServer(Server):
         space = self.space
         if space.check_due:  # a full disk refuses the entries of this batch already
             passed = [*space.check(), *passed]
-        if not need:
-            return passed
-        space.margin -= need
-        if space.has_space and not self.log.reserve(need + STATE_BYTES):
-            space.on_writes_refused(need + STATE_BYTES)
-            # The whole batch is refused; an earlier report of free space was for a smaller size.
-            passed = [event for event in passed if type(event) is not DiskSpace]
-            passed.insert(0, DiskSpace(False))
-        return passed
+        return space.admit(passed, need) if need else passed
 
     def _on_job_finished(self, event: JobFinished) -> list[SnapshotSaved]:
         """Handle the result of a background job."""
@@ -287,8 +278,16 @@ class RaftServer(Server):
             return self._work(work)
         except OSError as error:
             if is_disk_full(error):
-                self.log.release()  # free space for the next attempt
+                self._release()  # for the next attempt
             raise
+
+    def _release(self) -> None:
+        """Free the disk space of spare segments, and of snapshots that the log no longer
+        continues."""
+        self.log.release()
+        retained = self.raft.snapshots.retained
+        if retained and retained[0].last == self.raft.log.base:
+            self.snapshots.keep_newest(1)
 
     def _work(self, work: Work | StoreChunk | FinishSnapshot) -> object:
         match work:
@@ -299,7 +298,7 @@ class RaftServer(Server):
             case Maintain():
                 return self.log.maintain()
             case Release():
-                self.log.release()
+                self._release()
                 return None
             case ReadSnapshot():
                 return self.applier.read_snapshot(work)

@@ -11,16 +11,25 @@ from engine.raft.snapshots import SnapshotMetadata
 from engine.record import Record
 from engine.replica.apply_loop import Applier
 from engine.replica.config import ServerLimits
-from engine.replica.disk_space import SPACE_CHECK_INTERVAL
+from engine.replica.disk_space import SPACE_CHECK_INTERVAL, needs_early_snapshot
 from engine.replica.state_machine import SnapshotPostponed
 from engine.sansio import SECOND, Environment, JobFinished, Nanos
 from engine.storage.files import is_disk_full
-from engine.storage.snapshots import Snapshot, SnapshotReceiver, SnapshotStore, SnapshotWriter
+from engine.storage.snapshot_stream import encode_file
+from engine.storage.snapshots import (
+    Snapshot,
+    SnapshotReceiver,
+    SnapshotStore,
+    SnapshotWriter,
+    pack_header,
+)
 
 SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
 """Interval at which a snapshot is considered while no entries are applied."""
 POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
 """Interval at which a state that cannot be saved is tried again."""
+EARLY_RETRY_FACTOR = 20
+"""Pause before an early snapshot after a failed one, relative to the time that it took."""
 SMALL_SNAPSHOT_BYTES = 1 << 20
 """Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
 LOG_PER_SNAPSHOT = 1
@@ -69,6 +78,10 @@ class SnapshotTaker:
         self._limits, self._start_job = limits, start_job
         self.failures = 0
         """Number of snapshots that failed."""
+        self.space_failures = 0
+        """Number of snapshots that the disk did not take."""
+        self._began_at: Nanos = 0
+        self._early_at: Nanos = 0
         self.check_at: Nanos = 0
         """Time at which the server calls `take_if_due`."""
         self.idle_since: Nanos = 0
@@ -98,9 +111,40 @@ class SnapshotTaker:
         if self.chunks is not None:
             self._write_chunk_if_due()
         elif not self._applier.awaits_snapshot and (
-            self.has_applied_enough() or self._is_idle(now) or self._is_newest_damaged()
+            self.has_applied_enough()
+            or self._is_space_short(now)
+            or self._is_idle(now)
+            or self._is_newest_damaged()
         ):
             self._begin(self._limits.snapshot_pause)
+
+    def _is_space_short(self, now: Nanos) -> bool:
+        """Return whether the disk may be full before a limit is reached."""
+        applier, limits, snapshots = self._applier, self._limits, self._raft.snapshots.retained
+        if now < self._early_at or not (limits.snapshot_bytes or limits.snapshot_every):
+            return False
+        last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
+        entries = applier.applied_index - last
+        return needs_early_snapshot(applier.log, entries, applier.applied_bytes, size)
+
+    def stream(self) -> tuple[int, int, Iterator[bytes]] | None:
+        """Start a snapshot that is not written to the disk, and return its last entry, its term and
+        the parts of its file; None if none can be taken now. The parts end early if the state is
+        replaced. No other snapshot is taken before `end_stream`."""
+        if self.chunks is not None or self._applier.awaits_snapshot:
+            return None
+        try:
+            self.chunks, self._state_replaced = self._applier.state.snapshot_chunks(), False
+        except SnapshotPostponed:
+            return None
+        last, term, config = self._position()
+        header = pack_header(self._applier.group, last, term, config)
+        parts = encode_file(header, config, self.chunks)
+        return last, term, iter(lambda: b"" if self._state_replaced else next(parts, b""), b"")
+
+    def end_stream(self) -> None:
+        """End the snapshot of `stream`, complete or not."""
+        self.chunks = None
 
     def take_now(self) -> bool:
         """Start a snapshot now; return False if one is in progress, if there is no space, or
@@ -158,12 +202,14 @@ class SnapshotTaker:
         now, applier = self._environment.now(), self._applier
         if now < self._retry_at:
             return
+        self._began_at = now
         try:
             self._writer = applier.snapshots.writer(*self._position())
         except OSError as error:
             if not is_disk_full(error):
                 raise
             self._retry_at = now + SPACE_CHECK_INTERVAL
+            self.space_failures += 1
             self._start_job(Release())
             return
         try:
@@ -208,6 +254,10 @@ class SnapshotTaker:
 
     def on_job_finished(self, work: object, event: JobFinished) -> SnapshotSaved | None:
         """Continue after a job; return the event for the Raft node if the snapshot is complete."""
+        if event.error:
+            now = self._environment.now()
+            self._early_at = now + EARLY_RETRY_FACTOR * (now - self._began_at)
+            self.space_failures += 1
         if event.error or (self._state_replaced and type(work) is WriteChunk):
             self._abandon()
         elif type(work) is WriteChunk:

@@ -44,6 +44,7 @@ from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
 from engine.raft.membership import encode_configuration, initial_configuration
 from engine.replica.client import AdminClient
+from engine.replica.client_messages import AdminReply
 from engine.replica.config import GROUP
 from engine.storage.entries import SnapshotMarker
 from engine.storage.files import sync_directory, sync_file, unlink_if_exists, write_atomically
@@ -61,8 +62,11 @@ class StoreAdminClient(AdminClient):
     """Admin client of one replica, with the maintenance requests of the store."""
 
     def take_snapshot(self) -> messages.SnapshotTaken:
-        """Take a snapshot of the replica's current state."""
-        snapshot: messages.SnapshotTaken = self._request(messages.TakeSnapshot(self._next_number()))
+        """Take a snapshot of the replica's current state. Raises RefusedError."""
+        snapshot: messages.SnapshotTaken | AdminReply
+        snapshot = self._request(messages.TakeSnapshot(self._next_number()))
+        if isinstance(snapshot, AdminReply):
+            raise RefusedError(f"No backup was written: {snapshot.reason}.")
         return snapshot
 
     def fetch_chunk(self, last: int, offset: int) -> bytes:
@@ -120,7 +124,7 @@ def fetch_snapshot(
         with StoreAdminClient(replica.admin, timeout=timeout, **options) as client:
             snapshot = client.take_snapshot()
             if snapshot.revision >= revision and _download(client, snapshot, path, replace):
-                return snapshot
+                return snapshot._replace(size=snapshot.size or os.path.getsize(path))
     raise EngineError(f"No snapshot could be read completely in {ATTEMPTS} attempts: try again.")
 
 
@@ -134,10 +138,10 @@ def _download(
         raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
     try:
         with open(descriptor, "wb") as file:
-            while file.tell() < snapshot.size:
+            while file.tell() < (snapshot.size or inf):
                 chunk = client.fetch_chunk(snapshot.last, file.tell())
                 if not chunk:
-                    return False  # newer snapshots have replaced it
+                    break  # its end, unless newer snapshots have replaced it
                 file.write(chunk)
             file.flush()
             sync_file(descriptor)

@@ -16,7 +16,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.bounded_input import over_limit
-from engine.errors import EngineError, RefusedError
+from engine.errors import EngineError, NoSpaceError, RefusedError
 from engine.kv import commands
 from engine.kv.client.pending_requests import (
     InFlightFrame,
@@ -34,7 +34,7 @@ from engine.kv.messages import (
     GetTime,
     Time,
 )
-from engine.raft.messages import NOT_LEADER
+from engine.raft.messages import DISKS_FULL, NOT_LEADER
 from engine.replica.client import LeaderCache
 from engine.replica.client_messages import Rejected
 from engine.sansio import (
@@ -223,6 +223,8 @@ class ClientCore:
         """Retry rejected requests: they were not carried out, or can be repeated safely."""
         self.store_is_sharded = self.store_is_sharded or message.reason == SHARDED_STORE
         frames = [self._in_flight.pop(n) for n in message.numbers if n in self._in_flight]
+        if message.reason == DISKS_FULL:
+            frames = [frame for frame in frames if not self._refuse_writes(frame)]
         if any(not frame.stale for frame in frames):
             self._follow_redirect(server, message)
         for frame in frames:
@@ -231,6 +233,17 @@ class ClientCore:
                 if message.reason != NOT_LEADER or not request.rejection:
                     request.rejection = message.reason
             self._retry(frame, maybe_executed=message.unknown)
+
+    def _refuse_writes(self, frame: InFlightFrame) -> bool:
+        """End the writes of a frame for which no disk has space, unless another attempt may have
+        been carried out. Return whether all of its requests are done."""
+        for request in frame.requests:
+            if request.command[0] == commands.LEASE_KEEP_ALIVE:
+                continue  # a lock survives if there is space again before its lease ends
+            if not request.done and request.mode == WRITE and request.send_count == 1:
+                request.send_count, request.error = 0, NoSpaceError()
+                self._finish(request)
+        return all_done(frame.requests)
 
     def _follow_redirect(self, server: str, message: Rejected) -> None:
         """Follow a leader redirect: switch to the leader that the server names; if it names none,

@@ -5,7 +5,7 @@ The leader refuses nothing by itself, since a request may be the retry of one th
 Near the quota it *guards* an entry instead: before the requests of the clients it sets
 `Limits.state_bytes` of each shard to what is left for it, and after them it restores the limit.
 All replicas, of any release, then refuse the same requests, and only those that need more space.
-If memory is short, the entry also compacts the event history.
+If memory or disk space is short, the entry also compacts the event history.
 """
 
 from __future__ import annotations
@@ -29,11 +29,15 @@ from engine.record import Record
 from engine.replica.request_handler import ENTRY_BYTES_MAX, Replica
 from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
 from engine.sansio import SECOND, Link, Nanos
+from engine.storage.filesystem import UNLIMITED
 
 DEFAULT_QUOTA = Limits().state_bytes
 """Value of `Limits.state_bytes` that gives way to `--quota`."""
 HISTORY_SHARE = 1 / 20
 """Share of the memory for the event history, which also has what the data does not use."""
+HISTORY_DISK_SHARE = 1 / 8
+"""Share of the free disk space for the event history, half of which is in every snapshot."""
+HISTORY_DISK_MIN = 2 << 20
 GROWTH_MAX = 64
 """Bound of the memory that a byte of a request adds to the data."""
 CREDIT_BYTES = 1 << 14
@@ -71,6 +75,7 @@ class Budget(Record):
     smallest: MemoryReport
     capacity: int
     """Memory that the data may take."""
+    free_disk: int
 
     @property
     def quota(self) -> int:
@@ -82,7 +87,8 @@ class Budget(Record):
 
     @property
     def history_limit(self) -> int:
-        return int(HISTORY_SHARE * self.smallest.memory) + max(0, self.capacity - self.usage.data)
+        memory = int(HISTORY_SHARE * self.smallest.memory) + max(0, self.capacity - self.usage.data)
+        return min(memory, max(HISTORY_DISK_MIN, int(HISTORY_DISK_SHARE * self.free_disk)))
 
 
 class Admission:
@@ -94,6 +100,7 @@ class Admission:
         self.memory = MemoryWatch()
         self.credit = self._renewals = 0
         self.check_at: Nanos = 0
+        self._free_disk = UNLIMITED
         self._leading_frames = 0
         """Number of frames before those of the clients in the last guarded entry."""
         self._refused_room: int | None = None
@@ -111,7 +118,8 @@ class Admission:
         stored = min(limits, default=DEFAULT_QUOTA)
         wanted = stored if limits else smallest.quota or DEFAULT_QUOTA
         usage = usage_of(served, handler.moving_machines())
-        return Budget(usage, stored, wanted, smallest, int(DATA_SHARE * smallest.memory))
+        capacity = int(DATA_SHARE * smallest.memory)
+        return Budget(usage, stored, wanted, smallest, capacity, self._free_disk)
 
     # --- writes -----------------------------------------------------------------------------------
 
@@ -155,7 +163,7 @@ class Admission:
         return frames + [(link, frame) for frame in after], count
 
     def _compactions(self, budget: Budget) -> list[bytes]:
-        """Return frames that halve the larger event histories, if they take too much memory."""
+        """Return frames that halve the larger event histories, if they take too much space."""
         served, total = self._handler.served_machines(), budget.usage.history
         if total <= budget.history_limit:
             return []
@@ -203,6 +211,7 @@ class Admission:
     def check(self, now: Nanos) -> None:
         """Measure and report the memory, and log changes. Raises MemoryError."""
         handler, raft = self._handler, self._handler.replica.raft
+        self._free_disk = handler.replica.log.free_disk_bytes()
         budget, served = self.budget(), handler.served_machines()
         self.memory.check(budget.usage, now)
         if (report := self.memory.due_report(raft.node_id, now)) is not None:

@@ -65,7 +65,9 @@ class Deadlines:
     def are_overdue(self) -> bool:
         """Return whether this leader still has to make up for an outage, and can do so."""
         raft = self._handler.replica.raft
-        if self.caught_up_term == raft.term or raft.leader != raft.node_id or raft.disk_full:
+        if self.caught_up_term == raft.term or raft.leader != raft.node_id:
+            return False
+        if raft.role.lacks_disk_space():  # reads must not wait for entries that are refused
             return False
         first = self._first_deadlines(1)
         if first and first[0][0] < self.wall_clock_ms() - OVERDUE_MS:

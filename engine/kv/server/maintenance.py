@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from engine import __version__
 from engine.kv import messages
 from engine.replica.client_messages import AdminReply, PrepareRestart, Restart
-from engine.sansio import Link
+from engine.sansio import SECOND, Link, Nanos
 
 if TYPE_CHECKING:
     from engine.kv.server.replicated_store import ReplicatedStore
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from engine.replica.request_handler import Replica
 
 CHUNK_BYTES = 1 << 18
+STREAM_TIMEOUT: Nanos = 30 * SECOND
+"""Time without a request after which a streamed snapshot ends, so that others can be taken."""
 NOT_RESTARTABLE = "it was not started by `engine kv serve`"
 
 
@@ -24,6 +26,24 @@ class Owner(Protocol):
 
     replica: Replica
     store: ReplicatedStore
+
+
+class SnapshotStream:
+    """Snapshot for which the disk has no space. One client fetches it in order, while it is
+    encoded."""
+
+    def __init__(self, link: Link, last: int, parts: Iterator[bytes], now: Nanos) -> None:
+        self.link, self.last, self.used_at = link, last, now
+        self._parts, self._part, self._offset = parts, b"", 0
+        self.has_ended = False
+
+    def read(self, offset: int) -> bytes:
+        """Return the bytes at an offset in the current part or at its end; none at any other."""
+        if offset == self._offset + len(self._part):
+            self._part, self._offset = next(self._parts, b""), offset
+            self.has_ended = not self._part
+        start = offset - self._offset
+        return self._part[start : start + CHUNK_BYTES] if start >= 0 else b""
 
 
 class Maintenance:
@@ -42,6 +62,9 @@ class Maintenance:
         self._snapshot_in_progress: tuple[int, int, int] | None = None
         """Last entry and revision of that snapshot, and the number of aborted snapshots before
         it."""
+        self._space_failures = 0
+        """Number of snapshots without space before the first of `_snapshot_requests`."""
+        self._stream: SnapshotStream | None = None
         self._hash_requests: dict[Link, int] = {}
         self._hash_steps: Iterator[int] | None = None
         self._hash_result = (0, 0)
@@ -62,8 +85,7 @@ class Maintenance:
         """Handle a message of an operator."""
         self.is_idle = False
         if type(request) is messages.FetchSnapshot:
-            replica = self._handler.replica
-            data = replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
+            data = self._read_chunk(link, request)
             self._ready.append((link, messages.SnapshotChunk(request.number, data)))
         elif isinstance(request, (PrepareRestart, Restart)):
             if self.restarts is None:
@@ -77,10 +99,28 @@ class Maintenance:
             elif type(request) is messages.GetHash:
                 self._hash_requests.setdefault(link, request.number)
             elif self._current_requests.get(link) != request.number:
+                if not self._snapshot_requests and not self._current_requests:
+                    self._space_failures = self._handler.replica.taker.space_failures
                 self._snapshot_requests[link] = request.number
+                self._end_stream(link)
+
+    def _read_chunk(self, link: Link, request: messages.FetchSnapshot) -> bytes:
+        replica, stream = self._handler.replica, self._stream
+        if stream is None or (stream.link, stream.last) != (link, request.last):
+            return replica.read_snapshot_chunk(request.last, request.offset, CHUNK_BYTES)
+        data, stream.used_at = stream.read(request.offset), replica.environment.now()
+        if stream.has_ended:
+            self._end_stream(link)
+        return data
+
+    def _end_stream(self, link: Link) -> None:
+        if self._stream is not None and self._stream.link == link:
+            self._stream = None
+            self._handler.replica.taker.end_stream()
 
     def on_disconnect(self, link: Link) -> None:
         """Drop the requests of a client that has disconnected."""
+        self._end_stream(link)
         self._snapshot_requests.pop(link, None)
         self._current_requests.pop(link, None)
         self._hash_requests.pop(link, None)
@@ -97,13 +137,15 @@ class Maintenance:
 
     def pop_answers(self) -> list[tuple[Link, object]]:
         """Continue the work in progress and return the responses that are ready."""
+        stream = self._stream
+        if stream and self._handler.replica.environment.now() > stream.used_at + STREAM_TIMEOUT:
+            self._end_stream(stream.link)
         if self._snapshot_in_progress is not None or self._snapshot_requests:
             self._step_snapshot()
         if self._hash_requests:
             self._step_hash()
-        self.is_idle = not (
-            self._snapshot_in_progress or self._snapshot_requests or self._hash_requests
-        )
+        has_snapshot = self._snapshot_in_progress or self._snapshot_requests or self._stream
+        self.is_idle = not (has_snapshot or self._hash_requests)
         ready, self._ready = self._ready, []
         return ready
 
@@ -129,10 +171,21 @@ class Maintenance:
             # Another one would replace the file while a client reads it.
             requests, self._snapshot_requests = self._snapshot_requests, {}
             self._answer_snapshot(requests, self._handler.store.revision)
+        elif replica.taker.space_failures > self._space_failures:
+            self._start_stream()
         elif replica.taker.take_now():
             revision = self._handler.store.revision
             self._snapshot_in_progress = replica.applied_index, revision, replica.taker.failures
             self._current_requests, self._snapshot_requests = self._snapshot_requests, {}
+
+    def _start_stream(self) -> None:
+        """Answer the oldest request with a snapshot that needs no disk space; the others wait."""
+        replica = self._handler.replica
+        if (started := replica.taker.stream()) is not None:
+            (last, term, parts), link = started, next(iter(self._snapshot_requests))
+            self._stream = SnapshotStream(link, last, parts, replica.environment.now())
+            number, revision = self._snapshot_requests.pop(link), self._handler.store.revision
+            self._answer(link, messages.SnapshotTaken(number, last, term, 0, revision))
 
     def _answer_snapshot(self, requests: dict[Link, int], revision: int) -> None:
         """Answer requests with the newest snapshot, which is at this revision."""

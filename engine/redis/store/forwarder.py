@@ -25,8 +25,9 @@ from engine.kv.messages import (
     WrongShard,
 )
 from engine.kv.sharding import UNSHARDED, number_for
-from engine.raft.messages import LeaderMissed
+from engine.raft.messages import DISKS_FULL, LeaderMissed
 from engine.raft.node import NO_NODE
+from engine.redis.replies import NO_DISK_SPACE
 from engine.redis.store.group_connections import GroupConnections
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, InFlightFrame, Route
 from engine.replica.client_messages import Rejected
@@ -256,7 +257,10 @@ class Forwarder:
         is_known = connections.follow_redirect(server, message.leader)
         for frame in self._frames_of(message.numbers):
             frame.unrejected_sends -= not message.unknown
-            if frame.target == server and frame.retry_at:
+            if message.reason == DISKS_FULL and frame.is_write and not frame.unrejected_sends:
+                del self._in_flight[frame.number]
+                frame.finish(NO_DISK_SPACE, now)
+            elif frame.target == server and frame.retry_at:
                 if message.leader == NO_NODE:
                     self._try_other_group(frame)
                 has_other = is_known and connections.leader_of(frame.group, now) not in ("", server)

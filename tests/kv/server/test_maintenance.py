@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from engine.kv.messages import GetHash, Hash, SnapshotTaken, TakeSnapshot
-from engine.kv.server.maintenance import Maintenance
+from engine.kv.messages import FetchSnapshot, GetHash, Hash, SnapshotTaken, TakeSnapshot
+from engine.kv.server.maintenance import STREAM_TIMEOUT, Maintenance
 from engine.sansio import Link
 
 CLIENT, OTHER_CLIENT = Link("admin", 1, 1), Link("admin", 2, 1)
@@ -21,9 +21,10 @@ class Replica:
     has_backlog = False
 
     def __init__(self) -> None:
-        self.applied_index = self.failures = self.begun = 0
+        self.applied_index = self.failures = self.space_failures = self.begun = 0
         self.taker = self
-        self.taking = False
+        self.taking, self.time = False, 0
+        self.environment = SimpleNamespace(now=lambda: self.time)
         self.raft = SimpleNamespace(snapshots=SimpleNamespace(retained=[]))
 
     def take_now(self) -> bool:
@@ -32,6 +33,15 @@ class Replica:
         self.taking = True
         self.begun = self.applied_index
         return True
+
+    def stream(self) -> tuple[int, int, Iterator[bytes]] | None:
+        return (self.applied_index, 1, iter([b"ab", b"cde"])) if self.take_now() else None
+
+    def end_stream(self) -> None:
+        self.taking = False
+
+    def read_snapshot_chunk(self, last: int, offset: int, size: int) -> bytes:
+        return b""
 
     def complete(self) -> None:
         self.taking = False
@@ -118,6 +128,38 @@ def test_failed_snapshot_is_retried(harness: MaintenanceHarness) -> None:
     assert harness.run_steps() == []
     harness.replica.complete()
     assert harness.run_steps() == [(CLIENT, SnapshotTaken(1, 2, 1, 10, 2))]
+
+
+def start_stream(harness: MaintenanceHarness) -> None:
+    """Let two clients request a snapshot that the disk does not take."""
+    harness.maintenance.handle_request(CLIENT, TakeSnapshot(1))
+    harness.maintenance.handle_request(OTHER_CLIENT, TakeSnapshot(7))
+    harness.run_steps()
+    harness.replica.fail()
+    harness.replica.space_failures += 1
+    assert harness.run_steps() == [(CLIENT, SnapshotTaken(1, 1, 1, 0, 1))]
+
+
+def test_snapshot_without_space_is_streamed_to_one_client(harness: MaintenanceHarness) -> None:
+    def fetch(link: Link, offset: int) -> bytes:
+        harness.maintenance.handle_request(link, FetchSnapshot(2, 1, offset))
+        return harness.run_steps(1)[0][1].data
+
+    start_stream(harness)
+    assert fetch(OTHER_CLIENT, 0) == b""
+    parts = [fetch(CLIENT, offset) for offset in (0, 0, 2, 0, 2, 5)]  # with repeated requests
+    assert parts == [b"ab", b"ab", b"cde", b"", b"cde", b""]
+    assert fetch(OTHER_CLIENT, 0) == b"ab"
+
+
+@pytest.mark.parametrize("how", ["disconnected", "silent"])
+def test_abandoned_stream_does_not_block_snapshots(harness: MaintenanceHarness, how: str) -> None:
+    start_stream(harness)
+    if how == "silent":
+        harness.replica.time += STREAM_TIMEOUT + 1
+    else:
+        harness.maintenance.on_disconnect(CLIENT)
+    assert harness.run_steps() == [(OTHER_CLIENT, SnapshotTaken(7, 1, 1, 0, 1))]
 
 
 @pytest.mark.parametrize("begun", [False, True])

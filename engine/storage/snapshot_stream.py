@@ -1,0 +1,28 @@
+"""Content of a snapshot's file (`engine.storage.snapshots`), produced without any disk space."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from engine.kernels.checksum import crc32c
+from engine.storage.snapshots import CHUNK, DIGEST_BYTES, TRAILER, new_digest
+
+
+def encode_file(header: bytes, config: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the bytes of the file in parts, one for each chunk. `header` is from `pack_header`."""
+    digest, length = new_digest(), TRAILER.size
+    for part in _parts(header, config, chunks):
+        digest.update(part)
+        length += len(part)
+        yield part
+    trailer = TRAILER.pack(0, 0, length, b"")[:-DIGEST_BYTES]
+    digest.update(trailer)
+    yield trailer + digest.digest()
+
+
+def _parts(header: bytes, config: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    yield header + config
+    crc = int.from_bytes(header[-4:], "little")
+    for chunk in filter(None, chunks):
+        crc = crc32c(chunk, crc)
+        yield CHUNK.pack(len(chunk), crc) + chunk
