@@ -66,7 +66,7 @@ TAKES_EFFECTS = 1 << 61
 handed to any other, which could not load it; releases before 0.3 ignore the flag."""
 TAKES_LARGE_PARTS = 1 << 60
 """Flag in that number while the group has no requests of clients, which large parts would delay,
-and the connection is fast. Releases before 0.4 ignore it."""
+but room for them and a fast connection. Releases before 0.4 ignore it."""
 
 
 @register_message(184)

@@ -141,6 +141,8 @@ class ShardMover:
     ) -> None:
         self._state, self._term, self._send = state, term, send
         self._part_bytes, self._count_requests = part_bytes, count_requests
+        self.has_room: Callable[[int], bool] = lambda size: True
+        """Returns whether this many bytes can arrive before copies pause for the quota."""
         self._requests = -1
         self._quiet_at: Nanos = 0
         self._now: Nanos = 0
@@ -311,7 +313,9 @@ class ShardMover:
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
         fetch.number = self._number | TAKES_EFFECTS * (state.format_level >= EFFECTS_LEVEL)
-        fetch.number |= TAKES_LARGE_PARTS * (self._is_quiet() and fetch.is_fast)
+        large_bytes = FETCHES_MAX * LOADS_MAX * LARGE_PART_FACTOR * self._part_bytes
+        if self._is_quiet() and fetch.is_fast and self.has_room(large_bytes):
+            fetch.number |= TAKES_LARGE_PARTS
         digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
         position = (fetch.loads and fetch.ahead) or (arriving.copy, arriving.position)
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)

@@ -24,6 +24,7 @@ from engine.kv.messages import (
     Watch,
     WrongShard,
 )
+from engine.kv.quota import MOVE_PERCENT
 from engine.kv.server.request_handler import NO_LEADER, Frames, frame_number
 from engine.kv.sharding import NO_GROUP, UNSHARDED, ShardConfiguration, shard_in
 from engine.kv.state.state_machine import KvStateMachine
@@ -468,10 +469,15 @@ class ShardRequestHandler(ControllerRequestHandler):
                 state, raft.term, self.send, self.part_bytes, identity, self._count_requests
             )
             self._mover.follower.listed_controllers = self.listed_controllers
+            self._mover.has_room = self._has_room
         proposed = self._mover.step(now)
         if now >= self._old_locks.due_at:
             proposed += self._old_locks.step(now)
         return map(self._propose_command, proposed)
+
+    def _has_room(self, size: int) -> bool:
+        figures = self.admission.figures()
+        return 100 * (figures.quota_used_bytes + size) < MOVE_PERCENT * figures.quota_bytes
 
     def _count_requests(self) -> int:
         return self.outcomes["write_requests"] + self.outcomes["read_requests"]

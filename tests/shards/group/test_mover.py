@@ -281,8 +281,8 @@ def test_frozen_shard_is_copied_in_parts() -> None:
     assert max(sizes) < 3 * network.part_bytes
 
 
-@pytest.mark.parametrize("obstacle", ["none", "busy holder", "busy owner", "slow connection"])
-def test_parts_are_large_only_between_quiet_groups_with_a_fast_connection(obstacle: str) -> None:
+@pytest.mark.parametrize("obstacle", ["none", "busy holder", "busy owner", "slow", "full"])
+def test_parts_are_large_only_for_quiet_groups_with_room_and_speed(obstacle: str) -> None:
     network = store_of_one_group(1, 2, key_count=100)
     values, busy = network.values(), {"busy holder": 1, "busy owner": 2}.get(obstacle)
     for number, group in network.groups.items():
@@ -291,8 +291,11 @@ def test_parts_are_large_only_between_quiet_groups_with_a_fast_connection(obstac
 
     def delay(message: Message) -> None:
         if isinstance(message.content, ShardPart):
-            network.now += RESPONSE_TIMEOUT // (2 if obstacle == "slow connection" else 16)
+            network.now += RESPONSE_TIMEOUT // (2 if obstacle == "slow" else 16)
 
+    network.step()
+    assert network.groups[2].mover is not None
+    network.groups[2].mover.has_room = lambda size: obstacle != "full"
     network.on_delivery = delay
     network.join(2)
     network.change(assign_shard, 0, 2)
