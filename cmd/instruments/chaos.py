@@ -219,10 +219,10 @@ def _list(as_json: bool) -> int:
     print("faults, and their targets (KIND:TARGET):")
     for name, kind in FAULT_KINDS.items():
         targets = f" ({', '.join(kind.targets)})" if kind.targets else ""
-        print(f"  {name:17}{kind.description}{targets}")
+        print(f"  {name:19}{kind.description}{targets}")
     print("unsafe switches, and the fault that reveals each:")
     for name, one in MUTANTS.items():
-        print(f"  {name:17}{one.description} ({one.fault})")
+        print(f"  {name:19}{one.description} ({one.fault})")
     return 0
 
 
@@ -230,12 +230,16 @@ def _print(report: dict[str, Any]) -> None:
     """Print the report as a table."""
     times = report["recovery_seconds"]
     operations, checked = report["operations"], report["judged"]
+    disks, missed = report["disks"], sum(report["without_effect"].values())
     fault_count = sum(report["accidents"].values())
     faults = "  ".join(f"{name} {count}" for name, count in report["accidents"].items())
     kinds = "  ".join(f"{name} {count}" for name, count in operations["acknowledged"].items())
     rows = {
         "run": f"seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s",
         "faults": f"{fault_count}: {faults}",
+        "disks": f"{disks['full_replicas']} times full, {disks['starts_on_full_disk']} starts "
+        f"without space, {disks['refused_writes']} writes refused; {disks['slow_replicas']} times "
+        f"slow, {disks['slow_syncs']} slow syncs; {missed} faults without effect",
         "acknowledged": f"{sum(operations['acknowledged'].values())}: {kinds}",
         "others": f"{operations['unknown']} of unknown outcome, {operations['refused']} refused",
         "reads": f"{report['reads']}, {report['reads_while_cut']} of them in partitions",

@@ -17,6 +17,7 @@ import pytest
 from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually, in_soak
 
 from engine.errors import EngineError
+from engine.testing.chaos import nemesis as nemesis_module
 from engine.testing.chaos import runner, workload
 from engine.testing.chaos.fault_plan import (
     FAULT_KINDS,
@@ -49,6 +50,7 @@ UNSAFE = {
     "no-dedupe": (("resets:clients", 0.4), WrongData),
     # A flipped bit may change any key, value or configuration, or end a replica.
     "skip-crc": (("flip-log:minority", 0.1), Violation),
+    "reuse-log": (("full-disk-restart:all", 0.1), Violation),
     "partial-moves": (("move:quiet", 1.0), WrongData),
     "no-identity": (("missing-group:other", 0.5), WrongData),  # an empty shard is served
 }
@@ -93,6 +95,7 @@ def no_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     unknown outcomes."""
     for name in ci_or_full(("RECOVERY_SECONDS", "CONVERGENCE_SECONDS", "STOP_SECONDS"), ()):
         monkeypatch.setattr(runner, name, WATCHDOG)
+    monkeypatch.setattr(nemesis_module, "DISK_FULL_SECONDS", WATCHDOG)
 
 
 def until_kinds(faults: Iterable[Fault], kinds_min: int) -> Iterator[Fault]:
@@ -178,6 +181,27 @@ def test_sharded_store_survives_wrong_folders_and_a_lost_controller(
     assert report["verdict"] == "ok", report["violations"] + report["undecided"]
     assert sum(report["accidents"].values()) == len(kinds)
     assert read_plan(str(tmp_path / "run" / "plan.json")).sharded
+
+
+@pytest.mark.usefixtures("no_deadlines")
+@pytest.mark.parametrize("sharded", [False, True], ids=["plain", "sharded"])
+def test_full_and_slow_disks_take_effect(sharded: bool, tmp_path: Path) -> None:
+    kinds = ["full-disk:majority", "slow-sync:all", "full-disk-restart:all"]
+    faults = [(kind, 0.1) for kind in kinds + ["move:quiet"] * sharded]
+    report = attack(tmp_path / "run", faults, 1, replicas=3, factor=1 + sharded).report()
+    assert report["verdict"] == "ok", report["violations"] + report["undecided"]
+    disks = report["disks"]
+    assert (report["without_effect"], disks["starts_on_full_disk"]) == ({}, 3)
+    assert disks["full_replicas"] >= 4
+    assert disks["slow_syncs"] >= disks["slow_replicas"] == 3
+    assert disks["refused_writes"] >= 2
+
+
+@pytest.mark.usefixtures("no_deadlines")
+def test_loss_of_entries_at_a_start_on_a_full_disk_is_found(tmp_path: Path) -> None:
+    faults = [UNSAFE["reuse-log"][0]] * FAULTS_MAX
+    chaos = attack(tmp_path / "run", faults, 1, "reuse-log", replicas=3)
+    assert chaos.verdict == "failed"
 
 
 @pytest.mark.parametrize("target", ["all", "one"])

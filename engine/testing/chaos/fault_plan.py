@@ -34,7 +34,6 @@ SECONDS_MAX = 600.0
 """Maximum duration of one fault: replicas that are cut off for longer show nothing new."""
 ALL_TARGETS = ("leader", "one", "minority", "majority", "all")
 MINORITY_TARGETS = ("leader", "one", "minority")
-DISK_TARGETS = (*MINORITY_TARGETS, "majority")
 GROUP_TARGETS = ("first", "other")
 
 
@@ -72,8 +71,11 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "weather": FaultKind("a tenth of all messages is lost, some are duplicated, all are delayed"),
     "slow-sync": FaultKind("syncs take 50 to 400 ms longer", ("leader", "one", "all")),
     "failing-sync": FaultKind("the next sync fails, and the replica must exit", MINORITY_TARGETS),
-    "full-disk": FaultKind("no space left", DISK_TARGETS),
-    "full-disk-logs": FaultKind("no space left, not even for stderr", DISK_TARGETS),
+    "full-disk": FaultKind("no space left until the fault ends", ALL_TARGETS),
+    "full-disk-logs": FaultKind("no space left, not even for stderr", ALL_TARGETS),
+    "full-disk-restart": FaultKind(
+        "it is killed when no space is left, and starts without any", ALL_TARGETS
+    ),
     "flip-log": FaultKind("a bit of the log is flipped while it is down", ("one", "minority")),
     "flip-snapshot": FaultKind(
         "a bit of the snapshots is flipped while it is down", MINORITY_TARGETS

@@ -124,6 +124,26 @@ def _no_identity() -> None:
     apply_mutation(group_answers, "accepted_request", accept_any)
 
 
+def _reuse_log() -> None:
+    from engine.storage.log_format import HEADER_BYTES
+    from engine.storage.segments import close_all, create_filled_file, open_segments, rewrite
+    from engine.storage.wal import WriteAheadLog
+
+    open_log = WriteAheadLog.open
+
+    def open_with_empty_end(directory: Any, *arguments: Any) -> WriteAheadLog:
+        try:
+            create_filled_file(directory, "probe", 1).close()
+            directory.remove("probe")
+        except OSError:
+            segments = open_segments(directory)
+            rewrite(segments[-1], HEADER_BYTES, HEADER_BYTES)
+            close_all(segments)
+        return open_log(directory, *arguments)
+
+    apply_mutation(WriteAheadLog, "open", open_with_empty_end)
+
+
 # --- checksums -----------------------------------------------------------------------------------
 
 
@@ -198,6 +218,11 @@ MUTANTS = {
     ),
     "no-dedupe": Mutant("retries are executed again", "resets:clients", _no_dedupe),
     "skip-crc": Mutant("checksums on the disk are not verified", "flip-log:minority", _skip_crc),
+    "reuse-log": Mutant(
+        "a start on a full disk overwrites the log's last segment",
+        "full-disk-restart:all",
+        _reuse_log,
+    ),
     "partial-moves": Mutant("a moved shard lacks its last write", "move:quiet", _partial_moves),
     "no-identity": Mutant(
         "a group is known only by its number and its addresses", "missing-group:other", _no_identity

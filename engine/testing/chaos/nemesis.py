@@ -20,6 +20,7 @@ from time import monotonic
 from typing import Any
 
 from engine.errors import EngineError
+from engine.replica.client_messages import Status
 from engine.storage.log_format import HEADER_BYTES, parse_segment_name
 from engine.testing.chaos.descriptor_exhaustion import DescriptorExhaustion
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault
@@ -39,7 +40,9 @@ JOURNAL_BYTES_MAX = 1 << 28
 """Journal size of a replica's disk after which the replica is killed, to empty the journal."""
 REPAIR_SECONDS = 20.0
 EXIT_SECONDS = 20.0
-DISK_FULL_SECONDS = 2.0
+DISK_FULL_SECONDS = 5.0
+"""Time without new entries after which a disk fault has missed its targets."""
+EFFECT_ROUNDS_MAX = 10
 MESSAGE_FAULTS = LABRPC_UNRELIABLE._replace(request_duplicate=0.2, reply_duplicate=0.1)
 
 
@@ -52,6 +55,8 @@ class Nemesis:
     least `members_min` members always remain (default: all but one, and three). `stop_event` ends a
     fault early, and then nothing is healed any more. `sharded_store` is the store that the group
     belongs to, if it is sharded; `check_shards` returns once some of its shards serve.
+    `check_full_disks` returns once the group has served reads, and refused a write if its argument
+    is true.
     """
 
     def __init__(
@@ -64,12 +69,17 @@ class Nemesis:
         stop_event: Event | None = None,
         sharded_store: ShardedStore | None = None,
         check_shards: Callable[[Iterable[int]], None] = lambda _: None,
+        check_full_disks: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self.group, self.check_available, self.clients = group, check_available, list(clients)
         self.members = list(group.founders)
         self.members_min = members_min or max(VOTERS_MIN, len(self.members) - 1)
         self.injected: Counter[str] = Counter()
         """Number of injected faults by name."""
+        self.missed: Counter[str] = Counter()
+        """Number of disk faults that had no effect, by name; they are not in `injected`."""
+        self.disk_effects = {"full_replicas": 0, "starts_on_full_disk": 0, "slow_replicas": 0}
+        self.check_full_disks, self._has_missed = check_full_disks, False
         self.current_fault: Fault | None = None
         """The fault that is active now."""
         self.duplication_count = 0
@@ -98,6 +108,7 @@ class Nemesis:
     def inject(self, fault: Fault, on_injected: Callable[[], None] = lambda: None) -> None:
         """Inject a fault, call `on_injected`, keep the fault up for its duration, and heal it."""
         self.rng, self.notes, self.affected = random.Random(fault.seed), [], []
+        self._has_missed = False
         repeat = ACTIONS[fault.name](self._injector_of(fault), fault.target)
         self.current_fault = fault
         deadline = monotonic() + fault.seconds
@@ -114,7 +125,7 @@ class Nemesis:
         if self.stop_event.is_set():
             return
         self.heal()
-        self.injected[fault.name] += 1
+        (self.missed if self._has_missed else self.injected)[fault.name] += 1
 
     def _injector_of(self, fault: Fault) -> Nemesis | ShardFaults:
         if not FAULT_KINDS[fault.name].sharded:
@@ -325,8 +336,13 @@ class Nemesis:
     # --- disks -----------------------------------------------------------------------------------
 
     def slow_sync(self, target: str) -> None:
-        for name in self.select_targets(target):
-            self.group.powers[name].delay_syncs(self.rng.uniform(50, 400))
+        powers = {name: self.group.powers[name] for name in self._disk_targets(target)}
+        before = {name: power.injected.slow_syncs for name, power in powers.items()}
+        for power in powers.values():
+            power.delay_syncs(self.rng.uniform(50, 400))
+        self.disk_effects["slow_replicas"] += self._await_effect(
+            list(powers), len(powers), lambda one, _: powers[one].injected.slow_syncs > before[one]
+        )
 
     def failing_sync(self, target: str) -> None:
         for name in self.select_targets(target):
@@ -337,23 +353,60 @@ class Nemesis:
         self.full_disk(target, logs=True)
 
     def full_disk(self, target: str, *, logs: bool = False) -> None:
-        """Fill disks, and wait until a write has failed: a log file with free space lasts for a
-        while.
+        """Fill disks; with `logs`, writes to stderr fail as well."""
+        self._fill_disks(self._disk_targets(target), logs=logs)
 
-        With `logs`, writes to stderr fail as well.
-        """
-        powers = [self.group.powers[name] for name in self.select_targets(target)]
-        failed_before = [power.injected.failed_writes for power in powers]
-        for power in powers:
-            power.fail_writes()
+    def full_disk_restart(self, target: str) -> None:
+        names = self._disk_targets(target)
+        if not self._fill_disks(names):
+            return
+        self.group.kill(*names, power=self.rng.random() < 0.5)
+        for name in names:
+            self.group.powers[name].fail_writes()
+        if failed := self.group.start_all(names):
+            raise EngineError(f"A replica does not start on a full disk: {min(failed.values())}")
+        self.disk_effects["starts_on_full_disk"] += len(names)
+        self.check_full_disks(False)
+
+    def _disk_targets(self, target: str) -> list[str]:
+        if self.sharded_store is not None:  # a group without shards writes nothing
+            self.sharded_store.rebalance()
+        return self.select_targets(target)
+
+    def _fill_disks(self, names: list[str], *, logs: bool = False) -> bool:
+        """Fill disks, and wait until the replicas have used up their logs. Return whether any
+        has."""
+        for name in names:
+            self.group.powers[name].fail_writes()
             if logs:
-                power.fail_stderr()
+                self.group.powers[name].fail_stderr()
+        blocking = (len(self.members) + 1) // 2  # then writes end, and no further log fills
+        full = self._await_effect(names, min(len(names), blocking), lambda _, status: status.full)
+        self.disk_effects["full_replicas"] += full
+        if full:
+            self.check_full_disks(full >= blocking)
+        return full > 0
 
-        def has_failed() -> bool:
-            return [power.injected.failed_writes for power in powers] != failed_before
-
-        if not wait_until(has_failed, DISK_FULL_SECONDS, POLL_SECONDS):
-            self.notes.append("no write was attempted")
+    def _await_effect(
+        self, names: list[str], count: int, is_affected: Callable[[str, Status], bool]
+    ) -> int:
+        """Wait until a disk fault has affected `count` replicas, or their logs no longer grow.
+        Return the number of affected ones; without any, the fault does not count."""
+        deadline, ends = Deadline(DISK_FULL_SECONDS * self.group.factor, POLL_SECONDS), 0
+        give_up_at = monotonic() + EFFECT_ROUNDS_MAX * deadline.timeout
+        while True:
+            statuses = self.group.statuses(names)
+            affected = sum(is_affected(*item) for item in statuses.items())
+            if (now := sum(status.last for status in statuses.values())) > ends:
+                ends = now
+                deadline.renew()
+            is_over = self.stop_event.is_set() or monotonic() > give_up_at
+            if affected >= count or is_over or not deadline.wait():
+                break
+        if not affected:
+            self._has_missed = True
+            self.notes.append("it had no effect")
+        return affected
 
     def flip_log(self, target: str) -> None:
         for name in self._kill_for_corruption(target):

@@ -23,7 +23,7 @@ from threading import Event
 from time import monotonic
 from typing import Any
 
-from engine.errors import EngineError, RefusedError, UsageError
+from engine.errors import EngineError, NoSpaceError, RefusedError, UsageError
 from engine.kv.admin.backup import StoreAdminClient
 from engine.kv.client.store import Store
 from engine.kv.sharding import ShardedEndpoints, shard_of
@@ -45,7 +45,7 @@ from engine.testing.chaos.power_loss.controller import check_folder
 from engine.testing.chaos.replica_group import PROGRAM, ReplicaGroup
 from engine.testing.chaos.sharded_store import SHARDS, ShardedStore
 from engine.testing.chaos.workload import SharedState, Watcher, WorkloadClient, client_group_count
-from engine.waiting import Deadline
+from engine.waiting import Deadline, wait_until
 
 UNPINNED_CLIENTS = 5
 """Number of clients that may use every replica."""
@@ -102,6 +102,7 @@ class ChaosRun:
         self.injected_faults: list[Fault] = []
         self.fault_seconds = 0.0
         """Duration of the fault injection."""
+        self._slow_syncs = 0
         self.stopped = False
         self.stop_event = Event()
         """Set when the run has to end, for any reason."""
@@ -165,6 +166,7 @@ class ChaosRun:
                 self._run_workload()
             finally:
                 self._save_plan()
+            self._slow_syncs = sum(one.injected.slow_syncs for one in self.group.powers.values())
             self._check_after_run()
         return self.verdict == "ok"
 
@@ -187,6 +189,7 @@ class ChaosRun:
             stop_event=self.stop_event,
             sharded_store=self.sharded_store,
             check_shards=self._check_shards,
+            check_full_disks=self._check_full_disks,
         )
         shard_count = SHARDS if self.sharded_store is not None else 1
         self.shared = SharedState(group_count, self.stop_event, self.nemesis, shard_count)
@@ -296,10 +299,30 @@ class ChaosRun:
             for shard in shards:
                 self._check_key_available(keys[shard], reader, "During")
 
+    def _check_full_disks(self, refuses_writes: bool) -> None:
+        """Check that every shard is read in time while disks are full, and with `refuses_writes`
+        that a client is given this reason for a refusal. Raises Violation."""
+        shared, timeout = self.shared, self._recovery_timeout()
+        refused = shared.refused_for_space
+        try:
+            for key in probe_keys(shared.shard_count):
+                self._probe.get(key)
+        except EngineError as error:
+            raise Violation(
+                f"With full disks, no read was answered: {error} ({self._describe_replicas()})"
+            ) from error
+        if refuses_writes and not wait_until(
+            lambda: shared.refused_for_space > refused or self.stop_event.is_set(), timeout
+        ):
+            raise Violation(
+                f"With full disks, no write was refused for that reason within {timeout:.0f} s "
+                f"({self._describe_replicas()})."
+            )
+
     def _check_key_available(self, key: str, reader: Store, when: str) -> None:
         value = str(monotonic())
         try:
-            self._probe.put(key, value)
+            self._put_when_there_is_space(key, value)
             entry = reader.get(key)
         except EngineError as error:
             last_fault = self.injected_faults[-1].kind if self.injected_faults else "the start"
@@ -309,6 +332,17 @@ class ChaosRun:
             ) from error
         if entry is None or stored_text(entry.value) != value:
             raise WrongData(f"The key `{key}` was set to {value}, and is {entry}.")
+
+    def _put_when_there_is_space(self, key: str, value: str) -> None:
+        """Write a key; replicas need a moment to notice free space. Raises EngineError."""
+        deadline = Deadline(self._recovery_timeout(), POLL_SECONDS)
+        while True:
+            try:
+                self._probe.put(key, value)
+                return
+            except NoSpaceError:
+                if not deadline.wait():
+                    raise
 
     def _check_crashes(self) -> None:
         crashes = self.group.cluster.crashes()
@@ -448,6 +482,8 @@ class ChaosRun:
         self._check_faults()
 
     def _check_faults(self) -> None:
+        if never := sorted(self.nemesis.missed.keys() - self.nemesis.injected.keys()):
+            raise Undecided(f"These faults never had an effect: {', '.join(never)}.")
         if not self.nemesis.injected.keys() - {NO_FAULT}:
             raise Undecided("No fault was injected.")
 
@@ -492,6 +528,12 @@ class ChaosRun:
             "unsafe": self.config.unsafe or None,
             "seconds": round(self.fault_seconds, 1),
             "accidents": dict(sorted(nemesis.injected.items())),
+            "without_effect": dict(sorted(nemesis.missed.items())),
+            "disks": {
+                **nemesis.disk_effects,
+                "slow_syncs": self._slow_syncs,
+                "refused_writes": shared.refused_for_space,
+            },
             "operations": {
                 "acknowledged": dict(sorted(shared.acknowledged.items())),
                 "unknown": shared.unknown.total(),

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from time import monotonic_ns
 from typing import TYPE_CHECKING
 
-from engine.errors import EngineError, NotFoundError, OutcomeUnknown
+from engine.errors import EngineError, NoSpaceError, NotFoundError, OutcomeUnknown
 from engine.kv.client.store import Compacted, CompareFailed, Store, VersionUnknown, WatchStream
 from engine.kv.sharding import ShardedEndpoints, shard_of
 from engine.runtime.health import start_thread
@@ -78,6 +78,7 @@ class SharedState:
         self.unknown: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()
         """Number of operations by kind; refused ones were certainly not executed."""
+        self.refused_for_space = 0
         self.partitioned_reads = 0
         """Number of reads that were answered during partitions."""
         self.shard_count = shard_count
@@ -311,7 +312,9 @@ class WorkloadClient(StoreThread):
         except OutcomeUnknown:
             shared.record_unknown(key_set, entry, operation.tokens)
             return
-        except EngineError:
+        except EngineError as error:
+            with shared.lock:
+                shared.refused_for_space += isinstance(error, NoSpaceError)
             shared.record_refused(key_set, operation)
             return
         entry = entry._replace(returned=monotonic_ns(), result=result)

@@ -16,7 +16,7 @@ from threading import Thread
 from time import monotonic, monotonic_ns
 from typing import IO, Any
 
-from engine.errors import EngineError, OutcomeUnknown
+from engine.errors import EngineError, NoSpaceError, OutcomeUnknown
 from engine.kv.client.store import Store
 from engine.kv.commands import REVISION_MAX
 from engine.replica.client_messages import Status
@@ -130,6 +130,8 @@ class ClassChaosRun(ChaosRun):
             except EngineError as error:
                 _raise_if_halted(error)
                 counter = shared.refused
+                with shared.lock:
+                    shared.refused_for_space += isinstance(error, NoSpaceError)
             with shared.lock:
                 counter[method] += 1
                 if counter is not shared.refused:

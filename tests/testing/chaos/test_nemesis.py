@@ -18,7 +18,8 @@ from engine.testing.chaos.replica_group import ReplicaGroup
 from engine.testing.chaos.sharded_store import SHARDS
 
 FAULTS = ci_or_full(2000, 30_000)
-REAL = {"slow-sync", "failing-sync", "full-disk", "full-disk-logs", "descriptors"}
+REAL = {"slow-sync", "failing-sync", "full-disk", "descriptors"}
+REAL |= {"full-disk-logs", "full-disk-restart"}
 """Faults that need real disks and processes."""
 
 

@@ -23,7 +23,7 @@ from engine.verify.history import Operation
 def run(tmp_path: Path) -> ChaosRun:
     """Return a run after its faults, whose clients did nothing."""
     chaos_run = ChaosRun(RunConfig(str(tmp_path / "run"), 0, 1, 5, [], 1), print)
-    nemesis: Any = SimpleNamespace(injected=Counter(kill=1), partitioned=False)
+    nemesis: Any = SimpleNamespace(injected=Counter(kill=1), missed=Counter(), partitioned=False)
     chaos_run.injected_faults, chaos_run.fault_seconds = [Fault("kill:all", 5, 1)], 5.0
     chaos_run.nemesis, chaos_run.shared = nemesis, SharedState(1, Event(), nemesis)
     return chaos_run
@@ -45,6 +45,12 @@ def test_run_needs_a_fault_to_pass(run: ChaosRun, kinds: list[str], verdict: str
     run.shared.acknowledged["put"], run.nemesis.injected = 1000, Counter(kinds)
     run.shared.guard(run._check_traffic)
     assert run.verdict == verdict
+
+
+def test_fault_that_never_had_an_effect_leaves_the_run_undecided(run: ChaosRun) -> None:
+    run.shared.acknowledged["put"], run.nemesis.missed = 1000, Counter(["kill", "full-disk"])
+    run.shared.guard(run._check_traffic)
+    assert [*map(str, run.shared.undecided)] == ["These faults never had an effect: full-disk."]
 
 
 def test_violation_overrides_undecided(run: ChaosRun) -> None:
