@@ -12,9 +12,11 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kv.format_level import CURRENT_LEVEL, encode_level
 from engine.kv.messages import ClientResponse
 from engine.raft.messages import NOT_LEADER, Appended, Propose, RequestRefused
+from engine.raft.role import Role
 from engine.redis.executor.executor import Executor
 from engine.sansio import NEVER, ReadState
 from engine.storage.entries import COMMAND, Entry
+from engine.storage.filesystem import UNLIMITED
 
 NODE_ID = 1
 
@@ -32,14 +34,15 @@ class FakeReplica:
         clients: str = "me",
     ) -> None:
         self.raft = SimpleNamespace(
-            node_id=NODE_ID, leader=NODE_ID, term=1, commit_index=0, synced_index=0, role=None,
-            disk_full=False, rng=random.Random(clients),
+            node_id=NODE_ID, leader=NODE_ID, term=1, commit_index=0, synced_index=0,
+            role=Role(None), disk_full=False, rng=random.Random(clients),
             log=SimpleNamespace(term=lambda index: self.raft.term),
             membership=SimpleNamespace(
                 current=SimpleNamespace(members=()), voters={NODE_ID}, peers=(), links={}
             ),
         )  # fmt: skip
         self.environment, self.clients = SimpleNamespace(now=clock), clients
+        self.log = SimpleNamespace(free_disk_bytes=lambda: UNLIMITED)
         self.request_handler, self.applied_index = handler, 0
         self.posted: list[object] = []
         self._responses: list[tuple[Any, Any]] = []

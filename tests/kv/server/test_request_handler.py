@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -26,6 +27,7 @@ ONE, OTHER = Link("client", 1), Link("client", 2)
 
 class RaftStatus:
     node_id, term, leader = 7, 1, 7
+    role = SimpleNamespace(is_blocked=False)
 
 
 class FakeEnvironment:
@@ -39,6 +41,7 @@ class Replica:
     """Replica that records the messages of its request handler."""
 
     has_backlog = False
+    log = SimpleNamespace(free_disk_bytes=lambda: 1 << 40)
 
     def __init__(self) -> None:
         self.raft, self.environment = RaftStatus(), FakeEnvironment()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -37,6 +38,7 @@ SESSION = bytes(8) + b"\1\2\3\4\5\6\7\x08"
 
 class RaftStatus:
     node_id, term, leader, synced_index = 7, 1, 7, 0
+    role = SimpleNamespace(is_blocked=False)
 
 
 class FakeEnvironment:
@@ -51,6 +53,7 @@ class Leader:
     committed."""
 
     has_backlog = False
+    log = SimpleNamespace(free_disk_bytes=lambda: 1 << 40)
 
     group = 1
 
