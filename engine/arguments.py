@@ -24,18 +24,21 @@ def invalid_argument(name: str, expected: str, value: object) -> UsageError:
     return UsageError(f"`{name}` must be {expected}, not {text[:80]}{'...' * (len(text) > 80)}.")
 
 
-def as_integer(value: Any, name: str, minimum: int = 0, maximum: int | None = INT64_MAX) -> int:
+def as_integer(
+    value: Any, name: str, minimum: int | None = 0, maximum: int | None = INT64_MAX
+) -> int:
     """Return an integer of any type, such as NumPy's or an `IntEnum`. Floats and bools are
-    refused."""
+    refused. Without `minimum`, the caller checks the range within 64 bits."""
     try:
         number = None if isinstance(value, bool) else int(index(value))
     except TypeError:
         number = None
-    if number is not None and minimum <= number and (maximum is None or number <= maximum):
+    lowest = -INT64_MAX if minimum is None else minimum
+    if number is not None and lowest <= number and (maximum is None or number <= maximum):
         return number
-    is_open = maximum is None or (maximum == INT64_MAX and (number is None or number < minimum))
-    limit = "on" if is_open else f"to {maximum}"
-    raise invalid_argument(name, f"an integer from {minimum} {limit}", value)
+    is_open = maximum is None or (maximum == INT64_MAX and (number is None or number < lowest))
+    expected = f"an integer from {minimum} {'on' if is_open else f'to {maximum}'}"
+    raise invalid_argument(name, "an integer of 64 bits" if minimum is None else expected, value)
 
 
 def as_seconds(value: Any, name: str) -> float:

@@ -131,6 +131,8 @@ class RetryingCall(Generic[Answer]):
 
 def check_text(name: str, text: str, characters_max: int) -> None:
     """Raise UsageError for a name or value that is too long or cannot be encoded as UTF-8."""
+    if not isinstance(text, str):
+        raise UsageError(f"{name} must be text, not {type(text).__name__}.")
     if len(text) > characters_max:
         raise UsageError(f"{name} has at most {characters_max:,} characters, not {len(text):,}.")
     try:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Self, Unpack
 
-from engine.arguments import as_integer, as_list
+from engine.arguments import as_integer
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError
 from engine.kv import commands
@@ -298,7 +298,7 @@ class AsyncStore:
 
     async def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
         """Send all requests at once, and return their results: see `Store.run_all`."""
-        plans = [*map(operations.checked, as_list(plans, "plans", "a list of requests"))]
+        plans = operations.all_checked(plans)
         connection = self._engine_connections.current()
         future = connection.loop.create_future()
         waiter = Countdown(future, len(plans))

@@ -59,6 +59,8 @@ class Result(Closeable):
     """Output of a finished job, which can be iterated any number of times without being in memory.
 
     The records are (key, value) pairs. With `out`, they are those of the files in their format.
+    A copy shares the files, but a pickle contains the temporary ones, so that a process pool can
+    return a result.
     """
 
     def __init__(self, summary: Summary, temporary: str | None) -> None:
@@ -87,6 +89,40 @@ class Result(Closeable):
     def close(self) -> None:
         """Delete the temporary files; otherwise they last until the object or the program ends."""
         self._remove()
+
+    def __copy__(self) -> Result:
+        copy = object.__new__(type(self))
+        vars(copy).update(vars(self), _original=self)  # whose end would delete the files
+        return copy
+
+    def __deepcopy__(self, _: object) -> Result:
+        copy = self.__copy__()
+        copy.counters = dict(self.counters)
+        return copy
+
+    def __reduce__(self) -> tuple[object, ...]:
+        folder, files = self._temporary, None
+        if folder is not None:
+            if is_url(folder) or not self._remove.alive:
+                raise UsageError(
+                    "This result is closed or at a URL, so it cannot be pickled; use list(result)."
+                )
+            files = {}
+            for name in os.listdir(folder):
+                with open(os.path.join(folder, name), "rb") as file:
+                    files[name] = file.read()
+        return _restore_result, (self.summary, files), {"counters": self.counters}
+
+
+def _restore_result(summary: Summary, files: dict[str, bytes] | None) -> Result:
+    if files is None:
+        return Result(summary, None)
+    folder = make_temporary_output(None)
+    result = Result(summary._replace(output=folder), folder)
+    for name, content in files.items():
+        with open(os.path.join(folder, name), "wb") as file:
+            file.write(content)
+    return result
 
 
 def _remove_folder(folder: str | None, owner: int) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Set
 from itertools import count
 from typing import TYPE_CHECKING, TypedDict
 
-from engine.arguments import as_path, as_text, as_timeout, invalid_argument
+from engine.arguments import as_list, as_path, as_text, as_timeout, invalid_argument
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.runtime.environment import SocketEnvironment
@@ -33,6 +33,12 @@ class ClientOptions(TypedDict, total=False):
     timeout: float | None
     token: str | None
     via: Mapping[str, str] | None
+
+
+def as_endpoints(endpoints: object, name: str) -> tuple[str, ...]:
+    """Return an argument that lists endpoints. Raises UsageError."""
+    listed = as_list(endpoints, name, "a list of endpoints")
+    return tuple([as_text(endpoint, "endpoint") for endpoint in listed])
 
 
 def as_routes(via: Mapping[str, str] | None) -> dict[str, str]:
@@ -62,7 +68,9 @@ class CallRunner:
     ) -> None:
         self._timeout = as_timeout(timeout)
         token = None if token is None else as_path(token, "token")
-        self._environment = SocketEnvironment(role=role, token=token, via=as_routes(via))
+        self._environment = SocketEnvironment(
+            role=as_text(role, "role"), token=token, via=as_routes(via)
+        )
         self._process = process_identity()
         self._lock = threading.RLock()
         self._is_running = False

@@ -21,6 +21,7 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Unpack
 
+from engine.arguments import as_integer, as_list, as_text, invalid_argument
 from engine.closeable import Closeable
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.kv import commands
@@ -36,7 +37,7 @@ from engine.kv.sharding import (
     initial_sharding,
 )
 from engine.record import Record
-from engine.runtime.blocking_client import ClientOptions
+from engine.runtime.blocking_client import ClientOptions, as_endpoints
 from engine.shards.admin.group_reports import ANSWER_SECONDS, GroupReport, ask_groups
 from engine.shards.configurations import (
     assign_shard,
@@ -94,6 +95,9 @@ class ShardController(Closeable):
         becomes the first group, which has all shards. Raises RefusedError if there is another
         number of shards already, which cannot be changed.
         """
+        shard_count = as_integer(shard_count, "shard_count", None)
+        controllers = as_endpoints(controllers, "controllers")
+        existing_store = None if existing_store is None else _as_groups(existing_store)
         if not 1 <= shard_count <= SHARDS_MAX:
             raise UsageError(f"A store has 1 to {SHARDS_MAX:,} shards, not {shard_count:,}.")
         first = initial_sharding(shard_count, controllers, existing_store)
@@ -111,6 +115,7 @@ class ShardController(Closeable):
     def query(self, number: int = -1) -> ShardConfiguration:
         """Return a configuration; the newest one if the number is -1 or too large. Raises
         NotFoundError if `create` was never called."""
+        number = as_integer(number, "number", None, None)
         if number >= 0:
             found = self._store.get(configuration_key(number))
             if found is not None:
@@ -132,6 +137,7 @@ class ShardController(Closeable):
     def next_group_number(self, at_least: int = 1) -> int:
         """Reserve a number that no group has had, and return it. Without a `registry` the number is
         not reserved before the group joins."""
+        at_least = as_integer(at_least, "at_least", None)
         self._newest()  # raises NotFoundError for another store
         while True:
             registry, revision = self._registry()
@@ -150,6 +156,7 @@ class ShardController(Closeable):
         configuration is returned. Raises RefusedError if another group answers than the one that
         has used the number; if none answers, the controller refuses it when it starts.
         """
+        groups = _as_groups(groups)
         self._check_identities(groups)
         return self._change(lambda now: join_groups(now, groups))
 
@@ -171,11 +178,14 @@ class ShardController(Closeable):
     def leave(self, groups: Collection[int]) -> ShardConfiguration:
         """Remove groups, distribute their shards over the others, and return the new configuration.
         Raises NotFoundError if one of them is not there."""
-        return self._change(lambda now: leave_groups(now, groups))
+        listed = as_list(groups, "groups", "a list of numbers")
+        numbers = [as_integer(group, "group", None) for group in listed]
+        return self._change(lambda now: leave_groups(now, numbers))
 
     def move(self, shard: int, group: int) -> ShardConfiguration:
         """Assign a shard to a group, and return the new configuration. A later `join` or `leave`
         may move it again. Raises NotFoundError, or UsageError for a shard that does not exist."""
+        shard, group = as_integer(shard, "shard", None), as_integer(group, "group", None)
         return self._change(lambda now: assign_shard(now, shard, group))
 
     def rebalance(self) -> ShardConfiguration:
@@ -187,7 +197,8 @@ class ShardController(Closeable):
     ) -> ShardConfiguration:
         """Publish the endpoints of groups or of the controller after their replicas have changed,
         and return the configuration. No shard moves, and groups that have left are ignored."""
-        return self._change(lambda now: change_endpoints(now, groups, tuple(controllers)))
+        groups, endpoints = _as_groups(groups), as_endpoints(controllers, "controllers")
+        return self._change(lambda now: change_endpoints(now, groups, endpoints))
 
     def call_off(self, shard: int | None = None) -> CalledOff:
         """Call off the move of a shard, by default all moves, unless it has been handed over.
@@ -196,6 +207,7 @@ class ShardController(Closeable):
         target need not answer. Raises UsageError, or RefusedError for a `shard` that is not moving
         or has been handed over.
         """
+        shard = None if shard is None else as_integer(shard, "shard", None)
         while True:
             now, revision = self._newest()
             if shard is not None:
@@ -221,6 +233,8 @@ class ShardController(Closeable):
         """Give the number of a lost group to a restored one, and return the configuration with
         which that one must begin. The lost group stops serving for good if it ever reaches the
         controller again. Raises NotFoundError or RefusedError."""
+        group, identity = as_integer(group, "group", None), as_text(identity, "identity")
+        endpoints = _as_group_endpoints(endpoints)
         if group not in self.all_groups():
             raise NotFoundError(f"The store has never had a group {group}.")
         while True:
@@ -273,6 +287,19 @@ class ShardController(Closeable):
     def close(self) -> None:
         """Close the connections."""
         self._store.close()
+
+
+def _as_groups(groups: Mapping[int, GroupEndpoints]) -> dict[int, GroupEndpoints]:
+    if not isinstance(groups, Mapping):
+        raise invalid_argument("groups", "a dict of numbers and `GroupEndpoints`", groups)
+    return {as_integer(at, "group", None): _as_group_endpoints(one) for at, one in groups.items()}
+
+
+def _as_group_endpoints(endpoints: GroupEndpoints) -> GroupEndpoints:
+    if not isinstance(endpoints, GroupEndpoints):
+        raise invalid_argument("endpoints", "`GroupEndpoints`", endpoints)
+    clients, peers = endpoints
+    return GroupEndpoints(as_endpoints(clients, "clients"), as_endpoints(peers, "peers"))
 
 
 def _is_unchanged(key: bytes, revision: int) -> commands.Command:

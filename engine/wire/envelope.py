@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import struct
 
+from engine.errors import reduce_exception
 from engine.record import Record
 from engine.wire.codec import DecodeError
 
@@ -39,6 +40,8 @@ PREFIX_BYTES = HEADER_BYTES - 4
 
 class VersionError(DecodeError):
     """The sender uses another `version` of this format."""
+
+    __reduce__ = reduce_exception
 
     def __init__(self, version: int) -> None:
         super().__init__(f"envelope version {version}, ours is {VERSION}")

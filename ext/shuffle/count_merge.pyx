@@ -111,7 +111,7 @@ class DamagedBlock(ValueError):
         self.reason = reason
 
     def __reduce__(self):
-        return type(self), (self.segment, self.offset, self.reason)
+        return type(self), (self.segment, self.offset, self.reason), vars(self)
 
 
 cdef fail(const blocks_failure *failure):

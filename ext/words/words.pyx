@@ -137,7 +137,10 @@ class WordTooLong(ValueError):
             f"{path}: the word at byte {offset} is longer than {WORD_BYTES_MAX >> 20} MiB: "
             "is this a text file?"
         )
-        self.offset = offset
+        self.path, self.offset = path, offset
+
+    def __reduce__(self):
+        return type(self), (self.path, self.offset), vars(self)
 
 
 def isa_levels():

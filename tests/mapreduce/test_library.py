@@ -1,7 +1,9 @@
 """`run` in programs, threads and tests, and its `Result`."""
 
+import copy
 import gc
 import os
+import pickle
 import signal
 import sys
 import tempfile
@@ -105,6 +107,23 @@ def test_temporary_files_end_with_the_result():
     with pytest.raises(NotFoundError):
         run(Places, "nothing")
     assert not os.listdir("temporary")
+
+
+def test_copies_of_a_result_outlive_it():
+    result = run(Places, "books")
+    records, pickled = list(result), pickle.dumps(result)
+    copies = [copy.copy(result), copy.deepcopy(result)]
+    del result
+    gc.collect()
+    assert list(copies[0]) == list(copies[1]) == records
+    del copies
+    assert not os.listdir("temporary")
+    with pickle.loads(pickled) as restored:
+        assert list(restored) == records
+    assert not os.listdir("temporary")
+    with pytest.raises(UsageError, match="closed"):
+        pickle.dumps(restored)
+    assert len(list(pickle.loads(pickle.dumps(run(Places, "books", out="out"))))) == len(records)
 
 
 def test_with_out_the_files_stay():

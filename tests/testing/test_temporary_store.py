@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import json
 import os
 import signal
@@ -13,6 +14,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 import psutil
 import pytest
 import redis
@@ -201,12 +203,12 @@ def test_commands_find_the_store(store: TemporaryStore) -> None:
 def test_wrong_arguments_are_refused(store: TemporaryStore, tmp_path: Path) -> None:
     pids = store.pids()
     for call, message in (
-        (lambda: TemporaryStore(0), "replicas must be a number from 1 to 9, not 0"),
-        (lambda: TemporaryStore(groups=True), "groups must be a number from 0 to 16, not True"),
-        (lambda: TemporaryStore(seed="x"), "seed must be an integer of 0 or more, not 'x'"),
-        (lambda: TemporaryStore(seed=1.5), "seed must be an integer"),
+        (lambda: TemporaryStore(0), "`replicas` must be an integer from 1 to 9, not 0"),
+        (lambda: TemporaryStore(groups=True), "`groups` must be an integer from 0 to 16, not True"),
+        (lambda: TemporaryStore(seed="x"), "`seed` must be an integer from 0 on, not 'x'"),
+        (lambda: TemporaryStore(seed=1.5), "`seed` must be an integer"),
         (lambda: TemporaryStore(dir=tmp_path / "none"), "No folder can be created in .*none"),
-        (lambda: store.kill(1, 4), "A replica must be a number from 1 to 3, not 4"),
+        (lambda: store.kill(1, 4), "`replica` must be an integer from 1 to 3, not 4"),
         (lambda: store.restart([1]), r"not \[1\]"),
         (lambda: store.kill_leader(2), "There is no group 2: the store has 1"),
         (lambda: store.partition(1, 2, 3), "a replica on each side"),
@@ -214,6 +216,45 @@ def test_wrong_arguments_are_refused(store: TemporaryStore, tmp_path: Path) -> N
         with pytest.raises(UsageError, match=message):
             call()
     assert store.pids() == pids
+
+
+def test_every_parameter_refuses_another_type(store: TemporaryStore) -> None:
+    methods = [
+        getattr(store, name)
+        for name, member in vars(TemporaryStore).items()
+        if inspect.isfunction(member) and name[0] != "_" and name != "client"
+    ]
+    for function in [TemporaryStore, *methods]:
+        parameters = inspect.signature(function).parameters
+        for name, parameter in parameters.items():
+            others = {"pid": 1} if "pid" in parameters else {}
+            is_listed = parameter.kind is parameter.VAR_POSITIONAL
+            keywords = {} if is_listed else others | {name: np.ones(2)}
+            with pytest.raises(UsageError, match=f"^`?{name.removesuffix('s')}"):
+                function(*[np.ones(2)] * is_listed, **keywords)
+
+
+def test_numbers_and_paths_may_have_any_type(tmp_path: Path) -> None:
+    one = np.int64(1)
+    with TemporaryStore(one, groups=np.int8(0), redis=np.False_, dir=tmp_path, seed=one) as store:
+        assert repr((store.seed, store.leader(one), store.restart(one))) == "(1, 1, [1])"
+
+
+def test_write_that_is_cancelled_while_its_replica_is_down_is_never_sent() -> None:
+    """ZeroMQ must not keep a message for a peer that is gone."""
+
+    async def main(temporary: TemporaryStore) -> None:
+        async with AsyncStore(temporary.cluster, timeout=None) as client:
+            await client.put("key", "old")
+            temporary.kill(1)  # the client has not noticed this when it sends
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(client.put("key", "cancelled"), 0.01)
+            temporary.restart()
+            await client.put("other", "")
+            assert (await client.get("key")).value == b"old"
+
+    with TemporaryStore(1, proxy=False) as temporary:
+        asyncio.run(main(temporary))
 
 
 @pytest.mark.parametrize("groups", [0, 2])

@@ -2,7 +2,8 @@
 
 `store.py` has the public classes. `process_connections.py` lets threads
 share a `Store`, with the sockets of `connection.py` and the thread of `connection_thread.py`.
-`connection_aio.py` is their counterpart for `engine.kv.aio`.
+`connection_aio.py` is their counterpart for `engine.kv.aio`. `added_names.py` leaves the names of
+newer members to subclasses.
 
 `operations.py` builds each request and its decoder,
 `response_errors.py` converts result codes to errors; `reads.py`, `deletes.py` and `pipeline.py`

@@ -142,12 +142,6 @@ class StoreConnection:
         finally:
             _abandon(requests)
 
-    def submit_plan(
-        self, plan: PreparedRequest, timeout: Nanos | None, now: Nanos
-    ) -> PendingRequest:
-        """Send a request with the next step."""
-        return self.core.submit(plan.mode, plan.command, timeout, now, plan.deduplicate, plan.key)
-
     def _submit_all(
         self,
         plans: Sequence[PreparedRequest],
@@ -155,8 +149,8 @@ class StoreConnection:
         requests: list[PendingRequest],
     ) -> None:
         now = monotonic_ns()
-        for plan in plans:
-            requests.append(self.submit_plan(plan, timeout, now))
+        for mode, command, deduplicate, _, key in plans:
+            requests.append(self.core.submit(mode, command, timeout, now, deduplicate, key))
 
     def _outcome(self, requests: list[PendingRequest]) -> list[PendingRequest] | EngineError | None:
         """Return the requests once all have their answers, or the first error; None before."""

@@ -93,7 +93,8 @@ class LoopConnection(StoreConnection):
         error. Raises ConnectionFailed after `close`."""
         if self.failure:
             raise ConnectionFailed(self.failure)
-        request = self.submit_plan(plan, timeout, monotonic_ns())
+        mode, command, deduplicate, _, key = plan
+        request = self.core.submit(mode, command, timeout, monotonic_ns(), deduplicate, key)
         self._requests.append((request, waiter))
         if not self._is_step_scheduled:
             self.schedule_step()

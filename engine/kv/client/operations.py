@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from engine.arguments import as_integer, as_seconds, invalid_argument
+from engine.arguments import as_integer, as_list, as_seconds, invalid_argument
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, RefusedError, UsageError
 from engine.kernels.records import construct_natively
@@ -131,8 +131,9 @@ class CheckedRequest(PreparedRequest):
     __slots__ = ()
 
     def _replace(self, **named: Any) -> Any:
-        request = super()._replace(**named)
-        return request if named.keys() <= {"decode"} else PreparedRequest(*request)
+        if len(named) == 1 and "decode" in named:
+            return CheckedRequest(*self[:3], named["decode"], self.key)
+        return PreparedRequest(*self)._replace(**named)
 
 
 construct_natively(CheckedRequest)
@@ -141,8 +142,6 @@ construct_natively(CheckedRequest)
 def checked(plan: PreparedRequest) -> PreparedRequest:
     """Return a request that the caller may have built by hand. Raises UsageError: a replica drops a
     malformed request together with all others in its frame."""
-    if type(plan) is CheckedRequest:
-        return plan
     if not isinstance(plan, PreparedRequest) or not callable(plan.decode):
         raise invalid_argument("plan", "a request of `engine.kv.client.operations`", plan)
     mode, command = as_integer(plan.mode, "mode", min(_MODES), max(_MODES)), plan.command
@@ -150,6 +149,12 @@ def checked(plan: PreparedRequest) -> PreparedRequest:
         raise invalid_argument("command", "a command of `engine.kv.commands`", command)
     key = as_optional_bytes(plan.key)
     return CheckedRequest(mode, command, bool(plan.deduplicate), plan.decode, key)
+
+
+def all_checked(plans: Sequence[PreparedRequest]) -> list[PreparedRequest]:
+    """Return the argument of `run_all`: see `checked`."""
+    listed = as_list(plans, "plans", "a list of requests")
+    return [plan if type(plan) is CheckedRequest else checked(plan) for plan in listed]
 
 
 def _can_be_sent(command: Any) -> bool:
@@ -216,7 +221,7 @@ def _read(command: commands.Command, decode: Decode, *, local: bool = False) -> 
 
 
 def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
-    return _write(commands.put(key, value, lease), _decode_revision)
+    return CheckedRequest(WRITE, commands.put(key, value, lease), True, _decode_revision, None)
 
 
 def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
@@ -347,7 +352,7 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
             _decode_for_string(name, unwrap, answer, attempts)
         return None
 
-    return _read(command, decode, local=local)
+    return CheckedRequest(LOCAL if local else READ, command, False, decode, None)
 
 
 def get_or_kind(key: bytes, *, local: bool = False) -> PreparedRequest:

@@ -45,7 +45,7 @@ def pack_revisions(revisions: Sequence[int]) -> int:
 def unpack_revisions(packed: int, shard_count: int) -> list[int]:
     """Return the revisions of all shards; 0 is the beginning of all. Raises UsageError for the
     revision of a single key."""
-    if packed == 0 or shard_count == 1:
+    if packed == 0 or (shard_count == 1 and packed <= commands.INTEGER_MAX):
         return [packed] * shard_count
     width, count, lowest = packed & 255, packed >> 8 & 0x7FFF, packed >> 23 & (1 << 64) - 1
     differences, mask = packed >> 87, (1 << width) - 1
@@ -54,7 +54,10 @@ def unpack_revisions(packed: int, shard_count: int) -> list[int]:
             "The revision of one key says nothing about the other shards of a sharded store: use "
             "the revision of a range, of `info` or of an earlier watch."
         )
-    return [lowest + (differences >> shard * width & mask) for shard in range(shard_count)]
+    revisions = [lowest + (differences >> shard * width & mask) for shard in range(shard_count)]
+    if max(revisions) > commands.INTEGER_MAX:
+        raise UsageError("This is no revision: use that of a range, of `info` or of a watch.")
+    return revisions
 
 
 def earlier_revision(first: int, second: int) -> int:
@@ -93,6 +96,8 @@ def find_shard(command: Command, shard_count: int) -> int | None:
         return shard_of(command[1], shard_count)
     if op == commands.TXN:
         return _find_txn_shard(command, shard_count)
+    if op == commands.COMPACT and has_packed_revision(command):
+        return None  # no frame can carry it before it is divided
     return 0 if op == commands.LIMITS or shard_count == 1 else None
 
 
@@ -151,7 +156,8 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
     if rejected:
         if len(rejected) < len(answers) and op == commands.DELETE_RANGE:
             raise OutcomeUnknown("Only a part of the range was deleted: repeat the request.")
-        return _merge_unavailable(command, answers) if op == commands.RANGE else rejected[0]
+        others = [one for one in rejected if one[0] not in (commands.COMPACTED, commands.FUTURE)]
+        return others[0] if others else _merge_unavailable(command, answers)
     revision = pack_revisions([answer[1] for answer in answers])
     rest = MERGES[op](command, answers) if op in MERGES else answers[0][2:]
     return commands.OK, revision, *rest

@@ -9,7 +9,7 @@ from os import PathLike
 from time import monotonic
 from typing import Any, Self, Unpack
 
-from engine.arguments import as_integer, as_list, as_path, as_text
+from engine.arguments import as_integer, as_path
 from engine.closeable import Closeable
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
@@ -39,7 +39,7 @@ from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
 from engine.kv.state.event_history import Compacted
-from engine.runtime.blocking_client import as_routes
+from engine.runtime.blocking_client import as_endpoints, as_routes
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
 
@@ -368,7 +368,7 @@ class Store(Closeable):
 
         They are carried out in any order. Each write with `deduplicate` takes a session.
         """
-        plans = [*map(operations.checked, as_list(plans, "plans", "a list of requests"))]
+        plans = operations.all_checked(plans)
         requests = self._engine_connections.current().exchange(plans, self._engine_timeout_ns)
         return [
             plan.decode(request.answer, request.send_count)
@@ -455,10 +455,9 @@ def resolve_store(cluster: Cluster, token: Path | None) -> tuple[list[str], str 
     if isinstance(cluster, ShardedEndpoints):
         return cluster, token
     if not isinstance(cluster, str | bytes | PathLike):
-        endpoints = as_list(cluster, "cluster", "a path or a list of endpoints")
-        if not endpoints:
+        if not (endpoints := as_endpoints(cluster, "cluster")):
             raise UsageError(NO_STORE)
-        return [as_text(endpoint, "endpoint") for endpoint in endpoints], token
+        return list(endpoints), token
     cluster = as_path(cluster, "cluster")
     if "://" in cluster:
         return cluster.split(","), token

@@ -11,7 +11,7 @@ from engine.labs.locks import messages
 from engine.labs.locks.messages import Answer, Operation
 from engine.labs.sessions import CLIENT_BITS, RequestIds
 from engine.rpc import RetryingCall, check_text
-from engine.runtime.blocking_client import CallRunner, Client
+from engine.runtime.blocking_client import CallRunner, Client, as_endpoints
 from engine.sansio import SECOND, Link, Nanos
 
 RESPONSE_TIMEOUT: Nanos = 6 * SECOND
@@ -143,6 +143,7 @@ class Locks(Client):
         token: str | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
+        servers = as_endpoints(servers, "servers")
         if not 1 <= len(servers) <= 2:
             why = "A lock service has a primary and optionally a backup: PRIMARY[,BACKUP]."
             raise UsageError(why)

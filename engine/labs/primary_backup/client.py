@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping
 
+from engine.arguments import as_text
 from engine.deprecation import keep_old_names
 from engine.errors import OutcomeUnknown, UsageError
 from engine.labs.primary_backup import messages
@@ -113,7 +114,7 @@ class Store(Client):
         token: str | None = None,
         via: Mapping[str, str] | None = None,
     ) -> None:
-        self._state = ClientState(secrets.randbits(CLIENT_BITS), views)
+        self._state = ClientState(secrets.randbits(CLIENT_BITS), as_text(views, "views"))
         super().__init__(CallRunner(timeout=timeout, token=token, via=via))
 
     def get(self, key: str) -> str | None:

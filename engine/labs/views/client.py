@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from time import monotonic_ns
 
+from engine.arguments import as_integer, as_text
 from engine.deprecation import keep_old_names
 from engine.labs.views.messages import GetView, Ping, View
 from engine.rpc import RetryingCall
@@ -54,7 +55,7 @@ class Views(Client):
         via: Mapping[str, str] | None = None,
         role: str = "client",
     ) -> None:
-        self._address = address
+        self._address = as_text(address, "address")
         self._incarnation = monotonic_ns()
         self._connected: set[str] = set()
         super().__init__(CallRunner(timeout=timeout, token=token, via=via, role=role))
@@ -65,6 +66,7 @@ class Views(Client):
 
     def ping(self, server: str, number: int) -> View:
         """Send one ping of the server with this address, which acts on view `number`."""
+        server, number = as_text(server, "server"), as_integer(number, "number")
         return self._run(Ping(monotonic_ns(), server, self._incarnation, number))
 
     def _run(self, question: GetView | Ping) -> View:

@@ -17,7 +17,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
-from engine.errors import DamagedData
+from engine.errors import DamagedData, reduce_exception
 from engine.kernels.count_merge import DamagedBlock
 from engine.mapreduce.messages import NO_RUN, JobConfig, Reduce
 from engine.record import Record
@@ -39,6 +39,8 @@ RunFile = tuple[int, str, int, int]
 class DamagedRun(Exception):
     """A run is missing or damaged: `number` is its own, or `NO_RUN` for a temporary file of the
     merge."""
+
+    __reduce__ = reduce_exception
 
     def __init__(self, number: int, text: str) -> None:
         super().__init__(text)

@@ -8,6 +8,7 @@ from re import Pattern
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from engine.errors import reduce_exception
 from engine.mapreduce.loading import recipes
 from engine.mapreduce.loading.code_references import references_of
 from engine.mapreduce.loading.introspection import (
@@ -31,6 +32,8 @@ _IMMUTABLE_TYPE = 1 << 8
 
 class CannotSend(Exception):
     """An object cannot be sent; `label` names the innermost variable that has it, or is ""."""
+
+    __reduce__ = reduce_exception
 
     def __init__(self, value: Any, label: str) -> None:
         super().__init__(label)

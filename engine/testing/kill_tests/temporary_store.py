@@ -19,6 +19,7 @@ from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 from warnings import warn
 
+from engine.arguments import as_flag, as_integer, as_path
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.runtime.forks import process_identity
@@ -84,11 +85,11 @@ class TemporaryStore(Closeable):
         dir: str | os.PathLike[str] | None = None,  # noqa: A002 (as in `tempfile`)
         seed: int | None = None,
     ) -> None:
-        _check_count("replicas", replicas, 1, REPLICAS_MAX)
-        _check_count("groups", groups, 0, GROUPS_MAX)
-        if seed is not None and (type(seed) is not int or seed < 0):
-            raise UsageError(f"seed must be an integer of 0 or more, not {seed!a}.")
-        self.seed = choose_seed() if seed is None else seed
+        replicas = as_integer(replicas, "replicas", 1, REPLICAS_MAX)
+        groups = as_integer(groups, "groups", 0, GROUPS_MAX)
+        redis, proxy = as_flag(redis, "redis"), as_flag(proxy, "proxy")
+        parent = "" if dir is None else as_path(dir, "dir")
+        self.seed = choose_seed() if seed is None else as_integer(seed, "seed", 0, None)
         self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
         self.groups: dict[int, StoreGroup] = {}
         """Groups by number, for faults of `engine.testing.chaos.nemesis`."""
@@ -96,11 +97,11 @@ class TemporaryStore(Closeable):
         self._sides: dict[int, int] = {}
         """Side of each replica that a partition has cut off; all others are on side 0."""
         self._events: list[str] = []
-        self._last_logs, self._has_proxy, self._has_armed = "", proxy, False
+        self._last_logs, self._engine_has_proxy, self._engine_has_armed = "", proxy, False
         self._resources = ExitStack()
         self._close = weakref.finalize(self, _close_in_owner, self._resources, self._owner)
         try:
-            self._start(replicas, groups, redis, proxy, os.fspath(dir or ""))
+            self._start(replicas, groups, redis, proxy, parent)
         except BaseException:
             self._close()
             raise
@@ -162,7 +163,7 @@ class TemporaryStore(Closeable):
         unused = []
         try:
             with suppress(EngineError), self._in_use():
-                if self._has_armed and not any(error):
+                if self._engine_has_armed and not any(error):
                     unused = self._processes.proxy.clients("armed_kinds")
         finally:
             self.close()
@@ -254,7 +255,7 @@ class TemporaryStore(Closeable):
             if not self._close.alive:
                 return self._last_logs
             sections = {f"faults (seed {self.seed})": self._events or ["none"]}
-            if lines := self._client_fault_lines():
+            if lines := self._engine_client_fault_lines():
                 sections["faults of clients"] = lines[-LOG_LINES:]
             for number in self.replicas():
                 sections[f"replica {number}"] = self._processes.log_lines(str(number))[-LOG_LINES:]
@@ -262,7 +263,7 @@ class TemporaryStore(Closeable):
                 "\n  ".join([f"{title}:", *lines]) for title, lines in sections.items()
             )
 
-    def _client_fault_lines(self) -> list[str]:
+    def _engine_client_fault_lines(self) -> list[str]:
         if process_identity() == self._owner:
             with suppress(EngineError):  # there is no proxy, or it has ended
                 events, offset = self._processes.proxy.client_events(), time() - monotonic()
@@ -335,52 +336,53 @@ class TemporaryStore(Closeable):
     def drop_reply(self, prefix: str | bytes = "") -> None:
         """Carry out the next write, and lose its reply: the call raises OutcomeUnknown, or the
         connection of a Redis client breaks."""
-        self._arm(aim.LOST_REPLY, prefix)
+        self._engine_arm(aim.LOST_REPLY, prefix)
 
     def drop_request(self, prefix: str | bytes = "") -> None:
         """Lose the next write; its client sees the same as after `drop_reply`."""
-        self._arm(aim.LOST_REQUEST, prefix)
+        self._engine_arm(aim.LOST_REQUEST, prefix)
 
     def break_connection(self, prefix: str | bytes = "") -> None:
         """Reset the connection of the next request, before the store gets it."""
-        self._arm(aim.RESET, prefix)
+        self._engine_arm(aim.RESET, prefix)
 
     def end_watch(self, prefix: str | bytes = "") -> None:
         """Raise `Compacted` in place of the next events of a watch, or break the connection of a
         Redis subscriber in place of its next message."""
-        self._arm(aim.END_WATCH, prefix)
+        self._engine_arm(aim.END_WATCH, prefix)
 
     def delay_write(self, prefix: str | bytes = "") -> None:
         """Hold back the next write of a client that holds a lease, and its renewals, until the
         lease has expired and other clients could take over."""
-        self._arm(aim.LATE_WRITE, prefix)
+        self._engine_arm(aim.LATE_WRITE, prefix)
 
     def pause_program(self, pid: int, prefix: str | bytes = "") -> None:
         """Stop a child process with SIGSTOP at its next request under a lease, until that lease
         has expired."""
-        self._arm(aim.PAUSE, prefix, pid)
+        self._engine_arm(aim.PAUSE, prefix, pid)
 
     def kill_program(self, pid: int, prefix: str | bytes = "") -> None:
         """Kill a child process and its descendants before the store gets its next request."""
-        self._arm(aim.KILL_BEFORE, prefix, pid)
+        self._engine_arm(aim.KILL_BEFORE, prefix, pid)
 
     def cut_off_clients(self) -> None:
         """Answer no request of any client until `heal`; connections stay open."""
         with self._in_use():
             self._processes.proxy.clients("begin_outage")
 
-    def _arm(self, kind: str, prefix: object, pid: int | None = None) -> None:
+    def _engine_arm(self, kind: str, prefix: object, pid: int | None = None) -> None:
         key = prefix.encode(errors="surrogateescape") if isinstance(prefix, str) else prefix
         if not isinstance(key, bytes) or len(key) > PREFIX_BYTES_MAX:
             raise UsageError(f"prefix must be the beginning of a key, not {prefix!a:.60}.")
         with self._in_use():
             if kind in (aim.PAUSE, aim.KILL_BEFORE):
-                self._check_program(pid)
+                pid = as_integer(pid, "pid")
+                self._engine_check_program(pid)
                 self._processes.proxy.clients("follow_program", pid)
             self._processes.proxy.clients("arm", kind, key)
-            self._has_armed = True
+            self._engine_has_armed = True
 
-    def _check_program(self, pid: int | None) -> None:
+    def _engine_check_program(self, pid: int) -> None:
         import psutil
 
         own = [self.keeper.pid, self._processes.proxy.pid, *self.pids()]
@@ -414,7 +416,7 @@ class TemporaryStore(Closeable):
     def heal(self) -> None:
         """Undo all faults, and return when the store has recovered."""
         with self._in_use():
-            if self._has_proxy:
+            if self._engine_has_proxy:
                 self._processes.proxy.clients("heal")
             if self._sides:
                 self._record("heal", sorted(self._sides))
@@ -426,6 +428,7 @@ class TemporaryStore(Closeable):
     # --- replicas --------------------------------------------------------------------------------
 
     def _group(self, group: int) -> StoreGroup:
+        group = as_integer(group, "group", None)
         if group not in self.groups:
             known = _listed(sorted(self.groups))
             raise UsageError(f"There is no group {group!a}: the store has {known}.")
@@ -435,9 +438,8 @@ class TemporaryStore(Closeable):
         return next(group for group in self.groups.values() if str(replica) in group.names)
 
     def _checked(self, replicas: Sequence[int]) -> list[int]:
-        for number in replicas:
-            _check_count("A replica", number, 1, len(self.replicas()))
-        return sorted(set(replicas))
+        last = len(self.replicas())
+        return sorted({as_integer(number, "replica", 1, last) for number in replicas})
 
     def _alive(self) -> list[int]:
         return [int(name) for group in self.groups.values() for name in group.running()]
@@ -498,11 +500,6 @@ class TemporaryStore(Closeable):
 def _close_in_owner(resources: ExitStack, owner: int) -> None:
     if process_identity() == owner:
         resources.close()
-
-
-def _check_count(name: str, value: object, first: int, last: int) -> None:
-    if type(value) is not int or not first <= value <= last:
-        raise UsageError(f"{name} must be a number from {first} to {last}, not {value!a}.")
 
 
 def _timestamp(seconds: float) -> str:

@@ -47,6 +47,19 @@ def test_revision_of_other_shards_is_refused() -> None:
             unpack_revisions(revision, 3)
 
 
+@pytest.mark.parametrize("shards", [1, 3])
+def test_number_that_no_frame_can_carry_is_refused(shards: int) -> None:
+    command = c.compact(pack_revisions([1] * (shards - 1) + [1 << 70]))
+    assert find_shard(command, shards) is None
+    with pytest.raises(UsageError, match="revision"):
+        divide(command, shards, random.Random(1))
+
+
+def test_refusal_of_a_range_by_one_shard_is_its_answer() -> None:
+    refusal = c.REFUSED, "reason"
+    assert merge(c.key_range(b"", b""), [(c.FUTURE, 1), refusal]) == refusal
+
+
 # --- routing --------------------------------------------------------------------------------------
 
 

@@ -114,7 +114,7 @@ def test_range_of_several_pages_returns_all_keys(store: Store, tag: str) -> None
 
 
 def test_invalid_arguments_are_refused(store: Store, prefix: str) -> None:
-    for value in (3, None, bytearray(b"v"), "\ud800"):
+    for value in (3, None, [b"v"], "\ud800"):
         with pytest.raises(UsageError):
             store.put(prefix, value)
     for call in (
