@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, Unpack
 
+from engine.arguments import as_integer, as_list, as_text, invalid_argument
 from engine.errors import (
     ConnectionFailed,
     NoSpaceError,
@@ -32,7 +33,7 @@ from engine.replica.client_messages import (
     Submitted,
 )
 from engine.rpc import RetryingCall
-from engine.runtime.blocking_client import CallRunner, Client, ClientOptions
+from engine.runtime.blocking_client import CallRunner, Client, ClientOptions, as_endpoints
 from engine.sansio import SECOND, Link, Nanos
 from engine.wire.key_roles import READ_ONLY_KEY
 
@@ -162,6 +163,18 @@ class LeaderCall(RetryingCall[Count | int]):
         return f"No answer from a leader; {reachable}" if connected else reachable
 
 
+def _as_command(command: object) -> bytes:
+    if not isinstance(command, bytes | bytearray | memoryview):
+        raise invalid_argument("command", "bytes", command)
+    return bytes(command)
+
+
+def _as_member(member: object) -> tuple[int, str, bool]:
+    if not isinstance(member, tuple | list) or len(member) != 3:
+        raise invalid_argument("member", "(number, peer endpoint, votes)", member)
+    return as_integer(member[0], "number"), as_text(member[1], "endpoint"), bool(member[2])
+
+
 class CommandClient(Client):
     """Client of a replica group; a context manager. Threads take turns.
 
@@ -171,11 +184,12 @@ class CommandClient(Client):
     """
 
     def __init__(self, servers: Sequence[str], **options: Unpack[ClientOptions]) -> None:
-        self._leader_cache = LeaderCache(servers)
+        self._leader_cache = LeaderCache(as_endpoints(servers, "servers"))
         super().__init__(CallRunner(**options))
 
     def submit(self, command: bytes) -> int:
         """Append a command, and return its number in the log, starting at 1."""
+        command = _as_command(command)
         if len(command) > COMMAND_BYTES_MAX:
             size = f"{len(command):,}"
             raise UsageError(f"A command has at most {COMMAND_BYTES_MAX:,} bytes, not {size}.")
@@ -231,7 +245,7 @@ class AdminClient(Client):
     """
 
     def __init__(self, address: str, **options: Unpack[ClientOptions]) -> None:
-        self.address = address
+        self.address = as_text(address, "address")
         self._connected: set[str] = set()
         super().__init__(CallRunner(**options, role="admin"))
 
@@ -242,22 +256,24 @@ class AdminClient(Client):
 
     def read_applied(self, after: int, limit: int = 1000) -> AppliedEntries:
         """Wait for entries applied after entry `after`, and return them."""
+        after, limit = as_integer(after, "after"), as_integer(limit, "limit")
         applied: AppliedEntries = self._request(ReadApplied(self._next_number(), after, limit))
         return applied
 
     def start(self, command: bytes) -> Started:
         """Append a command without waiting for its result."""
-        started: Started = self._request(Start(self._next_number(), command))
+        started: Started = self._request(Start(self._next_number(), _as_command(command)))
         return started
 
     def change_members(self, members: Sequence[tuple[int, str, bool]]) -> None:
         """Change the members to these: (number, peer endpoint, votes)."""
-        self._run_command(Reconfigure(self._next_number(), tuple(members)))
+        listed = as_list(members, "members", "a list of (number, peer endpoint, votes)")
+        self._run_command(Reconfigure(self._next_number(), tuple(map(_as_member, listed))))
 
     def transfer_leadership(self, target: int = 0) -> None:
         """Transfer leadership to this member, or to the most up-to-date one; only the leader
         can."""
-        self._run_command(RequestTransfer(self._next_number(), target))
+        self._run_command(RequestTransfer(self._next_number(), as_integer(target, "target")))
 
     def _run_command(self, request: AdminRequest) -> None:
         answer: AdminReply = self._request(request)
