@@ -55,6 +55,9 @@ def answer_frames(
     """Return what `read` answers to the frames of (link, frame) pairs, until the answers have
     `bytes_max` bytes; the last one may exceed that."""
 
+def count_requests(frames: Iterable[bytes]) -> int:
+    """Return the number of requests or responses in frames, from the headers of their arrays."""
+
 def pack_responses(
     header: bytes, requests: list[tuple[Link, bytes]], responses: list[bytes], bytes_max: int
 ) -> tuple[list[tuple[Link, bytes]], int, int]:

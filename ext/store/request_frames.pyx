@@ -274,14 +274,20 @@ cdef bytes _message(bytes before, list frames):
     return message
 
 
-cdef Py_ssize_t _requests(bytes answers):
-    """Return the number of requests that a response frame answers, from the header of its array."""
-    cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(answers)
-    if 0x90 <= at[0] < 0xA0:
-        return (at[0] & 15) - 1
-    if at[0] == 0xDC and PyBytes_GET_SIZE(answers) >= 3:
-        return <Py_ssize_t> big(at + 1, 2) - 1
-    return 0
+cdef Py_ssize_t _requests(bytes frame) noexcept:
+    """Return the number of requests or responses in a frame, from the header of its array."""
+    cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
+    cdef uint64_t count = 0
+    if array(at, at + PyBytes_GET_SIZE(frame), &count) == NULL or at[0] == 0xDD or not count:
+        return 0
+    return <Py_ssize_t> count - 1
+
+
+def count_requests(frames):
+    cdef Py_ssize_t count = 0
+    for frame in frames:
+        count += _requests(<bytes?> frame)
+    return count
 
 
 def pack_responses(

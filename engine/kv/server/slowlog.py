@@ -12,9 +12,11 @@ from bisect import bisect_left, bisect_right
 from codecs import getincrementaldecoder
 from collections import deque
 from collections.abc import Sequence
+from itertools import islice
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kernels.request_frames import count_requests
 from engine.kv import commands
 from engine.kv.validation import UNPACK_ERRORS
 from engine.replica.client_messages import SlowRequest
@@ -96,7 +98,7 @@ class InFlight:
         # Frames that were queued again have no arrival time.
         for count, time in zip((*counts, done + size), (*times, self.sent_at), strict=True):
             if (end := count - done) > start:
-                histogram.observe(now - time, sum(map(_request_count, answers[start:end])))
+                histogram.observe(now - time, count_requests(answers[start:end]))
                 start = end
         return now - self.arrived_at(0)
 
@@ -201,15 +203,11 @@ class SlowLog:
         """Log the slow frames of a batch: their number, and details of the first one that is not a
         retry of a logged request. Frames with an empty answer were malformed and do not count."""
         late_positions = range(min(in_flight.count_before(now - self.threshold), len(frames)))
-        sizes = {
-            position: _request_count(frames[position][1])
-            for position in late_positions
-            if answers is None or answers[position]
-        }
-        slow = [position for position, size in sizes.items() if size]
-        count = sum(sizes.values())
+        slow = [position for position in late_positions if answers is None or answers[position]]
+        count = count_requests([frames[position][1] for position in slow])
         self.count += count
-        for position in slow[:SLOWLOG_MAX]:
+        with_requests = (position for position in slow if count_requests((frames[position][1],)))
+        for position in islice(with_requests, SLOWLOG_MAX):
             link, frame = frames[position]
             session, sequence, verb, key = first_request(frame)
             if not session or (session, sequence) not in self._logged_requests:
@@ -243,13 +241,6 @@ def _escape(character: str) -> str:
 
 def _ms(nanos: Nanos) -> int:
     return nanos * 1000 // SECOND
-
-
-def _request_count(frame: bytes) -> int:
-    """Return the number of requests in a frame, from the header of its array."""
-    if frame[:1] == b"\xdc":
-        return max(0, int.from_bytes(frame[1:3], "big") - 1)
-    return max(0, (frame[0] & 15) - 1) if frame and frame[0] >> 4 == 9 else 0
 
 
 def first_request(frame: bytes) -> tuple[bytes, int, str, bytes]:

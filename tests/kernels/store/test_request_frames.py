@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from support import ci_or_full
 
 from engine.kernels.request_frames import (
+    count_requests,
     decode_entry,
     encode_entry,
     group_by_shard,
@@ -252,3 +253,9 @@ def test_responses_to_one_link_share_a_message(seed: int) -> None:
 def test_response_count_must_match_frame_count() -> None:
     with pytest.raises(ValueError, match="1 responses for 2 frames"):
         pack_responses(b"", [("a", b""), ("b", b"")], [b"x"], 10)
+
+
+def test_requests_are_counted_by_the_headers_of_their_frames() -> None:
+    frames = [msgpack.packb([7, *[b"request"] * count]) for count in (0, 1, 14, 15, 1024)]
+    malformed = [b"", b"\x90", b"\xdc\x01", b"\xdc\0\0", b"\xdd\xff\xff\xff\xff", b"text"]
+    assert count_requests(frames + malformed) == 1054

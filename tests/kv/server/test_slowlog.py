@@ -326,17 +326,6 @@ def test_first_request_of_frame_is_described(frame: bytes, verb: str, key: bytes
     assert (description, session) == ([verb, key], b"")
 
 
-@pytest.mark.parametrize("many", [1, 15, 16, 300])
-def test_request_count_of_frame(many: int) -> None:
-    frame = pack_frame(1, *[get(b"k")] * many)
-    assert slowlog._request_count(frame) == many
-
-
-@pytest.mark.parametrize("frame", [b"", b"\x90", b"\xdc", b"\xdc\0\0", b"\xdd\0\0\0\1", b"k"])
-def test_malformed_frame_has_no_requests(frame: bytes) -> None:
-    assert slowlog._request_count(frame) == 0
-
-
 @pytest.mark.parametrize(
     ("key", "cut", "text"),
     [
