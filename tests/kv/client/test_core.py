@@ -595,3 +595,12 @@ def test_large_requests_wait_for_the_window() -> None:
     assert client.step(later=RETRY_AFTER) == []
     number = msgpack.unpackb(sent[0][1].frame)[0]
     assert len(client.receive(SERVERS[0], ClientResponse(11, (c.pack_frame(number, OK),)))) == 1
+
+
+@pytest.mark.parametrize("command", [(99, b"k"), c.get(b"k")], ids=["unknown", "read"])
+def test_write_that_a_replica_may_drop_has_its_own_frame(
+    client: ClientHarness, command: c.Command
+) -> None:
+    client.submit(put(), command, put())
+    client.step()
+    assert [len(frame) - 1 for _, _, frame in client.frames()] == [1, 1, 1]

@@ -178,9 +178,9 @@ def test_interrupted_write_is_not_sent_again_by_the_shared_connection(
 
     with connections._direct_lock, signal_handler(interrupt) as send_signal:
         blocking_store.put(tag, "old")
+        monkeypatch.setattr(core.ClientCore, "_avoid", lambda *_: None)  # retry at the leader
         with monkeypatch.context() as patch:
             patch.setattr(core.ClientCore, "_retry_timeout", lambda *_: 0)  # retry at every step
-            patch.setattr(core.ClientCore, "_avoid", lambda *_: None)
             patch.setattr(thread, "_wait", wait_or_interrupt)
             before, network.is_lossy = network.sent, True
             with pytest.raises(KeyboardInterrupt):
@@ -230,17 +230,6 @@ def test_faulty_request_ends_no_other_request_or_watch(store: Any, tag: str) -> 
             store.run(operations.get(tag)._replace(decode=lambda *_: 1 / 0))
         assert store.run(by_hand(commands.PUT, tag.encode(), b"good", 0))[0] == commands.OK
         assert watch.wait(WATCHDOG).value == b"good"
-
-
-def test_request_that_no_replica_answers_shares_no_frame(deployment: Deployment, tag: str) -> None:
-    async def scenario(store: AsyncStore) -> None:
-        await store.put(tag, "")
-        plan = operations.in_shard_of(tag, by_hand(commands.GET, tag.encode()))
-        unanswered = asyncio.ensure_future(store.run(plan))
-        await asyncio.ensure_future(store.put(tag, ""))
-        unanswered.cancel()
-
-    run(deployment, scenario)
 
 
 def test_failing_callback_ends_no_request(deployment: Deployment, tag: str) -> None:
