@@ -6,7 +6,6 @@ UsageError. `name` is the parameter as the caller knows it.
 
 from __future__ import annotations
 
-import os
 from operator import index
 
 from engine.errors import UsageError
@@ -80,13 +79,15 @@ def as_text(value: Any, name: str) -> str:
 
 def as_path(value: Any, name: str) -> str:
     """Return a path that is text, bytes or a `Path`."""
+    path = value.__fspath__() if hasattr(type(value), "__fspath__") else value
+    encoding = "utf-8", "surrogateescape"  # protocol cores import this module, so it has no `os`
     try:
-        path = str.__str__(os.fsdecode(value))
-        if b"\0" not in os.fsencode(path):
-            return path
-    except (TypeError, UnicodeEncodeError):
-        raise invalid_argument(name, "a path", value) from None
-    raise invalid_argument(name, "a path", value)
+        encoded = path.encode(*encoding) if isinstance(path, str) else path
+    except UnicodeEncodeError:
+        encoded = None
+    if not isinstance(encoded, bytes) or b"\0" in encoded:
+        raise invalid_argument(name, "a path", value)
+    return encoded.decode(*encoding)
 
 
 def as_list(value: Any, name: str, expected: str) -> list[Any]:

@@ -7,22 +7,26 @@ public method of this kind only through `method_of`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
-T = TypeVar("T")
+__all__ = ["method_of", "settable_property"]
 
 _POSITIONAL = {"pages": ["start", "end"], "run_all": ["plans"], "run_steps": ["steps"]}
 """Parameters of the methods that `method_of` finds."""
 
 
-class settable_property(Generic[T]):  # noqa: N801 (like `property`)
-    """Property that an attribute of the instance hides."""
+if TYPE_CHECKING:
+    from builtins import property as settable_property
+else:
 
-    def __init__(self, fget: Callable[[Any], T]) -> None:
-        self.fget, self.__doc__ = fget, fget.__doc__
+    class settable_property:  # noqa: N801 (like `property`)
+        """Property that an attribute of the instance hides."""
 
-    def __get__(self, instance: Any, owner: type | None = None) -> T:
-        return self if instance is None else self.fget(instance)  # type: ignore[return-value]
+        def __init__(self, fget: Callable[[Any], Any]) -> None:
+            self.fget, self.__doc__ = fget, fget.__doc__
+
+        def __get__(self, instance: Any, owner: type | None = None) -> Any:
+            return self if instance is None else self.fget(instance)
 
 
 def method_of(client: object, base: type, name: str) -> Any:
