@@ -99,10 +99,12 @@ def print_steps(
     removed = old.keys() - {replica.id for replica in cluster.replicas}
     folders = {number: path for number, path in host_folders(cluster).items() if number not in old}
     hosts = ", ".join({one.address.host: 0 for one in cluster.replicas if one not in added})
-    copy = f"Copy {cluster.path} into the folders on {hosts}, and into those of applications."
+    copy = (
+        f"Copy {cluster.path} into the folders on {hosts}, and into those of applications for "
+        "their next start."
+    )
     steps = [_move_step(old[replica.id], replica) for replica in moved]
     if cluster.is_sharded:
-        copy += " Restart the applications." if added or moved else ""
         steps += [copy, *[_removal_step(old[number]) for number in sorted(removed)]]
     else:
         steps += [*[_removal_step(old[number]) for number in removed], copy]

@@ -86,7 +86,7 @@ def serve_flags(parser: Parser) -> None:
         "--redis-others",
         "MEMBER=ENDPOINT,…",
         "client endpoints of the other members, to forward Redis requests while one of them "
-        "is the leader (default: those of the cluster file, or of `engine kv up`)",
+        "is the leader (default: those of the cluster file, or those that they announce)",
         default="",
     )
 

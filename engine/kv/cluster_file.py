@@ -142,11 +142,9 @@ class ClusterFile(Record):
     def client_endpoints(self) -> list[str]:
         """Return the endpoints of all replicas that have keys of applications."""
         endpoints = [replica.client for replica in self.replicas if replica.group != CONTROLLER]
-        if not self.is_sharded:
-            return endpoints
-        from engine.kv.sharding import ShardedEndpoints
+        from engine.kv.sharding import ShardedEndpoints, StoreEndpoints
 
-        return ShardedEndpoints(endpoints)
+        return (ShardedEndpoints if self.is_sharded else StoreEndpoints)(endpoints)
 
     def replicas_of(self, part: int | None) -> tuple[HostReplica, ...]:
         """Return the replicas of a part of a sharded store, or with None those of another store.

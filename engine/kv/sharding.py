@@ -37,7 +37,11 @@ class GroupEndpoints(Record):
     peers: tuple[str, ...]
 
 
-class ShardedEndpoints(list[str]):
+class StoreEndpoints(list[str]):
+    """Client endpoints that stand for a whole store, even if there is only one of them."""
+
+
+class ShardedEndpoints(StoreEndpoints):
     """Client endpoints of a store that is known to be sharded. A client does not take a replica
     among them that has lost its data for an empty store of one group."""
 

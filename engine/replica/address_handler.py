@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError
 from engine.raft.messages import Appended, ChangeMembers, RaftEvent, RequestRefused
-from engine.replica.address_messages import FindMember, GroupReplaced, MemberFound
+from engine.replica.address_messages import (
+    ClientEndpoint,
+    FindMember,
+    GetMembers,
+    GroupReplaced,
+    MemberFound,
+)
+from engine.replica.address_publisher import AddressPublisher
 from engine.replica.address_tracker import AddressSettings, AddressTracker
 from engine.replica.bootstrap import is_wildcard
 from engine.replica.client_messages import CLIENT_ROLES
@@ -17,26 +24,28 @@ from engine.sansio import PEER, Link, LinkChanged, Nanos, Received, Send
 
 if TYPE_CHECKING:
     from engine.replica.config import ReplicaConfig
-    from engine.replica.replica_server import ReplicaServer
+    from engine.replica.replica_process import ReplicaProcess
 
-_MESSAGES = frozenset((FindMember, MemberFound, GroupReplaced))
+_MESSAGES = frozenset((FindMember, MemberFound, GroupReplaced, ClientEndpoint))
 
 
 class AddressHandler:
-    """Runs an `AddressTracker` for a replica, and turns away the members of a replaced group.
+    """Runs an `AddressTracker` and an `AddressPublisher` for a replica, and turns away the members
+    of a replaced group.
 
     `address` is the one that the replica advertises to peers, or listens on. `former_member` is its
     ID before `--force-new-cluster`, or 0.
     """
 
     def __init__(
-        self, replica: ReplicaServer, config: ReplicaConfig, address: str, former_member: int
+        self, replica: ReplicaProcess, config: ReplicaConfig, address: str, former_member: int
     ) -> None:
         self._replica, self._former_member = replica, former_member
         listening = "" if is_wildcard(address) else address
         process = secrets.randbits(62)
         settings = AddressSettings(listening, config.initial_members, config.via, process)
         self._tracker = AddressTracker(replica.raft, settings)
+        self._publisher = AddressPublisher(replica, config.token)
         self._old_members_log = ThrottledLog()
 
     def filter_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
@@ -54,11 +63,18 @@ class AddressHandler:
                 if type(event.message) in _MESSAGES:
                     self._on_message(event.link, event.message, now)
                     continue
-            elif type(event) is LinkChanged and event.up and event.link.role == PEER:
-                tracker.due_at = now  # earlier probes were lost
+            elif type(event) is Received and type(event.message) is GetMembers:
+                self._publisher.on_message(event.link, event.message)
+                continue
+            elif type(event) is LinkChanged:
+                self._publisher.on_link_change(event.link)
+                if event.up and event.link.role == PEER:
+                    tracker.due_at = now  # earlier probes were lost
             passed.append(event)
         if now >= tracker.due_at:
             self._replica.environment.send(tracker.probes(now))
+            self._publisher.announce()
+            self._publisher.publish()
             if (members := tracker.change()) is not None:
                 context = self._replica.request_handler.add_callback(self._on_result, members)
                 passed.append(ChangeMembers(context, members))
@@ -69,6 +85,9 @@ class AddressHandler:
         if type(message) is FindMember:
             if (reply := tracker.on_find(message, now)) is not None:
                 self._replica.environment.send((Send(link, reply),))
+        elif type(message) is ClientEndpoint:
+            self._publisher.on_message(link, message)
+            tracker.due_at = now
         elif type(message) is MemberFound:
             tracker.on_found(link, message, now)
             while tracker.notices:

@@ -1,7 +1,7 @@
-"""Messages with which replicas find each other, beside those of Raft.
+"""Messages with which replicas find each other, beside those of Raft, and clients find replicas.
 
-A replica that does not know `FindMember` counts it as malformed and does not reply. The other
-messages are only sent as replies.
+A replica that does not know `FindMember`, `GetMembers` or `ClientEndpoint` counts it as malformed
+and does not reply. The other messages are only sent as replies.
 """
 
 # No `annotations` import: the codec reads the annotations as types.
@@ -52,3 +52,31 @@ class GroupReplaced(Record):
 
     sender: int
     to: int
+
+
+@register_message(213)
+class GetMembers(Record):
+    """Request of a client for `Members`, now and after each change while it stays connected."""
+
+
+@register_message(214)
+class Members(Record):
+    """Members of the sender's group, for a client."""
+
+    sender: int
+    commit: int
+    """Commit index of the sender, which orders the lists of a group."""
+    endpoints: tuple[tuple[int, str], ...]
+    """Client endpoint of each member; "" if it has not announced one."""
+    keys: str
+    """Entries of the sender's allowed keys that have the role `replica`, one in each line."""
+    configuration: int
+    """Number of the shard configuration, which has the endpoints of a sharded store; else -1."""
+
+
+@register_message(215)
+class ClientEndpoint(Record):
+    """Announcement of a member to the others: clients reach it at this address."""
+
+    sender: int
+    address: str

@@ -110,6 +110,8 @@ class RequestHandler:
         """Number of requests in the last entry."""
         self.last_batch = 0
         """Number of requests in the last entry or round of reads."""
+        self.member_endpoints: dict[int, str] = {}
+        """Client endpoints that members have announced: see `engine.replica.address_publisher`."""
         self._sends: list[Send] = []
         self._context = 0
         self._callbacks: dict[int, tuple[Callable[..., None], Any]] = {}
@@ -145,6 +147,10 @@ class RequestHandler:
 
     def on_disconnect(self, link: Link) -> None:
         """Release what belongs to a closed connection."""
+
+    def shard_groups(self) -> tuple[int, object]:
+        """Return the number of the shard configuration, -1 without one, and its groups."""
+        return -1, None
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
         """Return the messages of Raft that may be sent while the group has learners."""

@@ -8,7 +8,7 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
 from time import monotonic_ns
 from typing import Any, Protocol
@@ -67,7 +67,7 @@ class SocketEnvironment:
     """Implements `engine.sansio.Environment`; to be used by one thread.
 
     `role` and `incarnation` identify us to peers, `token` is the path of the token file for those
-    on TCP. `spin`, in microseconds: see `Poller`.
+    on TCP. `spin`, in microseconds: see `Poller`. `listed_keys`: see `CurveClient`.
     """
 
     def __init__(
@@ -78,12 +78,14 @@ class SocketEnvironment:
         token: str | None = None,
         via: Mapping[str, str] | None = None,
         spin: int = 0,
+        listed_keys: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self.listeners = listeners
         self._role_listeners = {role: listener for listener in listeners for role in listener.roles}
         self.connection_errors: dict[str, EngineError] = {}
         """Last error by peer address: why it refuses us, or cannot be connected."""
         self._identity: dict[str, Any] = {"role": role, "incarnation": incarnation, "token": token}
+        self._identity["listed_keys"] = listed_keys
         self._via = dict(via or {})
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._peers: dict[str, ReconnectingDialer] = {}
@@ -231,15 +233,18 @@ class SocketEnvironment:
 
     def _close_idle(self, now: Nanos) -> None:
         for address, last_used in list(self._last_used.items()):
-            if now - last_used <= IDLE_TIMEOUT or address in self._always_connected:
-                continue
-            del self._last_used[address]
-            self.connection_errors.pop(address, None)
-            if (dialer := self._peers.pop(address, None)) is not None:
-                self.unwatch(dialer)
-                dialer.close()
-                if dialer.link is not None:
-                    self._events.append(LinkChanged(dialer.peer, False))
+            if now - last_used > IDLE_TIMEOUT and address not in self._always_connected:
+                self.disconnect(address)
+
+    def disconnect(self, address: str) -> None:
+        """Close the connection to a peer; the next message to it opens another one."""
+        self._last_used.pop(address, None)
+        self.connection_errors.pop(address, None)
+        if (dialer := self._peers.pop(address, None)) is not None:
+            self.unwatch(dialer)
+            dialer.close()
+            if dialer.link is not None:
+                self._events.append(LinkChanged(dialer.peer, False))
 
     def watch(self, source: Pollable) -> None:
         """Also wait for this source, which a listener, a peer or a subclass reads."""

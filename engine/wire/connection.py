@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 import zmq
@@ -34,7 +35,8 @@ class Connection:
 
     `node` -1 requests a number from the listener. `cluster` 0 accepts any cluster. `token` is the
     path of a token file or of keys (`engine.wire.keyring`), for TCP. `context` None creates a new
-    one. Raises RefusedError or UsageError for a remote address without keys.
+    one. `listed_keys`: see `CurveClient`. Raises RefusedError or UsageError for a remote address
+    without keys.
     """
 
     immediate = True
@@ -51,6 +53,7 @@ class Connection:
         token: str | None = None,
         cluster: int = 0,
         context: zmq.Context[zmq.Socket[bytes]] | None = None,
+        listed_keys: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         addresses.check_dial(address, token)
         self.address, self.cluster = address, cluster
@@ -61,7 +64,7 @@ class Connection:
         self._token: str | None = None
         self._curve: CurveClient | None = None
         if token is not None and address.startswith("tcp://"):
-            self._load_credentials(token)
+            self._load_credentials(token, listed_keys)
         self._link_number = 0
         self._trusted = self._token is None
         curve = self._curve
@@ -78,12 +81,12 @@ class Connection:
         )
         self._socket, self._frames = self._monitored.socket, self._monitored.frames
 
-    def _load_credentials(self, token: str) -> None:
+    def _load_credentials(self, token: str, listed_keys: Callable[[], Iterable[str]]) -> None:
         """Load keys or a token, depending on what the path names."""
         if token_auth.is_keyring_path(token):
             from engine.wire.curve_client import CurveClient  # only needed with keys
 
-            self._curve = CurveClient(token, self.address, self._hello.role)
+            self._curve = CurveClient(token, self.address, self._hello.role, listed_keys)
         else:
             self._token = token_auth.read_token(token)
 

@@ -7,6 +7,9 @@ the hello.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import lru_cache
 from time import monotonic_ns
 
 import zmq
@@ -14,7 +17,13 @@ import zmq
 from engine.errors import ConnectionFailed, EngineError, RefusedError
 from engine.sansio import SECOND, Nanos
 from engine.wire.curve_server import FAILED, set_curve_options
-from engine.wire.keyring import Allowed, Keyring, check_curve_support
+from engine.wire.keyring import (
+    Allowed,
+    KeyFileError,
+    Keyring,
+    check_curve_support,
+    parse_allowed,
+)
 
 REVOCATION_CHECK: Nanos = SECOND // 4
 RETRY_DELAY: Nanos = SECOND // 4
@@ -23,18 +32,28 @@ ROUNDS_MAX = 2
 """Attempts with all server keys before an error is reported: the server may just have restarted."""
 
 
+@lru_cache(maxsize=16)
+def _parse_listed(text: str) -> tuple[Allowed, ...]:
+    with suppress(KeyFileError):  # a later release may have other entries
+        return tuple(parse_allowed(text).values())
+    return ()
+
+
 class CurveClient:
     """CURVE state of one connection: our key, and the key of the server at the other end."""
 
     monitored_events = FAILED
     """Socket events that `on_socket_event` needs."""
 
-    def __init__(self, path: str, address: str, role: str) -> None:
-        """Load the keys at `path`. Raises EngineError if they are invalid, or list no server for
-        this address."""
+    def __init__(
+        self, path: str, address: str, role: str, listed_keys: Callable[[], Iterable[str]] = tuple
+    ) -> None:
+        """Load the keys at `path`. `listed_keys` returns lists of allowed keys that authenticated
+        servers have sent. Raises EngineError if the keys are invalid, or if no list has a server
+        for this address."""
         check_curve_support()
         self.keyring = Keyring(path)
-        self.address, self.role = address, role
+        self.address, self.role, self._listed_keys = address, role, listed_keys
         self.server: Allowed | None = None
         """Entry of the server's key, once the server is authenticated."""
         self._candidate: Allowed = self._allowed_servers()[0]
@@ -43,8 +62,21 @@ class CurveClient:
         self.reconnect_at: Nanos | None = None
         """Time of the next connection attempt, or None."""
 
+    def _servers(self) -> list[Allowed]:
+        """Return the servers that may be at the address. A key that our own list has revoked, or
+        given another role, is not taken from other lists."""
+        allowed = self.keyring.allowed
+        servers = {entry.key: entry for entry in allowed.servers_at(self.address, self.role)}
+        place = self.address.removeprefix("tcp://")
+        for text in self._listed_keys():
+            for entry in _parse_listed(text):
+                is_here = not entry.at or place in entry.at or place.rpartition(":")[0] in entry.at
+                if is_here and (allowed.find(entry.key) or entry).role == "replica":
+                    servers.setdefault(entry.key, entry)
+        return list(servers.values())
+
     def _allowed_servers(self) -> list[Allowed]:
-        servers = self.keyring.allowed.servers_at(self.address, self.role)
+        servers = self._servers()
         if not servers:
             raise RefusedError(
                 f"{self.keyring.allowed.path} has no key for a server at {self.address}: allow its "
@@ -85,7 +117,7 @@ class CurveClient:
     def _try_next_server(self, now: Nanos) -> EngineError | None:
         """Schedule an attempt with the next server key, after the connection ended during the
         handshake."""
-        servers = self.keyring.allowed.servers_at(self.address, self.role)
+        servers = self._servers()
         keys = [server.key for server in servers]
         if not keys:
             self.reconnect_at = now + RETRY_DELAY
@@ -116,7 +148,7 @@ class CurveClient:
         self._next_check = now + REVOCATION_CHECK
         if not self.keyring.allowed.reload_if_changed() or self.keyring.allowed.load_error:
             return None
-        servers = self.keyring.allowed.servers_at(self.address, self.role)
+        servers = self._servers()
         for server in servers:
             if server.key == self._candidate.key:
                 self._candidate = server

@@ -143,3 +143,9 @@ def make_slow_put(store: Cluster, key: bytes) -> None:
             with suppress(TimeoutError):
                 done.result(0.4)
         done.result()
+
+
+def make_leader(cluster: str, number: int) -> None:
+    """Let a replica lead, once it votes. Another one may win the election of a transfer."""
+    words = "kv", "member", "lead", number, "--cluster", cluster, "--timeout", 5
+    eventually(lambda: engine(*words).code == 0, f"replica {number} to lead")

@@ -11,6 +11,9 @@ take several requests. `core.py` is the I/O-free core: batching, retries, leader
 sessions against duplicate requests; `pending_requests.py` has its records. `watches` has the
 watches. `txn_json.py` reads the transactions of the command line.
 
+`member_follower.py` keeps the replicas of a connection current, with the knowledge of
+`known_members.py`; `idle_poller.py` runs it between the requests of a `Store`.
+
 `kinds.py` marks containers among the keys, and `members.py` reads them.
 
 `key_export.py`, `key_import.py` and `container_import.py` transfer keys in the format of

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, UsageError
 from engine.kv.client.group_directory import KnownStore
+from engine.kv.client.member_follower import MemberFollower
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest, error_of_all
 from engine.kv.client.routing_core import RoutingCore
@@ -90,7 +91,10 @@ class StoreConnection:
         self.core = RoutingCore(settings.endpoints, random.Random(os.urandom(16)), settings.store)
         if configuration is not None:
             self.core.adopt(configuration)
-        self.environment = SocketEnvironment(token=settings.token, via=settings.via)
+        members = self.members = MemberFollower(self.core, settings.endpoints, settings.store)
+        self.environment = SocketEnvironment(
+            token=settings.token, via=settings.via, listed_keys=lambda: members.known.keys.values()
+        )
         self.failure = ""
         """Why the connection has ended, which any thread may set; every task then returns."""
 
@@ -104,10 +108,21 @@ class StoreConnection:
         return self._handle(self.environment.poll(POLL_FRAMES_MAX, POLL_BYTES_MAX))
 
     def _handle(self, events: list[Event]) -> Nanos | None:
-        self.core.step(monotonic_ns(), events)
+        now = monotonic_ns()
+        if (passed := self.members.step(now, events)) is not events:
+            self._follow_members()
+        self.core.step(now, passed)
         ready = self.core.ready()
         self.environment.send(ready.sends)
         return ready.wake_at
+
+    def _follow_members(self) -> None:
+        """Close and open connections as the follower demands."""
+        members = self.members
+        while members.unused:
+            self.environment.disconnect(members.unused.pop())
+        sends, members.sends = members.sends, []
+        self.environment.send(sends)
 
     def exchange(
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None

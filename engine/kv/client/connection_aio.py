@@ -26,7 +26,7 @@ from engine.kv.client.watches.store_watch import StoreWatch
 from engine.kv.sharding import ShardConfiguration
 from engine.runtime.blocking_client import with_connection_error
 from engine.runtime.forks import process_identity
-from engine.sansio import SECOND, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 Loop = asyncio.AbstractEventLoop
 
@@ -83,7 +83,10 @@ class LoopConnection(StoreConnection):
                 request.abandon()
         self._descriptors: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
+        self._members_timer: asyncio.TimerHandle | None = None
+        """Timer of the follower, which is not set anew with every step as `_timer` is."""
         self._is_step_scheduled = False
+        self._set_members_timer()
         self.schedule_step()
 
     def submit(
@@ -111,8 +114,8 @@ class LoopConnection(StoreConnection):
         if self.failure:
             return
         self.failure = failure
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in filter(None, (self._timer, self._members_timer)):
+            timer.cancel()
         self._read_from(set())
         self.environment.close()
         self._finish_requests()
@@ -143,6 +146,20 @@ class LoopConnection(StoreConnection):
         if wake_at is not None:
             delay = max(0, wake_at - self.environment.now()) / SECOND
             self._timer = self.loop.call_later(delay, self.schedule_step)
+
+    def _follow_members(self) -> None:
+        if self.members.unused:  # a new socket may get the descriptor of a closed one
+            self._read_from(set())
+        super()._follow_members()
+        self._set_members_timer()
+
+    def _set_members_timer(self) -> None:
+        if self._members_timer is not None:
+            self._members_timer.cancel()
+        if self.members.due_at != NEVER:
+            # Some loops round a delay down, and a step before its time would set no other timer.
+            delay = max(0, self.members.due_at - monotonic_ns()) / SECOND + 0.02
+            self._members_timer = self.loop.call_later(delay, self.schedule_step)
 
     def _read_from(self, descriptors: set[int]) -> None:
         """Let the loop schedule a step when one of these descriptors is readable."""

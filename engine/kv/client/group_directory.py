@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from engine.kv.client.known_members import KnownMembers
 from engine.kv.messages import GetConfiguration, GetGroups, GetTime, Groups
 from engine.kv.sharding import NO_GROUP, ShardConfiguration, number_for
 from engine.replica.client import LeaderCache
@@ -21,9 +22,13 @@ def search_number(shard: int) -> int:
 
 
 class KnownStore:
-    """Identity of a client's store, "" until it is known. All its connections share it."""
+    """Knowledge about a client's store, which all its connections share."""
 
     identity = ""
+    """Identity of a sharded store, "" until it is known."""
+    members = KnownMembers()
+    configuration: ShardConfiguration | None = None
+    """Members and configuration for a connection that reaches no replica yet, or no longer."""
 
 
 class GroupReplicas(LeaderCache):

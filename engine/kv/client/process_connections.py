@@ -20,6 +20,7 @@ from engine.kv.client.connection import (
     import_transport,
 )
 from engine.kv.client.connection_thread import ConnectionThread
+from engine.kv.client.idle_poller import IdlePoller
 from engine.kv.client.operations import PreparedRequest
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.sharding import ShardConfiguration
@@ -44,6 +45,10 @@ class ProcessConnections:
         handler."""
         self._start_lock = threading.RLock()
         self._is_closed = False
+        self._poller: IdlePoller | None = None
+        """Started with the first request: until then, a store has neither sockets nor threads."""
+        self._stepped_at: Nanos = 0
+        """Time of the last step of `direct` that the poller has seen."""
         # The threads keep only their connections alive, so a store that is dropped ends them.
         weakref.finalize(self, _close_threads, self._threads, wait=False).atexit = False
 
@@ -60,6 +65,9 @@ class ProcessConnections:
         """Send all requests at once, and return them with their answers. Raises the first error."""
         if self._direct_lock.acquire(False):
             try:
+                if self._poller is None and not self._is_closed:
+                    self._poller = IdlePoller(self._poll_direct)
+                    self._poller.start()
                 outcome = self._exchange_directly(plans, timeout)
             finally:
                 self._direct_lock.release()
@@ -84,6 +92,23 @@ class ProcessConnections:
         outcome = self.direct.exchange_blocking(plans, timeout, self._process)
         self._is_interrupted = False
         return outcome
+
+    def _poll_direct(self) -> bool:
+        """Step the direct connection unless requests do; return whether anything has happened."""
+        stepped_at, self._stepped_at = self._stepped_at, self.direct.core.now
+        if stepped_at != self._stepped_at or not self._direct_lock.acquire(False):
+            return False
+        try:
+            if self._is_closed:
+                return False
+            has_input = self.direct.environment.has_events()
+            self._exchange_directly((), None)
+            self._stepped_at = self.direct.core.now
+            return has_input
+        finally:
+            self._direct_lock.release()
+            if self._is_closed:
+                self._close_direct()
 
     def thread(self) -> ConnectionThread:
         """Return the thread of the shared connection. Raises ConnectionFailed after `close`."""
@@ -111,6 +136,8 @@ class ProcessConnections:
         when it returns."""
         self._is_closed = True
         self.direct.failure = CLOSED
+        if self._poller is not None:
+            self._poller.close()
         self._close_direct()
         _close_threads(self._threads, wait=True)
 

@@ -423,6 +423,30 @@ class RoutingCore:
                 core.use_group(owner)
                 self._touched.add(shard)
 
+    # --- members: see `engine.kv.client.member_follower` ------------------------------------------
+
+    def use_servers(self, servers: tuple[str, ...]) -> list[str]:
+        """Use these replicas of a store that is not sharded, and return those that are left out."""
+        unused = [server for server in self.plain.leader_cache.servers if server not in servers]
+        for cache in (self.plain.leader_cache, self._directory.seeds):
+            cache.current = servers.index(cache.server) if cache.server in servers else 0
+            cache.servers = servers
+        self.contacted.difference_update(unused)
+        return unused
+
+    def group_servers(self, count: int | None = None) -> list[str]:
+        """Return the replicas of the first groups of a sharded store, by default of all."""
+        groups = [] if self.configuration is None else [*self.configuration.groups.values()]
+        return [server for group in groups[:count] for server in group.clients]
+
+    def on_configuration_number(self, server: str, number: int) -> None:
+        """Get the configuration that a server has named, unless it is known."""
+        if self.configuration is None:
+            if self.plain.responded_at and not self.plain.store_is_sharded:
+                self.find_out_whether_sharded()
+        elif number > self.configuration.number:
+            self._directory.request_configuration(server)
+
     # --- steps ------------------------------------------------------------------------------------
 
     def step(self, now: Nanos, events: Sequence[Event]) -> None:

@@ -39,6 +39,9 @@ class GroupConnections:
         """Identity of the store, once it is known."""
         self._configuration = -1
         """Number of the configuration whose groups are connected."""
+        self._lacks_keys = False
+        """Set while a server is not dialed, since this host's cluster file does not have it yet."""
+        self._retry_at: Nanos = 0
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._dialers: dict[str, ReconnectingDialer] = {}
 
@@ -73,6 +76,9 @@ class GroupConnections:
         if state.configuration.number != self._configuration:
             self._configuration = state.configuration.number
             self._update({group: one.clients for group, one in state.endpoints.items()})
+        elif self._lacks_keys and now >= self._retry_at:
+            self._retry_at = now + ENDPOINT_REFRESH_INTERVAL
+            self._update({})
 
     def on_configuration(self, configuration: ShardConfiguration) -> None:
         """Also use the groups of a configuration that another replica has sent."""
@@ -95,6 +101,7 @@ class GroupConnections:
             self._disconnect(server)
         for server in wanted - self._dialers.keys():
             self._connect(server)
+        self._lacks_keys = len(self._dialers) < len(wanted)
 
     def _expect_store(self, store: str) -> None:
         """Name the store on all connections, so that a group of another one serves no request."""
@@ -108,7 +115,7 @@ class GroupConnections:
                 server, context=self._context, role="client", token=self._token
             )
         except EngineError:
-            return  # a later configuration may have another address
+            return
         self._dialers[server] = dialer
         self._replica.sockets.watch(dialer)
 
@@ -185,7 +192,8 @@ class GroupConnections:
 
 class MemberConnections(GroupConnections):
     """Connections within a plain store, whose leader this replica knows itself. They are opened
-    for the first client. `member_endpoints` returns the client endpoint of each member."""
+    for the first client. `member_endpoints` returns the client endpoints that the operator has
+    listed; those of other members are the ones that they have announced."""
 
     def __init__(
         self,
@@ -208,10 +216,12 @@ class MemberConnections(GroupConnections):
     def on_client_connected(self, now: Nanos) -> None:
         """Connect to all members in advance, so that a new leader can be used at once."""
         self._read_at = now
+        raft, announced = self._replica.raft, self._replica.request_handler.member_endpoints
+        listed = {**announced, **self._member_endpoints()}
         self._endpoints = {
-            **self._member_endpoints(),
-            self._replica.raft.node_id: self.own_endpoint,
+            member: listed[member] for member in raft.membership.peers if member in listed
         }
+        self._endpoints[raft.node_id] = self.own_endpoint
         self._update({NO_GROUP: tuple(self._endpoints.values())})
 
     def leader_of(self, group: int, now: Nanos) -> str:

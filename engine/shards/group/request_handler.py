@@ -141,6 +141,11 @@ class ShardRequestHandler(ControllerRequestHandler):
             frames = content if type(content) is tuple else (content,)
             super().reply_rejected([(link, one) for one in frames], reason, NO_NODE, unknown=False)
 
+    def shard_groups(self) -> tuple[int, object]:
+        if (state := self.group_state) is None:
+            return super().shard_groups()
+        return state.configuration.number, state.configuration.groups
+
     def _rejection(self, link: Link) -> str:
         """Return why no request of a client may be carried out, or ""."""
         state, expected = self.group_state, self._expected_stores.get(link)

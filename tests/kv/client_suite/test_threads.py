@@ -307,7 +307,8 @@ def test_store_that_is_dropped_ends_its_thread(deployment: Deployment, tag: str)
     watch = Store(deployment.cluster, timeout=WATCHDOG).watch(tag)
     gc.collect()
     assert watch.wait(0) is None  # the watch keeps its connection open
-    (thread,) = set(threading.enumerate()) - before
+    threads = set(threading.enumerate()) - before
+    assert "store" in [thread.name for thread in threads]
     del watch
     gc.collect()
-    eventually(lambda: not thread.is_alive())
+    eventually(lambda: not any(thread.is_alive() for thread in threads))

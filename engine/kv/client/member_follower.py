@@ -1,0 +1,243 @@
+"""Follower of a store's members, between a client's sockets and its core, without I/O.
+
+The client subscribes to the members on each connection (`engine.replica.address_publisher`). From
+their lists it learns the endpoints and keys of new replicas, and forgets removed ones.
+
+Once it knows the members, the core gets a new connection only after the replica has named itself as
+one of them, so another store at a reused address gets no request. The exception is a *successor*: a
+store that has only the addresses of this one while no member answers, as after a restore.
+
+A sharded store has its endpoints and its identity in its configuration (`GroupDirectory`). There,
+the lists only bring keys, and the news that the configuration has other endpoints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from engine.kv.client.group_directory import KnownStore
+from engine.kv.client.known_members import KnownMembers
+from engine.kv.client.routing_core import RoutingCore
+from engine.kv.messages import GetTime, Time
+from engine.kv.sharding import StoreEndpoints
+from engine.replica.address_messages import GetMembers, Members
+from engine.sansio import NEVER, SECOND, Event, LinkChanged, Nanos, Received, Send, peer
+
+RENEW_INTERVAL: Nanos = 30 * SECOND
+"""Interval at which subscriptions are repeated, which also keeps idle connections open."""
+RETRY_INTERVAL: Nanos = SECOND // 4
+GRACE: Nanos = SECOND
+"""Time that the given addresses get to answer before endpoints take their place, and that the
+members get before a successor does."""
+WATCHED_GROUPS = 2
+"""Number of the groups of a sharded store to which an idle client stays connected."""
+
+
+class MemberFollower:
+    """Keeps the servers of a core current. `given` are the addresses that the client began with.
+
+    The caller passes all events through `step`, also at `due_at`, and then takes `sends` and
+    `unused`.
+    """
+
+    def __init__(self, core: RoutingCore, given: Sequence[str], store: KnownStore) -> None:
+        self._core, self._given, self._store = core, tuple(given), store
+        self.known = KnownMembers()
+        self.due_at: Nanos = 0
+        self.sends: list[Send] = []
+        self.unused: list[str] = []
+        """Addresses whose connections are to be closed."""
+        self._may_be_pinned = len(given) == 1 and not isinstance(given, StoreEndpoints)
+        self._senders: dict[str, int] = {}
+        """Member at each connected address; 0 until it has answered."""
+        self._held: dict[str, Members | None] = {}
+        """Connections that the core does not get, each with its last list."""
+        self._held_since: Nanos = NEVER
+        """Time from which on these have been the only connections."""
+        self._learns_from: Nanos = 0
+        self._renew_at: Nanos = NEVER
+
+    @property
+    def _is_sharded(self) -> bool:
+        return self._core.configuration is not None or self._core.plain.store_is_sharded
+
+    def step(self, now: Nanos, events: list[Event]) -> list[Event]:
+        """Return the events for the core."""
+        if now < self.due_at and not self._held:
+            for event in events:
+                if type(event) is not Received or type(event.message) is Members:
+                    break
+            else:
+                return events
+        passed: list[Event] = []
+        for event in events:
+            if type(event) is LinkChanged:
+                self._on_link_change(now, event, passed)
+            elif type(event) is Received:
+                self._on_message(now, event, passed)
+        if self._held:
+            self._check_held(now, passed)
+        if not self._senders:
+            self._catch_up(now)
+        if now >= self.due_at:
+            self._update_servers(now, passed)
+            self._subscribe(now)
+            self._share()
+        return passed
+
+    # --- input ------------------------------------------------------------------------------------
+
+    def _on_link_change(self, now: Nanos, event: LinkChanged, passed: list[Event]) -> None:
+        server, self._held_since = event.link.principal, NEVER
+        if event.up:
+            self._senders[server] = 0
+            if self.known.endpoints and not self._is_sharded:
+                self._held[server] = None
+            self._ask(server)
+            self._renew_at = min(self._renew_at, now + RENEW_INTERVAL)
+            wait_until = now + RETRY_INTERVAL if self._held else NEVER
+            self.due_at = min(self.due_at, self._renew_at, wait_until)
+        elif self._senders.pop(server, None) is None:
+            return
+        if server not in self._held:
+            passed.append(event)
+        elif not event.up:
+            del self._held[server]
+
+    def _on_message(self, now: Nanos, event: Received, passed: list[Event]) -> None:
+        server, message = event.link.principal, event.message
+        if server not in self._senders:
+            return
+        if type(message) is Members:
+            self._senders[server] = message.sender
+            if server in self._held:
+                self._held[server] = message
+            self._on_members(now, server, message, passed)
+        elif server not in self._held:
+            passed.append(event)
+        elif type(message) is Time:
+            self._senders[server] = message.sender
+
+    def _on_members(self, now: Nanos, server: str, report: Members, passed: list[Event]) -> None:
+        before = self.known
+        is_ours = before.shares_member(report)
+        if self._is_sharded or (report.configuration >= 0 and (is_ours or not before.endpoints)):
+            self._core.on_configuration_number(server, report.configuration)
+            self._learn_keys(server, report.keys, self._core.group_servers())
+            self._share()
+            self.due_at = min(self.due_at, now + RETRY_INTERVAL)  # the response comes first
+            return
+        is_first = not before.endpoints and report.sender in dict(report.endpoints)
+        if not is_ours and (not is_first or (self._may_be_pinned and report.endpoints[1:])):
+            return
+        self.known = before.with_report(server, report, self._given)
+        if report.sender in self.known.endpoints:
+            self._note_answer(server, report.sender)
+            self._learn_keys(server, report.keys, self.known.addresses())
+        if is_first and self.known.detours:
+            self._learns_from = now + GRACE
+        for address, member in self._senders.items():
+            was_removed = member in before.endpoints and member not in self.known.endpoints
+            if was_removed and address not in self._held:
+                self._held[address] = None
+                passed.append(LinkChanged(peer(address), False))
+        self.due_at = now
+
+    def _note_answer(self, server: str, member: int) -> None:
+        self._core.plain.leader_cache.addresses[member] = server
+        if server in self._given:
+            self.known = self.known.with_answer(server, member)
+
+    def _learn_keys(self, server: str, keys: str, current: Sequence[str]) -> None:
+        """Trust the keys that a replica lists, and no longer those of replicas that have left."""
+        lists = self.known.keys
+        if server in current:
+            lists = {address: lists[address] for address in lists if address in current}
+        self.known = self.known._replace(keys={**lists, server: keys})
+
+    # --- other connections of the client ----------------------------------------------------------
+
+    def _share(self) -> None:
+        if any(self._senders.values()):
+            self._store.members = self.known
+            self._store.configuration = self._core.configuration or self._store.configuration
+
+    def _catch_up(self, now: Nanos) -> None:
+        """Use what other connections have learned, since this one is new or reaches no replica."""
+        members, configuration = self._store.members, self._store.configuration
+        if members is not self.known and members.commit >= self.known.commit:
+            self.known, self.due_at = members, now
+        if configuration is not None:
+            self._core.adopt(configuration)
+
+    # --- connections ------------------------------------------------------------------------------
+
+    def _check_held(self, now: Nanos, passed: list[Event]) -> None:
+        """Pass on the connections of members, or those of a successor."""
+        if len(self._held) < len(self._senders):
+            self._held_since = NEVER
+        elif now - (since := min(self._held_since, now)) < GRACE:
+            self._held_since = since
+        elif server := next(filter(self._is_successor, self._held), ""):
+            self.known, self.due_at = KnownMembers(keys=self.known.keys), now
+            if (report := self._held[server]) is not None:
+                self._on_members(now, server, report, passed)
+        for server in [*self._held]:
+            if (member := self._senders[server]) in self.known.endpoints:
+                self._note_answer(server, member)
+            elif self.known.endpoints and not self._is_sharded:
+                continue
+            del self._held[server]
+            self._held_since, self.due_at = NEVER, now
+            passed.append(LinkChanged(peer(server), True))
+
+    def _is_successor(self, server: str) -> bool:
+        report, addresses = self._held[server], self.known.addresses()
+        if not self._senders[server] or server not in addresses:
+            return False
+        if report is None:
+            return True  # an earlier release, which lists no members
+        endpoints = dict(report.endpoints)
+        ours = {"", *addresses, *self.known.endpoints.values()}
+        is_new = report.sender in endpoints and not self.known.shares_member(report)
+        return is_new and ours.issuperset(endpoints.values())
+
+    def _update_servers(self, now: Nanos, passed: list[Event]) -> None:
+        """Give the core the current addresses, and end the connections to all others."""
+        if self._is_sharded:
+            return
+        servers = [server for server in self._given if server not in self.known.retired]
+        if now >= self._learns_from:
+            servers += self.known.addresses()
+        for server in self._core.use_servers(tuple(dict.fromkeys(servers)) or self._given):
+            self.unused.append(server)
+            if self._senders.pop(server, None) is not None and server not in self._held:
+                passed.append(LinkChanged(peer(server), False))
+            self._held.pop(server, None)
+
+    def _subscribe(self, now: Nanos) -> None:
+        """Connect to the members, and repeat the requests that are due."""
+        if self._is_sharded:
+            watched = self._core.group_servers(WATCHED_GROUPS)
+        else:
+            watched = self.known.addresses() if now >= self._learns_from else []
+        if now >= self._renew_at:
+            self._renew_at = now + RENEW_INTERVAL
+            servers = watched or [*self._given]
+        else:
+            servers = [server for server in watched if server not in self._senders]
+        silent = [server for server in self._held if not self._senders[server]]
+        for server in dict.fromkeys(servers + silent):
+            self._ask(server)
+        self.due_at = min(self._renew_at, self._learns_from if now < self._learns_from else NEVER)
+        if silent:
+            self.due_at = now + RETRY_INTERVAL
+
+    def _ask(self, server: str) -> None:
+        """Subscribe to the members at a server, or dial it if there is no connection."""
+        self._core.contacted.add(server)
+        requests: list[Any] = [GetMembers()]
+        if server in self._held:
+            requests.append(GetTime(0))  # all releases answer this, with their member ID
+        self.sends += [Send(peer(server), request) for request in requests]

@@ -1,0 +1,202 @@
+"""Programs that go on with their old addresses and keys while every replica is replaced."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+import pytest
+from kv.processes.test_cluster_file_replicas import Cluster, free_address
+from kv.running_cluster import make_leader
+from raw_redis_client import RawRedisClient
+from replicated.example_classes import Counter
+from shards.running_hosts import free_host, sharded_hosts
+from support import WATCHDOG, engine, eventually
+
+from engine.errors import RefusedError
+from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.aio import AsyncStore
+from engine.kv.client import Store
+from engine.kv.cluster_file import read_cluster_file
+from engine.kv.locks.fenced import FencedLock
+from engine.replicated import Replicas, connect
+from engine.testing.chaos.replica_group import ReplicaGroup
+from engine.wire.curve_client import CurveClient
+
+KEYS = [f"key {number}" for number in range(12)]
+
+
+def known_endpoints(store):
+    """Return the endpoints that a client has learned, without a request."""
+    known = store._engine_connections._settings.store
+    groups = known.configuration.groups.values() if known.configuration else ()
+    return {*known.members.endpoints.values(), *[one for group in groups for one in group.clients]}
+
+
+def wait_until_known(endpoint, *stores):
+    eventually(lambda: all(endpoint in known_endpoints(store) for store in stores), endpoint)
+
+
+@contextmanager
+def appending(store):
+    """Append numbers to `KEYS` during the block; afterwards each must be there once."""
+    done = threading.Event()
+
+    def append():
+        count = 0
+        while not done.wait(0.02):
+            store.append(KEYS[count % len(KEYS)], f"{count},")
+            count += 1
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(append)
+        try:
+            yield
+        finally:
+            done.set()
+        count = writer.result()
+    found = b"".join(row.value for row in store.prefix("key ")).split(b",")[:-1]
+    assert sorted(map(int, found)) == [*range(count)]
+
+
+@contextmanager
+def idle_async_store(cluster):
+    """Yield an `AsyncStore` whose loop runs without requests, and a function that calls it."""
+    store, loop = AsyncStore(cluster, timeout=WATCHDOG), asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    def call(method, *arguments):
+        async def run():
+            return await getattr(store, method)(*arguments)
+
+        return asyncio.run_coroutine_threadsafe(run(), loop).result()
+
+    try:
+        call("info")
+        yield store, call
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        store.close()
+        loop.close()
+
+
+def redis_set(status):
+    host, _, port = status.redis.rpartition(":")
+    with RawRedisClient((host, int(port))) as client:
+        return client.call("set", "through", "redis")
+
+
+def test_clients_with_an_old_cluster_file_follow_new_hosts_and_keys(tmp_path):
+    with Cluster(tmp_path) as hosts, ExitStack() as stack:
+        addresses = [free_address() for _ in range(3)]
+        assert engine("kv", "init", hosts.folder, "--hosts", ",".join(addresses)).code == 0
+        old = str(shutil.copytree(f"{hosts.folder}/client", tmp_path / "client"))
+        reader = str(shutil.copytree(f"{hosts.folder}/reader", tmp_path / "reader"))
+        for number in (1, 2, 3):
+            hosts.start_from_new_copy(number)
+        busy, idle, watcher = [
+            stack.enter_context(Store(folder, timeout=WATCHDOG)) for folder in (old, old, reader)
+        ]
+        lease = idle.lease(3600)
+        watch = stack.enter_context(watcher.watch("end"))
+        waiting, call = stack.enter_context(idle_async_store(old))
+
+        def replace(number, address):
+            new = hosts.kv("member", "replace", str(number), address)["id"]
+            hosts.stop(number)
+            for running in hosts.processes:
+                shutil.copy(f"{hosts.folder}/cluster.toml", tmp_path / f"host{running}")
+            hosts.start_from_new_copy(new)
+            eventually(lambda: hosts.voters() == 3)
+            make_leader(hosts.folder, new)
+            endpoint = read_cluster_file(hosts.folder).replica(new).client
+            wait_until_known(endpoint, idle, watcher, waiting)
+
+        with FencedLock(busy, "lock", ttl=3600), appending(busy):
+            replace(1, free_address())
+            replace(2, addresses[1])  # another key at a known address
+            with Store(old, timeout=WATCHDOG) as late:
+                late.put("late", "only replica 3 of its file is left")
+            replace(3, free_address())
+        idle.put("end", "seen", lease=lease.id)
+        assert next(watch).value == call("get", "end").value == watcher.get("end").value == b"seen"
+        current = read_cluster_file(hosts.folder)
+        eventually(lambda: known_endpoints(idle) == set(current.client_endpoints))
+        for status in resolve_cluster(hosts.folder).statuses(WATCHDOG).values():
+            assert redis_set(status) == b"+OK\r\n"
+
+
+def test_listed_key_counts_only_at_its_address_and_unless_it_is_revoked(tmp_path):
+    hosts = "localhost:7000,localhost:7003"
+    assert engine("kv", "init", tmp_path / "cluster", "--hosts", hosts).code == 0
+    first, second = read_cluster_file(str(tmp_path / "cluster")).replicas
+    keys, address = f"{tmp_path}/cluster/client/keys", "tcp://localhost:7007"
+    assert engine("keys", "revoke", keys, "replica-2").code == 0
+
+    def trust(replica, at):
+        return CurveClient(keys, address, "client", lambda: [f"replica {replica.key} r at={at}"])
+
+    trust(first, "localhost:7007")
+    for replica, at in ((first, "localhost:7010"), (second, "localhost:7007")):
+        with pytest.raises(RefusedError, match="has no key for a server"):
+            trust(replica, at)
+
+
+def test_client_behind_a_proxy_and_gateway_follow_replicas_that_were_started_by_hand(tmp_path):
+    flags = "--redis", "0", "--segment-bytes", "65536"
+    with ReplicaGroup(tmp_path, 1, spares=2, flags=flags, admin_seconds=WATCHDOG) as group:
+        group.start("n0")
+        given, via = [group.client_address("n0")], group.via("client")
+        with Store(given, timeout=WATCHDOG, via=via) as store:
+            store.put("key", "value")
+            for name in ("n1", "n2"):
+                group.add(name)
+                wait_until_known(group.client_address(name), store)
+            group.remove("n0")
+            assert store.get("key").value == b"value"
+            for name in ("n1", "n2"):
+                assert redis_set(eventually(partial(group.status, name))) == b"+OK\r\n"
+
+
+def test_client_of_a_class_follows_its_replicas(tmp_path):
+    with (
+        Replicas(Counter, tmp_path / "counter", 1) as replicas,
+        connect(Counter, replicas.folder, timeout=WATCHDOG) as counter,
+    ):
+        assert counter.add() == 1
+        assert engine("kv", "member", "add", "--cluster", replicas.folder).code == 0
+        make_leader(replicas.folder, 2)
+        assert counter.add() == 2
+        assert engine("kv", "member", "remove", "1", "--cluster", replicas.folder).code == 0
+        assert counter.add() == 3
+
+
+def test_clients_of_a_sharded_store_follow_all_groups_and_the_controller(tmp_path):
+    with sharded_hosts(tmp_path, 1, "--groups=2", "--replicas=1") as hosts, ExitStack() as stack:
+        old = str(shutil.copytree(f"{hosts.folder}/client", tmp_path / "client"))
+        busy, idle, watcher = [stack.enter_context(Store(old, timeout=WATCHDOG)) for _ in range(3)]
+        idle.put("start", "")
+        watch = stack.enter_context(watcher.watch("end"))
+        waiting, call = stack.enter_context(idle_async_store(old))
+        with appending(busy):
+            for replica in hosts.file.replicas:
+                group = str(replica.group or "controller")
+                number = hosts.json("kv", "member", "add", free_host(), "--group", group)["id"]
+                hosts.copy_cluster_file()
+                hosts.start_copies(number)
+                make_leader(hosts.folder, number)
+                if replica.group:
+                    wait_until_known(hosts.file.replica(number).client, idle, watcher, waiting)
+                hosts.json("kv", "member", "remove", str(replica.id))
+                hosts.copy_cluster_file()
+            hosts.stop(1)
+            assert hosts.json("shards", "leave", "1", "--wait")["moves"]
+        idle.put("end", "seen")
+        assert next(watch).value == call("get", "end").value == watcher.get("end").value == b"seen"
