@@ -9,9 +9,15 @@ from releases.installation import Installation
 
 
 @pytest.fixture
-def installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installation:
-    """Installation of 0.2, from which all programs of the test start."""
-    installed = Installation(tmp_path, "0.2")
+def release() -> str:
+    """Release that is installed at first; a test may have it as a parameter."""
+    return "0.2"
+
+
+@pytest.fixture
+def installation(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installation:
+    """Installation from which all programs of the test start."""
+    installed = Installation(tmp_path, release)
     monkeypatch.setenv("PYTHONPATH", str(installed.path))
     monkeypatch.chdir(tmp_path)  # `python -m` prefers the packages of the working directory
     return installed

@@ -49,8 +49,11 @@ class Installation:
 
     def run(self, version: str, *arguments: object) -> CommandResult:
         """Run a command of a release, whichever is installed."""
-        environment = os.environ | {"PYTHONPATH": str(self._packages(version))}
-        return engine(*map(str, arguments), env=environment, cwd=self._folder)
+        return engine(*map(str, arguments), env=self.environment(version), cwd=self._folder)
+
+    def environment(self, version: str) -> dict[str, str]:
+        """Return the variables for a process of a release, whichever is installed."""
+        return os.environ | {"PYTHONPATH": str(self._packages(version))}
 
     def _packages(self, version: str) -> Path:
         packages = self._folder / f"release-{version}"

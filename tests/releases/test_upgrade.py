@@ -1,4 +1,5 @@
-"""Stores, host folders and backups that release 0.2 has made, and rolling upgrades from it."""
+"""Stores, classes, host folders and backups that releases 0.2 and 0.3 have made, and rolling
+upgrades from them. `tests/test_kv_stored_formats.py` has a store and a backup of 0.1."""
 
 from __future__ import annotations
 
@@ -7,16 +8,18 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import pytest
 from harness import programs
-from kv.running_cluster import cluster
+from kv.running_cluster import cluster, make_leader
 from raw_redis_client import RawRedisClient
 from releases.installation import CURRENT
 from service_manager import free_ports
+from shards.running_hosts import ShardedHosts
 from shards.running_store import sharded_store
-from store_checks import statuses_of
+from store_checks import statuses_of, stopped_and_checked
 from support import WATCHDOG, engine, eventually
 
 from engine import __version__
@@ -24,6 +27,23 @@ from engine.kv.client.store import Store
 from engine.kv.format_level import CURRENT_LEVEL, FORMAT_LEVEL
 
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
+REPORTED_VERSIONS = {"0.2": "0.1.0", "0.3": "0.3.0"}
+HASH = {f"field {number}".encode(): b"value" for number in range(100)}
+CLASS = """
+from engine.replicated import command, query
+
+class Tally:
+    def __init__(self):
+        self.words = {}
+
+    @command
+    def add(self, word):
+        self.words.setdefault(word[0], set()).add(word)
+
+    @query
+    def all(self):
+        return sorted(word for words in self.words.values() for word in words)
+"""
 OLD_CLIENT = """
 import os, select, sys
 from engine.kv.client import Store
@@ -44,8 +64,16 @@ def succeed(*arguments):
     return ran.out
 
 
-def fill(store_folder):
-    """Write `KEYS` and a key with a lease, and return the lease."""
+def fill(store_folder, release="0.2"):
+    """Write `KEYS`, a key with a lease and from 0.3 on `HASH`, and return the lease."""
+    if release != "0.2":
+        members = [[field.decode(), value.decode()] for field, value in HASH.items()]
+        Path("hash.jsonl").write_text(
+            json.dumps({"key": "hash", "kind": "hash", "members": members})
+        )
+        eventually(
+            lambda: engine("kv", "import", "hash.jsonl", "--cluster", store_folder).code == 0
+        )
     with Store(store_folder, timeout=WATCHDOG) as store:
         for key, value in KEYS.items():
             store.put(key, value)
@@ -54,10 +82,11 @@ def fill(store_folder):
         return lease
 
 
-def assert_whole(store_folder, lease):
+def assert_whole(store_folder, lease, release="0.2"):
     with Store(store_folder, timeout=WATCHDOG) as store:
         assert {row.key: row.value for row in store.prefix("key ")} == KEYS
         assert store.get("leased").lease == lease
+        assert store.members("hash") == (None if release == "0.2" else HASH)
     succeed("kv", "lease", "revoke", lease, "--cluster", store_folder)
     assert engine("kv", "get", "leased", "--cluster", store_folder).code == 3
 
@@ -68,8 +97,9 @@ def numbers(count):
 
 @contextmanager
 def load(store_folder, tmp_path):
-    """Append numbers during the block, with clients of both releases; 0.2 must be installed when it
-    begins. Afterwards each number must be there once, and an old client's watch still work."""
+    """Append numbers during the block, with clients of both releases; the earlier one must be
+    installed when it begins. Afterwards each number must be there once, and an old client's watch
+    still work."""
     done, keys = threading.Event(), [f"log {number}" for number in range(8)]
 
     def append():
@@ -101,26 +131,27 @@ def load(store_folder, tmp_path):
         assert (store.get("old client").value, event) == (numbers(int(count)), "seen")
 
 
-def upgrade(installation, store_folder, replicas):
+def upgrade(installation, store_folder, replicas, release="0.2"):
     installation.install(CURRENT)
     upgraded = json.loads(succeed("kv", "upgrade", "--cluster", store_folder, "--json"))
     versions = [(one["previous_version"], one["version"]) for one in upgraded["replicas"]]
-    assert versions == [("0.1.0", __version__)] * replicas
+    assert versions == [(REPORTED_VERSIONS[release], __version__)] * replicas
 
 
-def test_plain_store_and_its_backup(installation, tmp_path):
+@pytest.mark.parametrize("release", ["0.2", "0.3"])
+def test_plain_store_and_its_backup(installation, release, tmp_path):
     with cluster(tmp_path) as group:
-        lease = fill(group.dir)
+        lease = fill(group.dir, release)
         succeed("kv", "snapshot", "backup", "--cluster", group.dir)
         with load(group.dir, tmp_path):
-            upgrade(installation, group.dir, 3)
+            upgrade(installation, group.dir, 3, release)
         group.down()
         group.up()
-        assert_whole(group.dir, lease)
+        assert_whole(group.dir, lease, release)
     (tmp_path / "restored").mkdir()
     succeed("kv", "restore", "backup", "--dir", "restored/store")
     with cluster(tmp_path / "restored") as restored:
-        assert_whole(restored.dir, lease)
+        assert_whole(restored.dir, lease, release)
 
 
 def test_host_folders(installation, tmp_path):
@@ -136,12 +167,72 @@ def test_host_folders(installation, tmp_path):
         assert_whole("prod/client", lease)
 
 
-@pytest.mark.parametrize("rolling", [True, False])
-def test_sharded_store_and_its_backup(installation, tmp_path, rolling):
+@pytest.mark.parametrize("release", ["0.3"])
+def test_class_and_its_backup(installation, tmp_path):
+    """The class has a snapshot, which the backup has caused, and a log after it."""
+    (tmp_path / "tally.py").write_text(CLASS)
+
+    def call(folder, *words):
+        return json.loads(
+            succeed("raft", "call", "tally.py:Tally", *words, "--cluster", folder, "--json")
+        )
+
+    def up(folder):
+        succeed("raft", "up", "tally.py:Tally", "--dir", folder, "--replicas=1", "--detach")
+
+    with stopped_and_checked(tmp_path / "class") as folder:
+        up(folder)
+        call(folder, "add", '"one"')
+        succeed("kv", "backup", "backup", "--cluster", folder)
+        saved = call(folder, "all")
+        call(folder, "add", '"other"')
+        logged = call(folder, "all")
+    assert "one" in str(saved)
+    assert "other" in str(logged)
+    installation.install(CURRENT)
+    succeed("kv", "restore", "backup", "--dir", "restored", "--replicas=1")
+    for name, expected in (("class", logged), ("restored", saved)):
+        with stopped_and_checked(tmp_path / name) as folder:
+            up(folder)
+            assert call(folder, "all")["result"] == expected["result"]
+
+
+@pytest.mark.parametrize("release", ["0.3"])
+def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, release, tmp_path):
+    """One host after the other is killed and started with the current release. After the first,
+    the groups have leaders of different releases, and a shard moves in each direction."""
+    with closing(ShardedHosts(tmp_path)) as hosts:
+        hosts.init(3, "--groups=2")
+        for number in (1, 2, 3):
+            hosts.copy(number)
+            hosts.start(number, env=installation.environment(release))
+        hosts.wait_until_complete()
+        client = f"{hosts.folder}/client"
+        lease = fill(client, release)
+        with load(client, tmp_path):
+            for number in (1, 2, 3):
+                hosts.stop(number)
+                hosts.start(number, env=installation.environment(CURRENT))
+                hosts.wait_until_complete()
+                if number > 1:
+                    continue
+                for leader in (1, 5):  # of group 1 on host 1, and of group 2 on host 2
+                    make_leader(hosts.folder, leader)
+                with hosts.deployment.connect_controller(WATCHDOG) as controller:
+                    owners = controller.query().owners
+                for source, target in ((1, 2), (2, 1)):
+                    move = "shards", "move", str(owners.index(source)), str(target), "--wait"
+                    assert hosts.json(*move)["moves"]
+        installation.install(CURRENT)
+        assert_whole(client, lease, release)
+
+
+@pytest.mark.parametrize(("release", "rolling"), [("0.2", True), ("0.2", False), ("0.3", False)])
+def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling):
     """The store has a group that has left, and shards that have moved."""
     replicas = 3 if rolling else 1
     with sharded_store(tmp_path / "store", "--groups=3", f"--replicas={replicas}") as folder:
-        lease = fill(folder)
+        lease = fill(folder, release)
         succeed("shards", "leave", 3, "--dir", folder)
         succeed("shards", "backup", "backup", "--dir", folder)
         if rolling:
@@ -154,14 +245,14 @@ def test_sharded_store_and_its_backup(installation, tmp_path, rolling):
         assert json.loads(succeed("shards", "join", "--dir", folder, "--wait", "--json"))
         assert (tmp_path / "store" / "shards" / "4").is_dir()
         succeed("shards", "status", "--dir", folder)
-        assert_whole(folder, lease)
+        assert_whole(folder, lease, release)
     refused = installation.run("0.1", "kv", "serve", "--dir", f"{folder}/1")
     assert refused.code != 0
     assert f"is of version {CURRENT_LEVEL}" in refused.err
     if not rolling:
         succeed("shards", "restore", "backup", "--dir", "restored", "--groups=2", "--replicas=1")
         with sharded_store(tmp_path / "restored") as restored:
-            assert_whole(restored, lease)
+            assert_whole(restored, lease, release)
 
 
 def test_groups_of_different_releases_serve_together(installation, tmp_path):
