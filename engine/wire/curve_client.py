@@ -112,7 +112,8 @@ class CurveClient:
             self.reconnect_at = now + RETRY_DELAY
             why = "does not authenticate with a key"
             return ConnectionFailed(f"The server at {self.address} {why}.")
-        return self._try_next_server(now)
+        # ZeroMQ repeats the attempt with the same key, which says nothing about the next one.
+        return self._try_next_server(now) if self.reconnect_at is None else None
 
     def _try_next_server(self, now: Nanos) -> EngineError | None:
         """Schedule an attempt with the next server key, after the connection ended during the

@@ -8,8 +8,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
+import zmq
 from kv.processes.test_cluster_file_replicas import Cluster, free_address
 from kv.running_cluster import make_leader
 from raw_redis_client import RawRedisClient
@@ -26,6 +28,7 @@ from engine.kv.locks.fenced import FencedLock
 from engine.replicated import Replicas, connect
 from engine.testing.chaos.replica_group import ReplicaGroup
 from engine.wire.curve_client import CurveClient
+from engine.wire.keyring import new_key_pair
 
 KEYS = [f"key {number}" for number in range(12)]
 
@@ -147,6 +150,21 @@ def test_listed_key_counts_only_at_its_address_and_unless_it_is_revoked(tmp_path
     for replica, at in ((first, "localhost:7010"), (second, "localhost:7007")):
         with pytest.raises(RefusedError, match="has no key for a server"):
             trust(replica, at)
+
+
+def test_key_that_is_listed_after_failed_handshakes_is_tried(tmp_path):
+    assert engine("kv", "init", tmp_path / "cluster", "--hosts", "localhost:7000").code == 0
+    listed, socket = [], Mock()
+    keys, new_key = f"{tmp_path}/cluster/client/keys", new_key_pair()[0]
+    client = CurveClient(keys, "tcp://localhost:7001", "client", lambda: listed)
+    for _ in range(2):
+        client.configure_socket(socket)
+        for _ in range(2):  # the second is ZeroMQ's own retry
+            client.on_socket_event(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL)
+        listed = [f"replica {new_key} new"]
+    client.configure_socket(socket)
+    client.on_socket_event(zmq.EVENT_HANDSHAKE_SUCCEEDED)
+    assert client.server.key == new_key
 
 
 def test_client_behind_a_proxy_and_gateway_follow_replicas_that_were_started_by_hand(tmp_path):
