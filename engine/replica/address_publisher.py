@@ -27,7 +27,8 @@ class AddressPublisher:
     is the path of the replica's keys or token."""
 
     def __init__(self, replica: ReplicaProcess, token: str | None) -> None:
-        self._replica, self._endpoints = replica, replica.request_handler.member_endpoints
+        self._replica = replica
+        self._endpoints: dict[int, str] = {}
         self._subscribers: set[Link] = set()
         self._informed: set[Link] = set()
         """Connections to members on which the own endpoint was announced."""
@@ -79,6 +80,8 @@ class AddressPublisher:
         content = members.endpoints, members.keys, self._replica.request_handler.shard_groups()[1]
         if content != self._published:
             self._published = content
+            announced = {member: endpoint for member, endpoint in members.endpoints if endpoint}
+            self._replica.request_handler.member_endpoints = announced
             self._replica.environment.send([Send(link, members) for link in self._subscribers])
 
     def _members(self) -> Members:

@@ -216,12 +216,11 @@ class MemberConnections(GroupConnections):
     def on_client_connected(self, now: Nanos) -> None:
         """Connect to all members in advance, so that a new leader can be used at once."""
         self._read_at = now
-        raft, announced = self._replica.raft, self._replica.request_handler.member_endpoints
-        listed = {**announced, **self._member_endpoints()}
         self._endpoints = {
-            member: listed[member] for member in raft.membership.peers if member in listed
+            **self._replica.request_handler.member_endpoints,
+            **self._member_endpoints(),
+            self._replica.raft.node_id: self.own_endpoint,
         }
-        self._endpoints[raft.node_id] = self.own_endpoint
         self._update({NO_GROUP: tuple(self._endpoints.values())})
 
     def leader_of(self, group: int, now: Nanos) -> str:

@@ -214,6 +214,9 @@ def test_clients_of_a_sharded_store_follow_all_groups_and_the_controller(tmp_pat
                     wait_until_known(hosts.file.replica(number).client, idle, watcher, waiting)
                 hosts.json("kv", "member", "remove", str(replica.id))
                 hosts.copy_cluster_file()
+                if replica.group == 1:
+                    with Store(old, timeout=WATCHDOG) as late:
+                        assert late.info().keys  # of all shards
             hosts.stop(1)
             assert hosts.json("shards", "leave", "1", "--wait")["moves"]
         idle.put("end", "seen")
