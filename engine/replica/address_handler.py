@@ -15,7 +15,7 @@ from engine.replica.address_messages import (
     GroupReplaced,
     MemberFound,
 )
-from engine.replica.address_publisher import AddressPublisher
+from engine.replica.address_publisher import AddressPublisher, ListeningReplica
 from engine.replica.address_tracker import AddressSettings, AddressTracker
 from engine.replica.bootstrap import is_wildcard
 from engine.replica.client_messages import CLIENT_ROLES
@@ -24,7 +24,6 @@ from engine.sansio import PEER, Link, LinkChanged, Nanos, Received, Send
 
 if TYPE_CHECKING:
     from engine.replica.config import ReplicaConfig
-    from engine.replica.replica_process import ReplicaProcess
 
 _MESSAGES = frozenset((FindMember, MemberFound, GroupReplaced, ClientEndpoint))
 
@@ -38,7 +37,7 @@ class AddressHandler:
     """
 
     def __init__(
-        self, replica: ReplicaProcess, config: ReplicaConfig, address: str, former_member: int
+        self, replica: ListeningReplica, config: ReplicaConfig, address: str, former_member: int
     ) -> None:
         self._replica, self._former_member = replica, former_member
         listening = "" if is_wildcard(address) else address

@@ -6,27 +6,34 @@ connection to another one, and sends the list of all to the clients that have su
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from engine.replica.address_messages import ClientEndpoint, GetMembers, Members
 from engine.replica.bootstrap import is_wildcard
+from engine.replica.request_handler import Replica, RequestHandler
 from engine.sansio import PEER, Link, Send
 from engine.wire.addresses import tcp_host, with_host
 from engine.wire.token_auth import is_keyring_path
 
 if TYPE_CHECKING:
-    from engine.replica.replica_process import ReplicaProcess
     from engine.wire.keyring import AllowList
 
 STRANGERS_MAX = 16
 """Number of endpoints that are kept for senders which this member's log does not have yet."""
 
 
+class ListeningReplica(Replica, Protocol):
+    """Part of `engine.replica.replica_process.ReplicaProcess` that concerns addresses."""
+
+    request_handler: RequestHandler
+    clients: str
+
+
 class AddressPublisher:
     """Exchanges client endpoints with the other members, and keeps subscribers up to date. `token`
     is the path of the replica's keys or token."""
 
-    def __init__(self, replica: ReplicaProcess, token: str | None) -> None:
+    def __init__(self, replica: ListeningReplica, token: str | None) -> None:
         self._replica = replica
         self._endpoints: dict[int, str] = {}
         self._subscribers: set[Link] = set()

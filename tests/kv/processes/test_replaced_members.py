@@ -137,26 +137,26 @@ def test_clients_with_an_old_cluster_file_follow_new_hosts_and_keys(tmp_path):
 
 
 def test_listed_key_counts_only_at_its_address_and_unless_it_is_revoked(tmp_path):
-    hosts = "localhost:7000,localhost:7003"
-    assert engine("kv", "init", tmp_path / "cluster", "--hosts", hosts).code == 0
+    assert engine("kv", "init", tmp_path / "cluster", "--hosts", "db1,db2").code == 0
     first, second = read_cluster_file(str(tmp_path / "cluster")).replicas
-    keys, address = f"{tmp_path}/cluster/client/keys", "tcp://localhost:7007"
+    keys, address = f"{tmp_path}/cluster/client/keys", first.client.replace("db1", "db3")
     assert engine("keys", "revoke", keys, "replica-2").code == 0
 
     def trust(replica, at):
         return CurveClient(keys, address, "client", lambda: [f"replica {replica.key} r at={at}"])
 
-    trust(first, "localhost:7007")
-    for replica, at in ((first, "localhost:7010"), (second, "localhost:7007")):
+    trust(first, "db3")
+    for replica, at in ((first, "db4"), (second, "db3")):
         with pytest.raises(RefusedError, match="has no key for a server"):
             trust(replica, at)
 
 
 def test_key_that_is_listed_after_failed_handshakes_is_tried(tmp_path):
-    assert engine("kv", "init", tmp_path / "cluster", "--hosts", "localhost:7000").code == 0
+    assert engine("kv", "init", tmp_path / "cluster", "--hosts", "db1").code == 0
     listed, socket = [], Mock()
     keys, new_key = f"{tmp_path}/cluster/client/keys", new_key_pair()[0]
-    client = CurveClient(keys, "tcp://localhost:7001", "client", lambda: listed)
+    (address,) = read_cluster_file(str(tmp_path / "cluster")).client_endpoints
+    client = CurveClient(keys, address, "client", lambda: listed)
     for _ in range(2):
         client.configure_socket(socket)
         for _ in range(2):  # the second is ZeroMQ's own retry
