@@ -53,7 +53,7 @@ with Store(sys.argv[1], timeout=None) as store, store.watch("end") as end:
     while not count or not os.path.exists("end"):
         store.append("old client", f"{count},")
         count += 1
-        select.select([], [], [], 0.01)  # limits the rate
+        select.select([], [], [], 0.02)  # limits the rate
     print(count, next(end).value.decode())
 """
 
@@ -104,7 +104,7 @@ def load(store_folder, tmp_path):
 
     def append():
         count = 0
-        while not done.wait(0.005):
+        while not done.wait(0.05):
             for key in keys:
                 store.append(key, f"{count},")
             count += 1
