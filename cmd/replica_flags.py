@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine_cmd import health_flags
-from engine_cmd.flags import Old, Parser, ensure_token_file, non_negative_int
+from engine_cmd.flags import Old, Parser, ensure_token_file, float_between, non_negative_int
 
 if TYPE_CHECKING:
+    from engine.raft.config import Timeouts
     from engine.replica.config import ReplicaConfig, ServerLimits
 
 SEGMENT_BYTES_MIN, SEGMENT_BYTES_DEFAULT = 4096, 64 << 20
@@ -36,6 +37,7 @@ def add_replica_flags(parser: Parser) -> None:
     help_text = "after the loss of a majority, make this member the only voter; writes may be lost"
     parser.flag("--force-new-cluster", help_text)
     timing_flag(parser)
+    election_timeout_flag(parser)
     health_flags.serve_flag(parser)
     help_text = f"size of a log segment (default: ${SEGMENT_VARIABLE}, or 64 MiB)"
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
@@ -46,6 +48,27 @@ def timing_flag(parser: Parser, *, for_tests: bool = True) -> None:
     choices = ["lan", "labs", *[Old("fixed")] * for_tests]
     help_text = "timeout profile (default: lan)"
     parser.add_argument("--timing", choices=choices, default="lan", help=help_text)
+
+
+def election_timeout_flag(parser: Parser) -> None:
+    """Add `--election-timeout`."""
+    from engine.replica.election_timeout import ELECTION_SECONDS
+
+    help_text = "replace a leader that is silent for 1 to 2 times as long (default: 0.15)"
+    parser.option("--election-timeout", "SECONDS", help_text, type=float_between(*ELECTION_SECONDS))
+
+
+def election_timeout_arguments(flags: Namespace) -> list[str]:
+    """Return the arguments that pass `--election-timeout` on."""
+    return [f"--election-timeout={flags.election_timeout}"] if flags.election_timeout else []
+
+
+def _timeouts(flags: Namespace) -> Timeouts:
+    from engine.raft.config import TIMEOUT_PROFILES
+    from engine.replica.election_timeout import with_election_timeout
+
+    profile, seconds = TIMEOUT_PROFILES[flags.timing], flags.election_timeout
+    return with_election_timeout(profile, seconds) if seconds else profile
 
 
 def default_segment_bytes() -> int:
@@ -66,7 +89,6 @@ def replica_config(
 
     `cache_bytes` limits how much of the log's end stays in memory.
     """
-    from engine.raft.config import TIMEOUT_PROFILES
     from engine.replica.config import ReplicaConfig, parse_members
     from engine.storage.segments import WalConfig
 
@@ -86,7 +108,7 @@ def replica_config(
         *endpoints,
         advertised=(flags.advertise, flags.advertise_clients, flags.advertise_admin),
         initial_members=parse_members(flags.initial.split(",") if flags.initial else ()),
-        timeouts=TIMEOUT_PROFILES[flags.timing],
+        timeouts=_timeouts(flags),
         limits=limits._replace(reserve=min(1 << 20, segment_bytes // 4)),
         log=log,
         token=ensure_token_file(tcp_endpoint, flags.token),

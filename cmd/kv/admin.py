@@ -31,7 +31,12 @@ from engine_cmd.kv.quota import quota, quota_arguments, quota_json, quota_suffix
 from engine_cmd.kv.reports import Report, merge_reports, print_report, report_parts
 from engine_cmd.kv.serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv.upgrade import upgrade
-from engine_cmd.replica_flags import default_segment_bytes, timing_flag
+from engine_cmd.replica_flags import (
+    default_segment_bytes,
+    election_timeout_arguments,
+    election_timeout_flag,
+    timing_flag,
+)
 from engine_cmd.shards.up import up_instead_of_kv
 
 if TYPE_CHECKING:
@@ -62,6 +67,7 @@ def up(argv: list[str]) -> int:
         argv = [word for word in argv if word != "--force-new-cluster"]
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
     options += quota_arguments(flags) + (["--class", flags.replicate] if flags.replicate else [])
+    options += election_timeout_arguments(flags)
     restart = ["--no-restart"] if flags.no_restart else []
     code = up_instead_of_kv(flags, [*options, *restart])
     if code is not None:
@@ -104,6 +110,7 @@ def _up_flags(parser: Parser) -> None:
     parser.flag("--json", "print one JSON object once the store serves")
     store_flags(parser)
     timing_flag(parser)
+    election_timeout_flag(parser)
     health_flags.up_flag(parser)
     redis_flags.up_flags(parser)
 

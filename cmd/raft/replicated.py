@@ -51,6 +51,7 @@ def up(argv: list[str]) -> int:
     """start replicas of a Python class on this machine"""
     from engine_cmd.kv import admin as kv_admin
     from engine_cmd.kv.serve import parent_flag
+    from engine_cmd.replica_flags import election_timeout_arguments, election_timeout_flag
 
     description = "Start and supervise the replicas of a class with marked commands and queries."
     parser = Parser(prog="engine raft up", description=description)
@@ -60,6 +61,7 @@ def up(argv: list[str]) -> int:
     parser.flag("--detach", "return once a leader is elected")
     help_text = "log size at which a snapshot is taken (default: 4 MiB); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=4 << 20)
+    election_timeout_flag(parser)
     parent_flag(parser)
     parser.flag("--json", "print one JSON object once the group serves")
     flags = parser.parse_args(argv)
@@ -73,6 +75,7 @@ def up(argv: list[str]) -> int:
     arguments += [f"--replicas={flags.replicas}", f"--snapshot-bytes={flags.snapshot_bytes}"]
     arguments += [
         f"--parent={flags.parent}",
+        *election_timeout_arguments(flags),
         *["--detach"] * flags.detach,
         *["--json"] * flags.json,
     ]
@@ -136,6 +139,7 @@ def call(argv: list[str]) -> int:
         )
     from engine.replicated.client import connect
     from engine.replicated.json_values import short_repr, to_json
+    from engine.replicated.values import EXTENDED
 
     arguments, keywords = _parse_arguments(definition, flags.method, flags.arguments)
     cluster = flags.cluster or _default_folder(definition)
@@ -150,20 +154,19 @@ def call(argv: list[str]) -> int:
             raise
         except Exception as error:
             raise EngineError(f"{short_repr(error)} was {error.__notes__[-1]}.") from None
+    encoded = to_json(definition.codec, result)
     try:
-        line = (
-            result
-            if isinstance(result, str)
-            else ""
-            if flags.json or result is None
-            else repr(result)
-        )
+        if isinstance(result, str) or flags.json or result is None:
+            line = result if isinstance(result, str) else ""
+        else:  # `repr` would repeat shared objects
+            is_plain = not definition.codec.pack(result).startswith(EXTENDED)
+            line = repr(result) if is_plain else f"a {type(result).__name__} too large to print"
     except Exception as error:
         raise EngineError(
             f"{definition.name}.{flags.method} was carried out, but the repr of its result failed"
             f"{definition.place_of(error)} with {short_repr(error)}: use --json."
         ) from None
-    print_result(flags, {"result": to_json(definition.codec, result)}, line)
+    print_result(flags, {"result": encoded}, line)
     return 0
 
 

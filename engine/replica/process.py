@@ -14,12 +14,19 @@ from typing import TYPE_CHECKING
 
 from engine import __version__
 from engine.errors import EngineError
-from engine.raft.config import FIXED_TIMEOUTS, LAN_TIMEOUTS, MILLISECOND, RaftConfig
+from engine.raft.config import (
+    FIXED_TIMEOUTS,
+    LAN_TIMEOUTS,
+    MILLISECOND,
+    TIMEOUT_PROFILES,
+    RaftConfig,
+)
 from engine.raft.validation import ValidatingRaft
 from engine.replica.address_handler import AddressHandler
 from engine.replica.bootstrap import check_members, open_log
 from engine.replica.command_log import CommandLogHandler
 from engine.replica.config import GROUP, ReplicaConfig
+from engine.replica.election_timeout import PatientRaft
 from engine.replica.event_log import log_findings
 from engine.replica.replica_process import ENDPOINTS, Gateway, ReplicaProcess
 from engine.replica.reporting import Reporting, reporting
@@ -52,7 +59,7 @@ def _node_class(config: ReplicaConfig) -> type[ValidatingRaft]:
         from engine.replica.fixed_leader import FixedLeaderRaft
 
         return FixedLeaderRaft
-    return ValidatingRaft
+    return ValidatingRaft if config.timeouts in TIMEOUT_PROFILES.values() else PatientRaft
 
 
 def serve(

@@ -1,13 +1,18 @@
-"""Client of a replicated class for asyncio. The commands of one event loop iteration share a
-request, so sessions, retries and timeouts cost once for all of them."""
+"""Client of a replicated class for asyncio. Concurrent commands share a request, so sessions,
+retries and timeouts cost once for all of them."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Mapping
+from copy import copy
+from time import monotonic_ns
 from typing import Any
 
+from engine.errors import ConnectionFailed, EngineError, RefusedError
 from engine.kv.aio import AsyncStore
+from engine.kv.client.pending_requests import PendingRequest
 from engine.replicated.calls import Outcome, pack_arguments, result_of
 from engine.replicated.client import (
     Cluster,
@@ -18,72 +23,111 @@ from engine.replicated.client import (
     wire_name,
 )
 from engine.replicated.definition import COMMAND, definition_of
+from engine.sansio import Nanos
 
-BATCH_COMMANDS, BATCH_BYTES = 256, 1 << 16
+BATCH_COMMANDS, BATCH_BYTES = 1024, 1 << 18
+NOT_SENT = "The commands before this one were not answered in time: nothing was done."
+
+QueuedCommand = tuple[bytes, bytes, "asyncio.Future[Outcome]", Nanos]
+"""Name, arguments, future, and the time of the call."""
+Queues = dict[asyncio.AbstractEventLoop, "CommandQueue"]
 
 
-class CommandBatch:
-    """Commands that one task sends, once the tasks that are ready have added theirs."""
+class CommandQueue:
+    """Commands of one event loop, until it has none. One request is in flight at a time, since a
+    second one could overtake it when it is repeated or carried out only in part.
 
-    def __init__(self, store: AsyncStore, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop = loop
-        self.room = BATCH_BYTES
-        """Size of the arguments that may still be added; negative once it is full, or sent."""
-        self._names: list[bytes] = []
-        self._arguments: list[bytes] = []
-        self._futures: list[asyncio.Future[Outcome]] = []
-        self.task = asyncio.Task(self._send(store), loop=loop)  # a task factory may be eager
+    It is the `Waiter` of that request.
+    """
 
-    def add(self, name: bytes, arguments: bytes) -> asyncio.Future[Outcome]:
-        future = self.loop.create_future()
-        self._names.append(name)
-        self._arguments.append(arguments)
-        self._futures.append(future)
-        self.room -= len(arguments) + BATCH_BYTES // BATCH_COMMANDS
-        return future
+    def __init__(self, store: AsyncStore, loop: asyncio.AbstractEventLoop, queues: Queues) -> None:
+        self._store, self._loop, self._queues = store, loop, queues
+        self.waiting: deque[QueuedCommand] = deque()
+        self._batch: list[QueuedCommand] = []
+        self._request: PendingRequest
+        self._singles = 0
+        """Number of commands to send one by one, since their request was refused."""
+        self._answered_at: Nanos = 0
+        """Time of the last answer. Waiting for commands that make progress is no timeout."""
+        loop.call_soon(self._send)
 
-    async def _send(self, store: AsyncStore) -> None:
-        self.room, done = -1, 0
+    def _take_batch(self, overdue: Nanos) -> list[QueuedCommand]:
+        """Return the next commands, and fail those that were called before `overdue`."""
+        batch: list[QueuedCommand] = []
+        waiting, size, count = self.waiting, 0, 1 if self._singles else BATCH_COMMANDS
+        self._singles = max(0, self._singles - 1)
+        while waiting and len(batch) < count:
+            if (size := size + len(waiting[0][1])) > BATCH_BYTES and batch:
+                break
+            _, _, future, called_at = command = waiting.popleft()
+            if future.done():  # its task is cancelled
+                continue
+            if called_at < overdue:
+                future.set_exception(ConnectionFailed(NOT_SENT))
+            else:
+                batch.append(command)
+        return batch
+
+    def _send(self) -> None:
+        timeout, now = self._store._engine_timeout_ns, monotonic_ns()
+        is_stalled = timeout is not None and 0 < self._answered_at < now - timeout
+        batch = self._batch = self._take_batch(now - timeout if timeout and is_stalled else 0)
+        if not batch:
+            del self._queues[self._loop]
+            return
+        self._answered_at = self._answered_at or now
+        if timeout is not None:
+            timeout = max(0, timeout + max(self._answered_at, batch[-1][3]) - now)
+        names, arguments, _, _ = zip(*batch, strict=True)
+        self._plan = prepare_commands(names, arguments)
         try:
-            while done < len(self._futures):
-                request = prepare_commands(self._names[done:], self._arguments[done:])
-                _, outcomes = await store.run(request)
-                for future, outcome in zip(self._futures[done:], outcomes, strict=False):
-                    if not future.done():  # its task may be cancelled
-                        future.set_result(outcome)
-                done += len(outcomes)
+            self._request = self._store._engine_connections.current().submit(
+                self._plan, timeout, self
+            )
         except Exception as error:
-            for future in self._futures[done:]:
-                if not future.done():
-                    future.set_exception(error)
+            self._fail(error)
+            self._loop.call_soon(self._send)
 
-    def cancel(self) -> None:
-        """Cancel the commands that have no outcome."""
-        self.room = -1
-        for future in self._futures:
-            future.cancel()
+    def get_loop(self) -> asyncio.AbstractEventLoop:
+        return self._loop
 
+    def done(self) -> bool:
+        """Return whether the request is to be abandoned, because of cancelled commands."""
+        test = all if self._request.send_count else any
+        return test([future.done() for _, _, future, _ in self._batch])
 
-class CommandSender:
-    """Puts commands into batches, for any number of event loops."""
+    def set_result(self, _: None) -> None:
+        """Hand out the outcomes of the request, which has ended, and queue the other commands
+        again."""
+        request, batch, count = self._request, self._batch, 0
+        if self._loop.is_closed():
+            del self._queues[self._loop]
+            return
+        if request.error is not None:
+            count = self._fail(request.error)
+        elif request.answer:
+            self._answered_at = monotonic_ns()
+            try:
+                _, outcomes = self._plan.decode(request.answer, request.send_count)
+            except EngineError as error:
+                if isinstance(error, RefusedError) and len(batch) > 1:
+                    self._singles = len(batch)
+                else:
+                    count = self._fail(error)
+            else:
+                count = len(outcomes)
+                for command, outcome in zip(batch, outcomes, strict=False):
+                    if not command[2].done():
+                        command[2].set_result(outcome)
+        self.waiting.extendleft(reversed(batch[count:]))
+        self._loop.call_soon(self._send)  # after the tasks that continue with further commands
 
-    def __init__(self, store: AsyncStore) -> None:
-        self._store = store
-        self._newest: CommandBatch | None = None
-        self._pending: dict[asyncio.Task[None], CommandBatch] = {}
-
-    def send(self, name: bytes, arguments: bytes) -> asyncio.Future[Outcome]:
-        loop, batch = asyncio.get_running_loop(), self._newest
-        if batch is None or batch.room < len(arguments) or batch.loop is not loop:
-            batch = self._newest = CommandBatch(self._store, loop)
-            self._pending[batch.task] = batch
-            batch.task.add_done_callback(self._on_done)
-        return batch.add(name, arguments)
-
-    def _on_done(self, task: asyncio.Task[None]) -> None:
-        batch = self._pending.pop(task)
-        if task.cancelled():
-            batch.cancel()
+    def _fail(self, error: Exception) -> int:
+        """Fail the commands of the request, and return their number."""
+        for _, _, future, _ in self._batch:
+            if not future.done():
+                future.set_exception(copy(error))
+        return len(self._batch)
 
 
 def connect_async(
@@ -94,17 +138,22 @@ def connect_async(
     token: str | None = None,
     via: Mapping[str, str] | None = None,
 ) -> Any:
-    """Return a client as `connect` does, whose methods are coroutines. If a task is cancelled
-    during a command, the outcome is unknown."""
+    """Return a client as `connect` does, whose methods are coroutines. Commands run in the order
+    of their calls. A cancelled one is not sent; if it was sent before, its outcome is unknown."""
     definition = definition_of(cls)
-    store = AsyncStore(checked_cluster(cluster, timeout), timeout=timeout, token=token, via=via)
-    methods, sender = definition.methods, CommandSender(store)
+    store = AsyncStore(checked_cluster(cluster), timeout=timeout, token=token, via=via)
+    methods, queues = definition.methods, Queues()
     commands = {name: wire_name(definition, name) for name in methods if methods[name] == COMMAND}
 
     async def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
         data = pack_arguments(definition, method, arguments, keywords)
         if method in commands:
-            outcome = await sender.send(commands[method], data)
+            loop = asyncio.get_running_loop()
+            if (queue := queues.get(loop)) is None:
+                queue = queues[loop] = CommandQueue(store, loop, queues)
+            future = loop.create_future()
+            queue.waiting.append((commands[method], data, future, monotonic_ns()))
+            outcome = await future
         else:
             _, (outcome,) = await store.run(prepare_call(definition, method, data))
         return result_of(definition, method, outcome)

@@ -5,7 +5,7 @@ In the frames of `engine.kv.commands`, with values of `engine.replicated.values`
     commands  = [session, sequence, 31, [method, …], [arguments, …]]
     query     = [GET, "\0call\0" method "\0" arguments]     so keys that may only read can send it
     method    = Class.name, in UTF-8
-    arguments = value of [keywords, argument, …]
+    arguments = value of [keywords, argument, …], `EXTENDED` also if it has a foreign time zone
     answer    = [OK, revision, [[exception, result], …]]
 
 The commands of one request are run in order, until their results reach the limit of a frame; the
@@ -17,18 +17,23 @@ encoded.
 
 from __future__ import annotations
 
-from contextlib import redirect_stderr, redirect_stdout
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from copy import copy
+from functools import partial
 from io import StringIO
 from typing import Any
 
-from engine.errors import EngineError, RefusedError, UsageError
+from engine.errors import EngineError, RefusedError, UsageError, reduce_exception
 from engine.replicated.definition import ReplicatedClass
-from engine.replicated.values import UnsupportedValue
+from engine.replicated.values import ATOMS, EXTENDED, ZONE_MARK, UnsupportedValue
 
 CALL = 31
 QUERY_PREFIX = b"\0call\0"
 NO_METHOD = "?", b"\xc0"
 TEXT_CHARS_MAX = 2000
+RESULT_BYTES_MAX = 1 << 20
+ZONE_BYTES = ZONE_MARK.encode()
 
 Outcome = tuple[str, bytes]
 """The fields `exception` and `result` of an answer."""
@@ -44,19 +49,34 @@ def pack_arguments(
 ) -> bytes:
     """Encode the arguments of a call. Raises UsageError."""
     try:
-        return definition.codec.pack([keywords, *arguments])
+        if not keywords and ATOMS.issuperset(map(type, arguments)):
+            return definition.codec.pack_tree([keywords, *arguments])
+        data = definition.codec.pack([keywords, *arguments])
+        return EXTENDED + data if ZONE_BYTES in data and not data.startswith(EXTENDED) else data
     except UnsupportedValue as error:
         raise UsageError(f"An argument of {definition.name}.{method} has {error}.") from None
 
 
-def run_method(definition: ReplicatedClass, instance: Any, method: str, data: bytes) -> Outcome:
-    """Call a method with encoded arguments, and return the outcome. Never raises."""
+def run_method(
+    definition: ReplicatedClass,
+    instance: Any,
+    method: str,
+    data: bytes,
+    results: list[Any] | None = None,
+    bytes_max: int = RESULT_BYTES_MAX,
+) -> Outcome:
+    """Call a method with encoded arguments, and return the outcome. Never raises. A result that is
+    no number or text is also appended to `results`, whether or not it can be encoded."""
     codec, part = definition.codec, "An argument"
     try:
         keywords, *arguments = codec.unpack_arguments(data)
         result = getattr(instance, method)(*arguments, **keywords)
         part = "The result"
-        return "", codec.pack(result)
+        if type(result) in ATOMS:
+            return "", codec.pack_tree(result)
+        if results is not None:
+            results.append(result)
+        return "", codec.pack(result, bytes_max)
     except UnsupportedValue as error:
         return failure(definition, f"{part} of {definition.name}.{method} has {error}.")
     except BaseException as error:  # also SystemExit: no signal handler of a replica raises
@@ -68,19 +88,26 @@ def run_in_program(
 ) -> Outcome:
     """Call a method outside of a replica, and drop what it prints or logs. KeyboardInterrupt and
     MemoryError are raised instead of returned, unless that exception is `expected`."""
+    with without_output():
+        outcome = run_method(definition, instance, method, data)
+    for kind in (KeyboardInterrupt, MemoryError):
+        if outcome[0] == kind.__name__ != expected:
+            raise kind
+    return outcome
+
+
+@contextmanager
+def without_output() -> Iterator[None]:
+    """Drop what is printed or logged."""
     import logging
 
     level, dropped = logging.root.manager.disable, StringIO()
     logging.disable()
     try:
         with redirect_stdout(dropped), redirect_stderr(dropped):
-            outcome = run_method(definition, instance, method, data)
+            yield
     finally:
         logging.disable(level)
-    for kind in (KeyboardInterrupt, MemoryError):
-        if outcome[0] == kind.__name__ != expected:
-            raise kind
-    return outcome
 
 
 def failure(definition: ReplicatedClass, text: str) -> Outcome:
@@ -150,4 +177,27 @@ def _rebuild(
         return MethodFailed(f"{origin} raised {name}({text!r}){place}.")
     vars(error).update(attributes or {})
     error.add_note(f"raised by {origin}{place}, on the replicas")
+    return _copyable(error)
+
+
+def _copyable(error: Exception) -> Exception:
+    """Let an exception survive `pickle` and `copy` if its constructor does not take its `args`."""
+    try:
+        is_copyable = error.__class__.__module__ == "builtins" or copy(error).args == error.args
+    except Exception:
+        is_copyable = False
+    if not is_copyable:
+        vars(error)["__reduce_ex__"] = partial(_reduce, error)
+    return error
+
+
+def _reduce(error: Exception, protocol: int) -> tuple[object, ...]:
+    restore, arguments, *_ = reduce_exception(error)
+    attributes = {name: one for name, one in vars(error).items() if name != "__reduce_ex__"}
+    return _restore, (restore, arguments, attributes)
+
+
+def _restore(restore: Any, arguments: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
+    error: Exception = restore(*arguments)
+    vars(error).update(attributes, __reduce_ex__=partial(_reduce, error))
     return error

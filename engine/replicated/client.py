@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from numbers import Real
 from typing import Any, Self
 
+from engine.arguments import as_path
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.kv import commands
 from engine.kv.client.operations import PreparedRequest
@@ -23,12 +23,14 @@ Cluster = str | os.PathLike[str] | Sequence[str]
 _STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
 
 
-def checked_cluster(cluster: Cluster, timeout: object) -> str | Sequence[str]:
+def checked_cluster(cluster: Cluster) -> str | Sequence[str]:
     """Return a cluster as the store's clients take it. Raises UsageError or NotFoundError."""
-    if not isinstance(timeout, Real | None):
-        raise UsageError(f"A timeout is a number of seconds or None, not {timeout!r:.60}.")
-    found = os.fspath(cluster) if isinstance(cluster, os.PathLike) else cluster
-    if not found or not isinstance(found, Sequence) or not all(isinstance(c, str) for c in found):
+    found: Any = cluster
+    if isinstance(cluster, str | bytes | os.PathLike):
+        found = as_path(cluster, "cluster")
+    elif isinstance(cluster, Iterable) and not isinstance(cluster, list):
+        found = list(cluster)
+    if not isinstance(found, str | list) or not found:
         raise UsageError(
             f"{cluster!r:.60} is no cluster: name the folder of the replicas, or their endpoints."
         )
@@ -117,7 +119,7 @@ def connect(
     EngineError if nothing was done.
     """
     definition = definition_of(cls)
-    store = Store(checked_cluster(cluster, timeout), timeout=timeout, token=token, via=via)
+    store = Store(checked_cluster(cluster), timeout=timeout, token=token, via=via)
 
     def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
         data = pack_arguments(definition, method, arguments, keywords)

@@ -65,6 +65,7 @@ class ReplicatedClass:
         if not isinstance(cls, type):
             raise UsageError(f"{cls!r:.60} is not a class: give the class itself, such as Counter.")
         self.cls, self.name, self.codec = cls, cls.__qualname__, ValueCodec(cls.__module__)
+        self.checksum_codec = ValueCodec(cls.__module__, keeps_zones=False)
         self.methods = marked_methods(cls)
         for name, kind in self.methods.items():
             if not isinstance(getattr(cls, name), FunctionType):

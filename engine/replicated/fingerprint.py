@@ -36,7 +36,9 @@ from engine.record import Record
 from engine.replicated.definition import COMMAND, ReplicatedClass, marked_methods
 from engine.replicated.values import is_own_file, is_own_module
 
-VERSION = 1
+VERSION = 2
+"""Highest version of a binding. Release 0.3 refuses 2, which a group adopts when it first needs
+`EXTENDED` arguments, or resumes after a halt."""
 SHOWN_MAX = 5
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")
@@ -56,9 +58,10 @@ class Fingerprint(Record):
     name: str = ""
     commands: tuple[str, ...] = ()
     parts: dict[str, str] = {}  # noqa: RUF012
+    version: int = 1
 
     def encode(self) -> bytes:
-        return json.dumps({"version": VERSION, **self._asdict()}, sort_keys=True).encode()
+        return json.dumps(self._asdict(), sort_keys=True).encode()
 
     def changes_since(self, earlier: Fingerprint) -> str:
         """Return why this class cannot take over the data of an earlier one, or ""."""
@@ -75,7 +78,7 @@ def decode_fingerprint(data: bytes) -> Fingerprint | None:
     try:
         read = json.loads(data)
         found = Fingerprint(str(read["name"]), tuple(read["commands"]), dict(read["parts"]))
-        return found if read["version"] == VERSION else None
+        return found._replace(version=read["version"]) if read["version"] in (1, VERSION) else None
     except (ValueError, KeyError, TypeError):
         return None
 

@@ -10,7 +10,7 @@ from base64 import b64decode, b64encode
 from math import isfinite
 from typing import Any
 
-from engine.replicated.values import ValueCodec
+from engine.replicated.values import ATOMS, EXTENDED, ValueCodec
 
 ENCODED = "$base64"
 REPR_CHARS_MAX = 200
@@ -18,15 +18,22 @@ REPR_CHARS_MAX = 200
 
 def to_json(codec: ValueCodec, value: Any) -> Any:
     """Return a value that `json` can write, and `from_json` restores. Raises UnsupportedValue."""
+    if type(value) not in ATOMS and (data := codec.pack(value)).startswith(EXTENDED):
+        # JSON and `repr` would repeat its shared objects, or exceed the limit of recursion.
+        return {"$python": f"<{type(value).__name__}>", ENCODED: b64encode(data).decode()}
+    return _to_json(codec, value)
+
+
+def _to_json(codec: ValueCodec, value: Any) -> Any:
     kind = type(value)
     if value is None or kind in (bool, str) or (kind is float and isfinite(value)):
         return value
     if kind is int and value.bit_length() < 4096:  # Python refuses to print very long ones
         return value
     if kind is list:
-        return [to_json(codec, item) for item in value]
+        return [_to_json(codec, item) for item in value]
     if kind is dict and all(type(key) is str and key[:1] != "$" for key in value):
-        return {key: to_json(codec, item) for key, item in value.items()}
+        return {key: _to_json(codec, item) for key, item in value.items()}
     return {"$python": short_repr(value), ENCODED: b64encode(codec.pack(value)).decode()}
 
 

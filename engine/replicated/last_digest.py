@@ -44,7 +44,7 @@ class LastDigest:
             self._write(revision, digest)
 
     def forget(self) -> None:
-        """Let any replay pass, so that the object of a halted group can still be saved."""
+        """Let any replay pass: in a repair, or so that a halted object can still be saved."""
         self._write(0, 0)
 
     def _write(self, revision: int, digest: int) -> None:

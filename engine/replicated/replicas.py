@@ -9,9 +9,11 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from engine import errors
+from engine.arguments import as_integer, as_path, as_seconds, invalid_argument
 from engine.errors import EngineError, UsageError
 from engine.kv.admin.supervisor_process import SupervisorProcess
 from engine.kv.cluster_config import REPLICAS_MAX
+from engine.replica.election_timeout import ELECTION_SECONDS
 from engine.replicated.definition import definition_of
 from engine.runtime.forks import process_identity
 
@@ -23,21 +25,33 @@ class Replicas:
 
     They run from `start` to `close`, or in a `with` or `async with` block, in any thread. A replica
     that exits is restarted, and all end with this process. `replicas` is 3 for a new folder unless
-    it is given. The supervisor logs to `up.log` in the folder.
+    it is given. `election_timeout` is the time in seconds for which a command may keep the leader
+    busy before it is replaced. The supervisor logs to `up.log` in the folder.
     """
 
     def __init__(
-        self, cls: type, folder: str | os.PathLike[str], replicas: int | None = None
+        self,
+        cls: type,
+        folder: str | os.PathLike[str],
+        replicas: int | None = None,
+        *,
+        election_timeout: float | None = None,
     ) -> None:
-        if replicas is not None and (
-            type(replicas) is not int or not 1 <= replicas <= REPLICAS_MAX
-        ):
-            raise UsageError(f"A group has 1 to {REPLICAS_MAX} replicas, not {replicas!r}.")
-        if not isinstance(folder, str | os.PathLike) or not folder:
+        if not isinstance(folder, str | bytes | os.PathLike) or not folder:
             raise UsageError(f"{folder!r:.60} is no folder: name one for the replicas.")
-        self.folder = os.path.abspath(folder)
-        self._arguments = [definition_of(cls).import_name(), "--dir", self.folder]
-        self._arguments += ["--json"] if replicas is None else ["--json", f"--replicas={replicas}"]
+        self.folder = os.path.abspath(as_path(folder, "folder"))
+        self._arguments = [definition_of(cls).import_name(), "--dir", self.folder, "--json"]
+        if replicas is not None:
+            self._arguments += [f"--replicas={as_integer(replicas, 'replicas', 1, REPLICAS_MAX)}"]
+        if election_timeout is not None:
+            seconds, (low, high) = (
+                as_seconds(election_timeout, "election_timeout"),
+                ELECTION_SECONDS,
+            )
+            if not low <= seconds <= high:
+                expected = f"{low:g} to {high:g} seconds"
+                raise invalid_argument("election_timeout", expected, election_timeout)
+            self._arguments += [f"--election-timeout={seconds}"]
         self._owner = process_identity()
         self._supervisor: SupervisorProcess | None = None
         self._lock = threading.Lock()

@@ -1,60 +1,64 @@
-"""Request handling of a replica of a class: the store's, plus binding the group to the code and
-comparing digests.
+"""Request handling of a replica of a class: the store's, plus binding the group to the code,
+and acting on the `DigestComparison`."""
 
-The leader sends its digest to the others. One that has another digest after the same command
-returns its trail, in which the leader finds the command, and halts the group by an entry. A
-majority does not help here: with a clock in a command, all replicas differ.
-"""
+from __future__ import annotations
 
-# No `from __future__ import annotations` here: the codec needs the types.
 import os
 from collections.abc import Callable, Iterator
-from contextlib import redirect_stdout, suppress
-from io import TextIOBase
+from contextlib import suppress
 from typing import Any
 
 from engine.bounded_input import read_limited
 from engine.errors import EngineError, RefusedError, unreadable_file
 from engine.kv.class_data import CLASS_ENTRY
 from engine.kv.class_folder import CLASS_FILE, has_class_file
-from engine.kv.messages import StateDigest
+from engine.kv.messages import StateDigest, TakeSnapshot
 from engine.kv.server.request_handler import Frames, KvRequestHandler
-from engine.raft.messages import Propose
-from engine.record import Record
+from engine.raft.messages import Propose, RaftEvent, TransferLeadership
+from engine.raft.node import NO_NODE
+from engine.replica.client_messages import AdminReply
 from engine.replica.state_machine import SnapshotPostponed
+from engine.replicated.calls import without_output
+from engine.replicated.comparison import DigestComparison
 from engine.replicated.definition import ReplicatedClass
-from engine.replicated.fingerprint import Fingerprint, ReachedCode, decode_fingerprint
+from engine.replicated.fingerprint import VERSION, Fingerprint, ReachedCode, decode_fingerprint
 from engine.replicated.last_digest import LastDigest
-from engine.replicated.state_machine import HALT_ENTRY, ClassStateMachine
-from engine.replicated.trail import describe_difference, digest_at
-from engine.runtime.stderr_log import STDERR, ThrottledLog, log_error
-from engine.sansio import NEVER, SECOND, Link, Nanos
-from engine.storage.entries import Entry
+from engine.replicated.messages import (
+    ClassDigest,
+    ClassState,
+    CommandTrail,
+    GetClassDigest,
+    GetClassState,
+)
+from engine.replicated.outside_state import OutsideState
+from engine.replicated.query_process import QueryRunner, open_descriptors
+from engine.replicated.query_rounds import QueryRequestHandler
+from engine.replicated.repair import StateDownload, StateOffer
+from engine.replicated.state_machine import (
+    HALT_ENTRY,
+    NEEDS_UPGRADE,
+    RESUME_ENTRY,
+    ClassStateMachine,
+)
+from engine.replicated.trail import digest_at
+from engine.replicated.values import EXTENDED, attributes_of
+from engine.runtime.stderr_log import ThrottledLog, log_error, log_info, log_warning
+from engine.sansio import NEVER, SECOND, Link, Nanos, earliest
+from engine.storage.entries import COMMAND, Entry
 from engine.storage.files import write_atomically
-from engine.wire.codec import register_message
 
 DIGEST_INTERVAL: Nanos = SECOND // 10
 FILE_BYTES_MAX = 1 << 20
 HALT_ADVICE = "; `engine chaos` with the class looks for the cause"
+NO_MAJORITY = f", and no majority agrees{HALT_ADVICE}"
+"""End of the reason for a final halt. Release 0.3 halted at any difference, with another text."""
+DISPUTED = "the replicas differ, and more of them must answer to show which state is the majority's"
+DIFFERS, REPAIRED = "differs from the leader", "repaired"
+EMPTY_ENTRY = b"\x03"
 HALTED = "halted"
 """Figure of the status that is 1 after the replicas were found to differ."""
-
-
-@register_message(229)
-class CommandTrail(Record):
-    """Rows of `engine.replicated.trail` up to command `last`, from a replica that differs."""
-
-    last: int
-    rows: tuple[tuple[int, str, int, int, int], ...]
-
-
-class LogOutput(TextIOBase):
-    """Stdout of the user's methods: the replica's log. A full disk does not make them fail."""
-
-    def write(self, text: str) -> int:
-        with suppress(OSError):
-            os.write(STDERR, text.encode(errors="backslashreplace"))
-        return len(text)
+REPAIRS = "repairs"
+"""Figure of the status: how often this process has taken over the state of the majority."""
 
 
 def check_folder(fingerprint: Fingerprint, folder: str, subject: str) -> None:
@@ -99,7 +103,9 @@ class ServedClass:
                 self._mark_folder(b"")
         last = LastDigest(self._folder, self.definition.name, is_new=is_new or accepts_replay)
         machine = ClassStateMachine(group, self.definition, self.definition.create(), self.bind)
-        return ClassRequestHandler(machine, quarantine, self, last)
+        machine.outside = OutsideState(self.definition, attributes_of(machine.instance).values())
+        queries = QueryRunner(self._folder, open_descriptors())
+        return ClassRequestHandler(machine, quarantine, self, last, queries)
 
     def bind(self, binding: Fingerprint) -> None:
         """Record the code that the group is bound to. Raises EngineError if this is other code."""
@@ -114,11 +120,12 @@ class ServedClass:
             write_atomically(os.path.join(self._folder, CLASS_FILE), content, mode=0o600)
 
 
-class ClassRequestHandler(KvRequestHandler):
+class ClassRequestHandler(QueryRequestHandler):
     """Client requests of a replicated class."""
 
-    peer_message_classes = KvRequestHandler.peer_message_classes | {CommandTrail}
-    state_machine: ClassStateMachine
+    peer_message_classes = KvRequestHandler.peer_message_classes | {
+        *(CommandTrail, GetClassDigest, ClassDigest, GetClassState, ClassState)
+    }
 
     def __init__(
         self,
@@ -126,25 +133,47 @@ class ClassRequestHandler(KvRequestHandler):
         quarantine: Callable[[str], None],
         served: ServedClass,
         last: LastDigest,
+        queries: QueryRunner,
     ) -> None:
-        super().__init__(machine, quarantine)
+        super().__init__(machine, quarantine, queries)
         self._served, self._last = served, last
         self.deadlines.idle_interval = NEVER  # no frames may precede the entry that names the class
-        self._output = redirect_stdout(LogOutput())
         self._digest_at: Nanos = 0
         self._awaited: tuple[Link, StateDigest] | None = None
         """Digest of the leader after a command that this replica has not applied yet."""
-        self._difference = ""
-        """Reason for a halt that is not in the log yet."""
-        self._logged_halt = ""
+        self._term_comparison: tuple[int, DigestComparison] | None = None
+        self._needs_entry = False
+        self._offer: StateOffer | None = None
+        self._download: StateDownload | None = None
+        self._repaired_at: int | None = None
+        """Last entry at the time of a repair that no snapshot has yet."""
+        self._repairs = 0
+        self._logged_halt = self._snapshot_problem = ""
         self._snapshot_log = ThrottledLog(log_error)
 
-    # --- the class --------------------------------------------------------------------------------
+    # --- commands ---------------------------------------------------------------------------------
 
     def build_proposals(self, batch: Frames) -> Iterator[Propose]:
-        if self.state_machine.binding != self._served.fingerprint:
-            yield self._proposal(CLASS_ENTRY + self._served.fingerprint.encode())
-        yield from super().build_proposals(batch)
+        version = self.state_machine.binding.version
+        if self._is_disputed:
+            self.reply_rejected(batch, DISPUTED, NO_NODE, unknown=False)
+            return
+        if version < VERSION and (extended := [one for one in batch if EXTENDED in one[1]]):
+            if self._comparison.are_all_upgraded:
+                version = VERSION
+            elif self._is_leader:
+                self.reply_rejected(extended, NEEDS_UPGRADE, NO_NODE, unknown=False)
+                batch = [one for one in batch if EXTENDED not in one[1]]
+        yield from self._binding_proposals(version)
+        if batch:
+            yield from super().build_proposals(batch)
+
+    def _binding_proposals(self, version: int) -> list[Propose]:
+        """Return the entry that binds the group to this code in a version, unless it is applied."""
+        wanted = self._served.fingerprint
+        wanted = wanted if wanted.version == version else wanted._replace(version=version)
+        is_bound = self.state_machine.binding == wanted
+        return [] if is_bound else [self._proposal(CLASS_ENTRY + wanted.encode())]
 
     def _proposal(self, body: bytes) -> Propose:
         """Return the proposal of an entry that is proposed again while it is needed."""
@@ -152,96 +181,212 @@ class ClassRequestHandler(KvRequestHandler):
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
         machine, before = self.state_machine, self.state_machine.revision
+        started_at = self.replica.environment.now() if self._queries.has_copy else 0
         with self._output:
             answers = super().apply_entry(index, entry)
+        if started_at and entry.body.startswith(EMPTY_ENTRY):
+            self._queries.mark_outdated()  # the copy must not write the binding to the folder
+        elif started_at and entry.kind == COMMAND:
+            self._queries.add_entry(entry.body, self.replica.environment.now() - started_at)
         if machine.halt_reason:
             self._last.forget()
-        else:
+        elif self._download is None and self._repaired_at is None:
             self._last.advance(before, machine.revision, machine.digest)
         return answers
 
-    def _answer_reads(self) -> None:
-        with self._output:
-            super()._answer_reads()
+    # --- snapshots --------------------------------------------------------------------------------
 
     def snapshot_chunks(self) -> Iterator[bytes]:
-        if self.state_machine.revision < self._last.revision:
+        machine = self.state_machine
+        if machine.revision < self._last.revision:
             raise SnapshotPostponed("the replay of the log is not checked yet")
+        if self._download is not None or (self._is_disputed and not machine.halt_reason):
+            raise SnapshotPostponed("this replica may differ from the majority")
         try:
+            self._snapshot_problem = ""
             return super().snapshot_chunks()
         except SnapshotPostponed as error:
-            self._snapshot_log.log(f"no snapshot is taken, so the log grows: {error}")
+            self._snapshot_problem = str(error)
+            self._snapshot_log.log(f"the log grows, since {error}")
             raise
+
+    def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
+        if type(request) is TakeSnapshot and self._snapshot_problem and link.role == "admin":
+            try:
+                self.state_machine.export_chunks()
+                self._snapshot_problem = ""
+            except SnapshotPostponed as error:
+                self.send(link, AdminReply(request.number, str(error), NO_NODE))
+                return []
+        return super().handle_request(link, request)
 
     def read_snapshot(self, chunks: Iterator[bytes]) -> ClassStateMachine:
         served = self._served
         machine = ClassStateMachine(self.state_machine.group, served.definition, None, served.bind)
         machine.restore(self.admission.memory.guard_snapshot(chunks))
+        machine.outside = self.state_machine.outside
+        if not machine.binding.name:  # a restored backup, for which `__init__` has run again
+            machine.outside = OutsideState(
+                served.definition, attributes_of(machine.instance).values()
+            )
         return machine
 
     def restore(self, state: Any) -> None:
         self.state_machine = self.store = state  # its watchers have no events
-        self.admission.memory.is_reading_snapshot = False
+        self.admission.memory.is_reading_snapshot, self._download = False, None
+        self._queries.mark_outdated()
         self.fail_pending()
 
     def figures(self) -> dict[str, int]:
-        return super().figures() | {HALTED: int(bool(self.state_machine.halt_reason))}
+        halted = int(bool(self.state_machine.halt_reason))
+        return super().figures() | {HALTED: halted, REPAIRS: self._repairs}
 
     # --- digests ----------------------------------------------------------------------------------
 
     def _exchange_digests(self, index: int) -> None:
         """Leave the comparison to `periodic_events`, which does not wait for many entries."""
 
+    @property
+    def _comparison(self) -> DigestComparison:
+        raft = self.replica.raft
+        if self._term_comparison is None or self._term_comparison[0] != raft.term:
+            self._term_comparison = raft.term, DigestComparison(raft.node_id, raft.membership)
+        return self._term_comparison[1]
+
+    @property
+    def _is_disputed(self) -> bool:
+        """Return whether calls have to wait; a halted group refuses them instead."""
+        return self._comparison.is_disputed and not self.state_machine.halt_reason
+
+    def reason_to_wait(self) -> str:
+        return DISPUTED if self._is_disputed else ""
+
+    @property
+    def next_wakeup(self) -> Nanos | None:
+        wakeup = super().next_wakeup
+        return earliest(wakeup, self._digest_at) if self._is_disputed else wakeup
+
     def periodic_events(self, now: Nanos) -> list[Any]:
-        events, machine, raft = super().periodic_events(now), self.state_machine, self.replica.raft
+        events, machine = super().periodic_events(now), self.state_machine
         if now < self._digest_at:
             return events
         self._digest_at = now + DIGEST_INTERVAL
-        if machine.halt_reason:
-            if self._logged_halt != machine.halt_reason:
-                self._logged_halt = machine.halt_reason
+        if not self._is_running:
+            self._queries.end_if_outdated()
+        if self._offer is not None and now > self._offer.expires_at:
+            self._offer = None
+        if self._logged_halt != machine.halt_reason:
+            self._logged_halt = machine.halt_reason
+            if machine.halt_reason:
                 log_error(f"halted: {machine.halt_reason}")
-        elif not self._is_leader:
+            else:
+                log_info("resumed: a majority of the replicas agrees")
+        self._continue_repair()
+        if machine.halt_reason.endswith(NO_MAJORITY):
+            return events
+        if not self._is_leader:
             self._compare_with_leader()
-        elif self._difference:
-            events.append(self._proposal(HALT_ENTRY + self._difference.encode()))
-        elif machine.binding != self._served.fingerprint:
-            if raft.log.term(self.replica.applied_index) == raft.term:
-                events.append(self._proposal(CLASS_ENTRY + self._served.fingerprint.encode()))
-        else:
-            digest = StateDigest(raft.node_id, machine.revision, machine.digest)
-            for member in raft.membership.peers:
-                self.send(raft.membership.links[member], digest)
+        elif self.replica.raft.log.term(self.replica.applied_index) == self.replica.raft.term:
+            events += self._binding_proposals(machine.binding.version) or self._compare_followers()
         return events
 
+    def _compare_followers(self) -> list[RaftEvent]:
+        """Ask the followers for their digests, and return what follows from the earlier ones."""
+        machine, comparison, raft = self.state_machine, self._comparison, self.replica.raft
+        self._download = None  # only followers are repaired
+        for member, message in comparison.requests(machine):
+            self.send(raft.membership.links[member], message)
+        if comparison.is_disputed:
+            if successor := comparison.successor(machine.revision):
+                return [TransferLeadership(self.add_callback(lambda *_: None, None), successor)]
+            if not machine.halt_reason and (difference := comparison.hopeless_difference(machine)):
+                reason = f"{machine.definition.name} is not deterministic, and its group has halted"
+                return [
+                    self._proposal(HALT_ENTRY + f"{reason}: {difference}{NO_MAJORITY}".encode())
+                ]
+        elif machine.halt_reason and comparison.may_resume(machine.revision):
+            return [*self._binding_proposals(VERSION), self._proposal(RESUME_ENTRY)]
+        needs_entry, self._needs_entry = self._needs_entry, False
+        return [self._proposal(EMPTY_ENTRY)] if needs_entry else []
+
+    def on_connect(self, link: Link) -> None:
+        super().on_connect(link)
+        if member := self.replica.raft.membership.member_at(link):
+            self._comparison.on_connect(member)
+
     def on_peer_message(self, link: Link, message: object) -> None:
+        machine, now = self.state_machine, self.replica.environment.now()
         if type(message) is StateDigest:
             self._awaited = self._awaited or (link, message)
-        elif type(message) is CommandTrail:
-            self._find_difference(message)
+        elif type(message) is GetClassDigest:
+            needs_entry = self._repaired_at == self.replica.applied_index
+            self.send(link, ClassDigest(machine.revision, machine.digest, needs_entry))
+            self._on_digest_request(link, message.needs_repair, now)
+        elif type(message) is ClassDigest or type(message) is CommandTrail:
+            if self._is_leader and (member := self.replica.raft.membership.member_at(link)):
+                self._on_report(member, message)
+        elif type(message) is GetClassState:
+            if self._is_leader and not self._comparison.is_disputed:
+                with suppress(SnapshotPostponed):  # the follower asks again
+                    if self._offer is None or not message.offset:
+                        self._offer = StateOffer(machine, self.replica.applied_index, now)
+                    self.send(link, self._offer.part(message.offset, now))
+        elif type(message) is ClassState:
+            if self._download is not None:
+                self._download.add(message)
+                self._on_digest_request(link, True, now)
         else:
             super().on_peer_message(link, message)
+
+    def _on_report(self, member: int, report: ClassDigest | CommandTrail) -> None:
+        machine, comparison = self.state_machine, self._comparison
+        if isinstance(report, ClassDigest):
+            comparison.follower(member).is_upgraded = True
+            comparison.on_digest(machine, member, report.revision, report.digest)
+            self._needs_entry |= report.needs_entry
+        elif difference := comparison.on_trail(machine, member, report):
+            log_warning(f"member {member} {DIFFERS}: {difference}")
 
     def _compare_with_leader(self) -> None:
         machine = self.state_machine
         if self._awaited is None or self._awaited[1].entry_index > machine.revision:
             return
         (link, theirs), self._awaited = self._awaited, None
-        if digest_at(machine.trail, machine.revision, theirs.entry_index) not in (
-            None,
-            theirs.digest,
-        ):
+        own = digest_at(machine.trail, machine.revision, theirs.entry_index)
+        if own not in (None, theirs.digest):
             self.send(link, CommandTrail(machine.revision, tuple(machine.trail)))
 
-    def _find_difference(self, theirs: CommandTrail) -> None:
-        machine = self.state_machine
-        difference = describe_difference(
-            enumerate(machine.trail, machine.revision - len(machine.trail) + 1),
-            dict(enumerate(theirs.rows, theirs.last - len(theirs.rows) + 1)),
-            machine.unchecked_queries,
-        )
-        if difference and not self._difference:
-            self._difference = (
-                f"{machine.definition.name} is not deterministic, and its group has halted: "
-                f"{difference}{HALT_ADVICE}"
-            )
+    # --- repair -----------------------------------------------------------------------------------
+
+    def _on_digest_request(self, leader: Link, needs_repair: bool, now: Nanos) -> None:
+        if not needs_repair:
+            self._download = None
+        elif self._repaired_at is None:
+            if self._download is None:
+                self._download = StateDownload()
+                self._last.forget()
+            if (request := self._download.request_if_due(now)) is not None:
+                self.send(leader, request)
+
+    def _continue_repair(self) -> None:
+        """Take over a state that was downloaded, and then save it."""
+        replica, download = self.replica, self._download
+        if self._repaired_at is not None:
+            snapshots = replica.raft.snapshots.retained
+            if snapshots and snapshots[0].last > self._repaired_at:
+                self._repaired_at = None
+            elif replica.applied_index > self._repaired_at:
+                replica.taker.take_now()
+        elif download is not None and download.chunks and download.last <= replica.applied_index:
+            if download.last < replica.raft.log.base:
+                self._download = None
+                return
+            machine = self.read_snapshot(iter(download.chunks))
+            with without_output():
+                for entry in replica.log_entries(download.last + 1, replica.applied_index):
+                    if entry.kind == COMMAND:
+                        machine.apply(entry.body)
+            self.restore(machine)
+            replica.taker.on_state_replaced()
+            self._repaired_at, self._repairs = replica.applied_index, self._repairs + 1
+            log_warning(f"{REPAIRED}: took over the majority's state at command {machine.revision}")

@@ -2,10 +2,14 @@
 
 `revision` counts the commands, with `__init__` as the first. `digest` is a running CRC32C over
 their outcomes, and over the object whenever `CheckSchedule` has it encoded.
-Beside the entries of the store there are two::
+Beside the entries of the store there are three::
 
     03 "class" JSON   binds the group to a `Fingerprint`, or to one with further commands
     03 "halt" TEXT    the replicas differ: all calls are refused from here on, with this reason
+    03 "resume"       ends a halt, if the binding has version 2
+
+The digest is computed as release 0.3 does, also where the outcome has since become a better one:
+both run in one group, and a replay must arrive at the digest that it had before.
 
 A snapshot has the chunks of an empty store, which keep the sessions, after these::
 
@@ -20,6 +24,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import Any, TypeGuard
 
@@ -39,17 +44,35 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import Arguments
 from engine.kv.validation import unpack_frame, well_formed_read
 from engine.replica.state_machine import SnapshotPostponed
-from engine.replicated.calls import CALL, NO_METHOD, QUERY_PREFIX, Outcome, failure, run_method
+from engine.replicated.calls import (
+    CALL,
+    NO_METHOD,
+    QUERY_PREFIX,
+    ZONE_BYTES,
+    MethodFailed,
+    Outcome,
+    failure,
+    run_method,
+)
 from engine.replicated.definition import QUERY, ReplicatedClass
-from engine.replicated.fingerprint import Fingerprint, decode_fingerprint
+from engine.replicated.fingerprint import VERSION, Fingerprint, decode_fingerprint
+from engine.replicated.outside_state import CACHES, OutsideState
+from engine.replicated.ropes import crc_of, size_of
 from engine.replicated.trail import ROWS_MAX, UNCHECKED, CheckSchedule, Row
-from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
+from engine.replicated.values import EXTENDED, UnsupportedValue, attributes_of, set_attributes
 
-HALT_ENTRY = b"\x03halt"
+HALT_ENTRY, RESUME_ENTRY = b"\x03halt", b"\x03resume"
+NEEDS_UPGRADE = (
+    "an argument with many shared objects, a deep one, or a time zone of pytz or dateutil needs a "
+    "release after 0.3 on all replicas, and all must be running"
+)
 STORE_OPERATIONS = (commands.CONFIGURE, commands.COMPACT, commands.END_SESSION)
 STORE_READS = (commands.INFO, commands.LIMITS)
 UNSUPPORTED_DEBT = 1 << 16
 """Size that a check counts as if the object cannot be encoded."""
+DEBT_MAX = 1 << 32
+"""Limit of that size, which counts a shared object for each path to it."""
+_FAILED = MethodFailed.__name__.encode()
 RESPONSE_FULL = msgpack.packb((commands.TOO_LARGE, "answer"))
 """Answer for which a frame has no space left. The client asks again, and a command's session has
 the real answer."""
@@ -72,11 +95,16 @@ class ClassStateMachine(KvStateMachine):
         self.halt_reason = ""
         self.trail: deque[Row] = deque(maxlen=ROWS_MAX)
         """Rows of the latest commands, up to `revision`."""
-        self.unchecked_queries: set[str] = set()
-        """Queries that have run without a check."""
+        self.outside: OutsideState | None = None
+        """Set if state outside of the object is refused."""
+        self._has_reported_outside = False
+        self._frame_bytes = 0
+        self.run_query: Callable[[str, bytes], Outcome] = lambda *call: self.run_checked_query(
+            *call
+        )[0]
         self._commands: dict[bytes, str] = {}
         self._queries = self._by_wire_name(n for n, k in definition.methods.items() if k == QUERY)
-        self._command_checks, self._query_checks = CheckSchedule(), CheckSchedule()
+        self._command_checks = CheckSchedule()
         self._is_checked = False
         """Set if the object was encoded without an error after the last command."""
         self._saved: bytes | None = None
@@ -104,11 +132,13 @@ class ClassStateMachine(KvStateMachine):
                 )
             is_first = not self.binding.name
             if not wanted.changes_since(self.binding):  # otherwise its leader stops too
-                self._bind(wanted)
+                self._bind(wanted._replace(version=max(wanted.version, self.binding.version)))
             if is_first:
                 self._record("__init__", UNCHECKED, self.digest, self._check_object())
         elif body.startswith(HALT_ENTRY):
             self.halt_reason = self.halt_reason or body[len(HALT_ENTRY) :].decode(errors="replace")
+        elif body == RESUME_ENTRY and self.binding.version >= VERSION:
+            self.halt_reason = ""
         else:
             self.format_level = level_after(body, self.format_level)
         return answers
@@ -124,11 +154,15 @@ class ClassStateMachine(KvStateMachine):
             if not (_is_frame_of_commands(message) or self._accepts(message)):
                 answers.append(b"")
                 continue
+            self._frame_bytes = len(frame)
             budget, large = ResponseBudget(), len(frame) > self.limits.request_bytes
             packed = [self._apply_request(request, budget, large) for request in message[1:]]
             answers.append(self._join_answers(message, _within_limit(packed)))
 
     def _execute(self, op: int, arguments: Arguments, budget: ResponseBudget, large: bool) -> bytes:
+        if large and op == CALL:
+            figures = self._frame_bytes, self.limits.request_bytes
+            return self._pack((commands.TOO_LARGE, "request", *figures))
         if large or op in STORE_OPERATIONS:
             return super()._execute(op, arguments, budget, large)
         if op != CALL:
@@ -150,34 +184,66 @@ class ClassStateMachine(KvStateMachine):
         is_singled_out = checks.add_call(method)
         before = self._check_object() if is_singled_out and not self._is_checked else UNCHECKED
         was_checked, self._is_checked = self._is_checked, False
-        outcome = self._run(method, arguments)
+        results: list[Any] = []
+        if arguments.startswith(EXTENDED) and self.binding.version < VERSION:
+            outcome = failure(self.definition, f"Nothing was done: {NEEDS_UPGRADE}.")
+        else:
+            outcome = self._run(method, arguments, results)
+        # The text of an exception may have an address in it, and differs between Pythons.
+        digest = crc32c(outcome[0].encode() or outcome[1], self.digest)
+        if results and (outcome[0] or outcome[1].startswith(EXTENDED) or ZONE_BYTES in outcome[1]):
+            digest = self._digest_with(results[0])
         is_due = is_singled_out or (is_last and checks.debt <= 0)
         after = self._check_object() if is_due else UNCHECKED
+        problem = ""
         if is_due and was_checked and not self._is_checked:
-            problem = self.definition.state_problem(self.instance)
-            text = f"{self.definition.name}.{method} was carried out, but now {problem}"
-            outcome = failure(self.definition, f"{text}: no snapshot is taken until it is removed.")
-        # The text of an exception may have an address in it, and differs between Pythons.
-        self._record(method, before, crc32c(outcome[0].encode() or outcome[1], self.digest), after)
+            digest, problem = crc32c(_FAILED, self.digest), self._attribute_problem()
+        elif is_singled_out and not self._has_reported_outside:
+            self._has_reported_outside = bool(problem := self._outside_problem())
+        if problem:
+            text = f"{self.definition.name}.{method} was carried out, but now {problem}."
+            outcome = failure(self.definition, text)
+        self._record(method, before, digest, after)
         return outcome
 
-    def _run(self, method: str, arguments: bytes) -> Outcome:
-        outcome = run_method(self.definition, self.instance, method, arguments)
-        if len(outcome[1]) <= self.limits.value_bytes:
+    def _digest_with(self, result: Any) -> int:
+        """Return the digest with the plain encoding of a result, or with the failure to send it."""
+        with suppress(UnsupportedValue):
+            piece = self.definition.checksum_codec.plain(result)
+            if size_of(piece) <= self.limits.value_bytes:
+                return crc_of(piece, self.digest)
+        return crc32c(_FAILED, self.digest)
+
+    def _attribute_problem(self) -> str:
+        problem = self.definition.state_problem(self.instance)
+        return problem and f"{problem}: no snapshot is taken until it is removed"
+
+    def _outside_problem(self) -> str:
+        if self.outside is None or not (changes := self.outside.changes()):
+            return ""
+        return (
+            f"{changes[0]} has changed, which a snapshot would lose, so none is taken: keep that "
+            f"state in an attribute of self, or name it in {CACHES} of its module if it may be lost"
+        )
+
+    def _run(self, method: str, arguments: bytes, results: list[Any] | None = None) -> Outcome:
+        limit = self.limits.value_bytes
+        outcome = run_method(self.definition, self.instance, method, arguments, results, limit)
+        if len(outcome[1]) <= limit:
             return outcome
-        figures = over_limit("it", len(outcome[1]), self.limits.value_bytes)
+        figures = over_limit("it", len(outcome[1]), limit)
         text = f"The result of {self.definition.name}.{method} is too large ({figures})."
         return failure(self.definition, text)
 
     def _check_object(self) -> int:
-        """Return the checksum of the object, or 0 if it cannot be encoded."""
+        """Return the checksum of the object, or 0 if it has no plain encoding."""
         try:
-            data = self.definition.codec.pack(attributes_of(self.instance))
+            piece = self.definition.checksum_codec.plain(attributes_of(self.instance))
         except UnsupportedValue:
             self._command_checks.debt = UNSUPPORTED_DEBT
             return 0
-        self._command_checks.debt, self._is_checked = len(data), True
-        return crc32c(data)
+        self._command_checks.debt, self._is_checked = min(size_of(piece), DEBT_MAX), True
+        return crc_of(piece)
 
     def _record(self, method: str, before: int, outcome: int, after: int) -> None:
         """Count a command, and add it to the trail. `outcome` is the digest with its outcome."""
@@ -209,49 +275,53 @@ class ClassStateMachine(KvStateMachine):
         if self.halt_reason:
             return commands.REFUSED, self.halt_reason
         method = self._queries.get(name)
-        return commands.OK, self.revision, [self._run_query(method, data) if method else NO_METHOD]
+        return commands.OK, self.revision, [self.run_query(method, data) if method else NO_METHOD]
 
-    def _run_query(self, method: str, arguments: bytes) -> Outcome:
-        """Run a query, and if it is checked, undo its changes."""
-        checks, codec = self._query_checks, self.definition.codec
-        is_due = checks.add_call(method) or checks.debt <= 0
-        if is_due and self._saved is None:
+    def run_checked_query(self, method: str, arguments: bytes) -> tuple[Outcome, int]:
+        """Run a query and undo its changes. Return its outcome, and the size of the object."""
+        codec = self.definition.codec
+        if self._saved is None:
             self._kept = {}
             self._saved = codec.capture(attributes_of(self.instance), self._kept)
         outcome = self._run(method, arguments)
-        if not is_due or self._saved is None:
-            self.unchecked_queries.add(method)
-            return outcome
-        checks.debt = len(self._saved)
-        if codec.capture(attributes_of(self.instance), dict(self._kept)) == self._saved:
-            return outcome
-        attributes = codec.load(self._saved, self._kept)
-        self.instance = set_attributes(object.__new__(self.definition.cls), attributes)
-        names = " or ".join(sorted({method, *self.unchecked_queries}))
-        text = f"The query {self.definition.name}.{names} has changed the object, which was undone"
-        return failure(self.definition, f"{text}: mark it with @command, or let it only read.")
+        if codec.capture(attributes_of(self.instance), dict(self._kept)) != self._saved:
+            attributes = codec.load(self._saved, self._kept)
+            self.instance = set_attributes(object.__new__(self.definition.cls), attributes)
+            outcome = failure(
+                self.definition,
+                f"The query {self.definition.name}.{method} has changed the object, which was "
+                "undone: mark it with @command, or let it only read.",
+            )
+        return outcome, len(self._saved)
+
+    def run_unchecked_query(self, method: str, arguments: bytes) -> Outcome:
+        """Run a query on a copy of the replica's state machine, which it may change."""
+        self._saved = None
+        return self._run(method, arguments)
 
     # --- snapshots --------------------------------------------------------------------------------
 
-    def _save(self) -> bytes | None:
-        """Return the saved object, or None if it cannot be encoded."""
-        try:
-            return self.definition.codec.save(attributes_of(self.instance))
-        except UnsupportedValue:
-            return None
-
     def snapshot_chunks(self) -> Iterator[bytes]:
         """Capture the object at once, and yield a snapshot. Raises SnapshotPostponed."""
-        data = self._saved if self._saved and not self._kept else self._save()
-        if data is None:
-            raise SnapshotPostponed(self.definition.state_problem(self.instance))
+        return chain(self._class_chunks(), super().snapshot_chunks())
+
+    def export_chunks(self) -> Iterator[bytes]:
+        return chain(self._class_chunks(), super().export_chunks())
+
+    def _class_chunks(self) -> Iterator[bytes]:
+        # A backup is the only way out of a halt.
+        if not self.halt_reason and (problem := self._outside_problem()):
+            raise SnapshotPostponed(problem)
+        try:
+            data = self.definition.codec.save(attributes_of(self.instance))
+        except UnsupportedValue:
+            raise SnapshotPostponed(self._attribute_problem()) from None
         checks = self._command_checks
         head = self.binding.encode(), self.halt_reason, checks.debt, checks.counts, self._is_checked
         starts = range(0, len(data), CHUNK_BYTES)
         return chain(
             [BINDING_CHUNK + self._pack(head)],
             (OBJECT_CHUNK + data[start : start + CHUNK_BYTES] for start in starts),
-            super().snapshot_chunks(),
         )
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -293,8 +363,9 @@ class ClassStateMachine(KvStateMachine):
 
     def state_hash(self) -> Iterator[int]:
         """Yield a checksum of the object."""
+        codec = self.definition.checksum_codec
         try:
-            return iter([crc32c(self.definition.codec.pack(attributes_of(self.instance)))])
+            return iter([crc_of(codec.plain(attributes_of(self.instance), any_depth=True))])
         except UnsupportedValue:
             return iter([0])
 

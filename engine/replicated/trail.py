@@ -4,7 +4,7 @@ command that is not deterministic; and the schedule by which the object is check
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 ROWS_MAX = 1 << 15
 BYTES_PER_CALL = 256
@@ -39,11 +39,8 @@ def digest_at(rows: deque[Row], last: int, number: int) -> int | None:
     return rows[number - last - 1][0] if 0 <= last - number < len(rows) else None
 
 
-def describe_difference(
-    ours: Iterable[tuple[int, Row]], theirs: dict[int, Row], queries: Collection[str]
-) -> str:
-    """Return where two trails, with rows by number, begin to differ; "" if they do not. `queries`
-    are those that ran without a check."""
+def describe_difference(ours: Iterable[tuple[int, Row]], theirs: dict[int, Row]) -> str:
+    """Return where two trails, with rows by number, begin to differ; "" if they do not."""
     suspects: dict[str, None] = {}
     """Commands since the objects were last known to be equal."""
     has_agreed = False
@@ -66,7 +63,5 @@ def describe_difference(
             text = f"{method} (command {number}) {effect} on two replicas"
             if earlier := " or ".join(name for name in suspects if name != method):
                 text += f", or an earlier call of {earlier} did"
-        if queries:
-            text += f", or the query {' or '.join(sorted(queries))} has changed the object"
         return text
     return ""

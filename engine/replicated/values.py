@@ -10,7 +10,7 @@ type, its tag::
     4 NAMED     module name              the factory of a `defaultdict`
     5 TUPLE     item…
     6 NUMBERED  value                    in a saved state: gets the next number, from 0
-    7 SAME      number                   in a saved state: that object again
+    7 SAME      number value…            in a saved state: that object, which the values may define
     8 KEPT      id                       only in memory: an unsupported object (`capture`)
 
 `module` is "" for the module of the replicated class, whose name differs between processes. Sets
@@ -19,17 +19,28 @@ since a replica that has loaded a snapshot must behave like one that has not. De
 constructor of the user, except for the default of a field that the data lacks, and only a
 saved state imports modules.
 
+The *plain* encoding has an object once for each path to it. A *saved* one has it once: it is SAME
+with a NUMBERED value for each container, so it is flat however deep the value is. A value that is
+too large or too deep in the plain encoding is sent as `EXTENDED` and its saved encoding.
+
+A time in a zone of `engine.replicated.time_zones` is LIBRARY with two items: the time in a
+`timezone` that is named `ZONE_MARK` and the zone's name, and its offset. Release 0.3 reads that as
+a time with a fixed offset.
+
 Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from enum import Enum, Flag, IntEnum
-from functools import cache, partial, reduce
+from functools import cache, cmp_to_key, partial, reduce
+from gc import get_referents
 from importlib import import_module
 from itertools import chain
+from math import inf
 from operator import methodcaller, or_
 from types import FunctionType, MemberDescriptorType
 from typing import Any
@@ -38,10 +49,21 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import UsageError
 from engine.kernels import shuffle_values
+from engine.replicated import time_zones
+from engine.replicated.ropes import LEAF_BYTES, Piece, compare, concatenate, depth_limit, size_of
+
+EXTENDED = b"\xc1engine 2\xc1"
+"""Beginning of a value that release 0.3 cannot decode as it is meant; it is not msgpack."""
+ZONE_MARK = "\0zone "
+PLAIN_BYTES_MAX = 3 << 19
 
 
 class UnsupportedValue(UsageError):
     """A value cannot be encoded or decoded. The message continues "… has"."""
+
+
+class _TooDeep(UnsupportedValue):
+    """A value is nested too deeply for the plain encoding."""
 
 
 class _ArrayTag(IntEnum):
@@ -60,7 +82,16 @@ _LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME, _KEPT = [
 ]
 _TAGS = {tag.value: tag for tag in _ArrayTag}
 _KEPT_BUFFER_BYTES = 1 << 16
-_ATOMS = {type(None), bool, int, float, str, bytes, msgpack.ExtType}
+_SCALARS = frozenset({type(None), bool, int, float, msgpack.ExtType})
+_TEXTS = frozenset({str, bytes})
+ATOMS = _SCALARS | _TEXTS
+_TREE_LEVELS_MAX = 16
+"""Depth up to which msgpack gets a value directly: it encodes the items of a set twice."""
+_LEAF, _BRANCH, _OTHER = range(3)
+_CONTAINERS = {
+    *[f"builtins.{name}" for name in ("list", "tuple", "dict", "set", "frozenset")],
+    *[f"collections.{name}" for name in ("deque", "defaultdict", "OrderedDict", "Counter")],
+}
 _EXTENSION_TYPES = {
     *("builtins.int", "decimal.Decimal", "uuid.UUID"),
     *("datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta"),
@@ -90,7 +121,22 @@ def _named_zone(moment: Any) -> list[Any]:
     return [moment.replace(tzinfo=None), *arguments] if len(arguments) == 2 else []
 
 
+def _foreign_zone(moment: Any) -> list[Any]:
+    """Return the items of a time in a zone of another library."""
+    name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
+    if not name or offset is None:
+        raise UnsupportedValue(
+            f"a {type(moment).__name__} in a zone of type {type(moment.tzinfo).__name__}, which "
+            "would be lost (use zoneinfo.ZoneInfo or datetime.timezone)"
+        )
+    carrier = import_module("datetime").timezone(offset, ZONE_MARK + name)
+    return [moment.replace(tzinfo=carrier), offset]
+
+
 def _in_named_zone(_: Any, items: list[Any]) -> Any:
+    if len(items) == 2:
+        zone = time_zones.zone_named(items[0].tzname().removeprefix(ZONE_MARK))
+        return items[0].replace(tzinfo=zone)
     return items[0].replace(tzinfo=import_module("datetime").timezone(*items[1:]))
 
 
@@ -216,11 +262,69 @@ def is_own_file(name: str, path: str, home: str) -> bool:
     return path.endswith(".py") and not is_library and "-packages/" not in path
 
 
-class ValueCodec:
-    """Codec for the class in the module named `home`. Its methods raise UnsupportedValue."""
+def _shareable(items: Iterable[Any]) -> list[Any]:
+    """Return the items that may be large: all but numbers and short texts."""
+    return [
+        one
+        for one in items
+        if (kind := type(one)) not in _SCALARS and (kind not in _TEXTS or len(one) > LEAF_BYTES)
+    ]
 
-    def __init__(self, home: str) -> None:
-        self._home = home
+
+def _post_order(
+    root: Any, form_of: Callable[[Any], Any], done: dict[int, Any], depth_max: float = inf
+) -> Iterator[tuple[Any, Any, bool]]:
+    """Yield each object that is not `done` after those in it, with its form, and whether there are
+    any. The caller adds it to `done`, with a reference that keeps its id from being used again."""
+    pending, path = [root], {}
+    while pending:
+        value = pending[-1]
+        if (key := id(value)) in done:
+            pending.pop()
+        elif key not in path:
+            form = form_of(value)
+            if inner := _shareable(form) if type(form) is list else ():
+                path[key] = form, len(pending)
+                pending += reversed(inner)
+                if len(path) > depth_max:
+                    raise _TooDeep("a value that is nested too deeply")
+            else:
+                yield pending.pop(), form, False
+        elif path[key][1] == len(pending):
+            yield pending.pop(), path.pop(key)[0], True
+        else:
+            raise UnsupportedValue("a value that contains itself")
+
+
+def _flat_depth(form: Any) -> int:
+    return 2 if type(form) is list and form else 1
+
+
+def _is_ordered(items: Any) -> bool:
+    """Return whether the items of a set are sorted by their values instead of their encodings."""
+    return len(items) < 2 or set(map(type, items)) in ({str}, {int}, {bytes})
+
+
+def _set_order(items: list[Any], pieces: list[Piece]) -> list[int]:
+    """Return the positions of a set's items, which have these plain encodings, in their order."""
+    if _is_ordered(items):
+        keys: list[Any] = items
+    else:
+        keys = pieces if set(map(type, pieces)) == {bytes} else [*map(cmp_to_key(compare), pieces)]
+    return sorted(range(len(items)), key=keys.__getitem__)
+
+
+Expansions = dict[int, tuple[Piece, int, Any]]
+"""Plain encoding, depth and object, by its id."""
+
+
+class ValueCodec:
+    """Codec for the class in the module named `home`. Its methods raise UnsupportedValue. Without
+    `keeps_zones` it encodes foreign zones as their offsets, as checksums do in all releases."""
+
+    def __init__(self, home: str, *, keeps_zones: bool = True) -> None:
+        self._home, self._keeps_zones = home, keeps_zones
+        self._roles: dict[type, int] = {}
         self._names: dict[Any, tuple[str, str]] = {}
         self._converters: dict[type, Callable[[Any], Any]] = {}
         self._object_types: set[type] = set()
@@ -229,8 +333,25 @@ class ValueCodec:
 
     # --- encoding ---------------------------------------------------------------------------------
 
-    def pack(self, value: Any) -> bytes:
-        """Encode a value. An object that occurs twice is decoded as two."""
+    def pack(self, value: Any, plain_bytes_max: int = PLAIN_BYTES_MAX) -> bytes:
+        """Encode a value. An object that occurs twice is decoded as two, unless the value would
+        then have more than `plain_bytes_max`."""
+        if type(value) in ATOMS or self._is_tree(value):
+            return self.pack_tree(value)
+        with suppress(_TooDeep):
+            if size_of(piece := self._expand(value, {}, depth_limit())) <= plain_bytes_max:
+                return bytes(piece)
+        return EXTENDED + self.save(value)
+
+    def plain(self, value: Any, *, any_depth: bool = False) -> Piece:
+        """Return the plain encoding, at the cost of the saved one. Without `any_depth`, a value is
+        unsupported if msgpack alone cannot encode it, as in release 0.3."""
+        if self._is_tree(value):
+            return self.pack_tree(value)
+        return self._expand(value, {}, inf if any_depth else depth_limit())
+
+    def pack_tree(self, value: Any) -> bytes:
+        """Return the plain encoding of a value that is known to be shallow and to share nothing."""
         try:
             packer = self._idle_packers.pop()
         except IndexError:
@@ -246,49 +367,118 @@ class ValueCodec:
 
     def save(self, value: Any) -> bytes:
         """Encode a value for `load`, which keeps objects that occur twice as one."""
-        try:
-            return self.pack(self._numbered(value, {}))
-        except Exception as error:
-            raise _unsupported(error) from None
+        return self.pack_tree(value) if self._is_tree(value) else self._save_rows(value, None)
 
     def capture(self, attributes: dict[str, Any], kept: dict[int, Any]) -> bytes:
         """Encode attributes as `save` does, but put what is unsupported into `kept`, and refer to
         it there. An attribute that contains itself is kept as a whole."""
-        try:
-            return self.pack(self._numbered(attributes, {}, kept))
-        except (UnsupportedValue, RecursionError):
-            for value in attributes.values():
-                try:
-                    self.pack(self._numbered([value], {}, kept))
-                except (UnsupportedValue, RecursionError):
-                    kept[id(value)] = value
-            return self.pack(self._numbered(attributes, {}, kept))
-
-    def _numbered(
-        self, value: Any, seen: dict[int, tuple[int, Any]], kept: dict[int, Any] | None = None
-    ) -> Any:
-        kind = type(value)
-        if kind in _ATOMS:
-            return value
-        if id(value) in seen:
-            return [_SAME, seen[id(value)][0]]
-        if kept and id(value) in kept:
-            return [_KEPT, id(value)]
-        if kind is dict and {*map(type, value), *map(type, value.values())} <= _ATOMS:
-            form = value
-        else:
+        with suppress(UnsupportedValue):
+            return self._save_rows(attributes, kept) if kept else self.save(attributes)
+        for value in attributes.values():
             try:
-                form = value if kind is list else self._convert(value)
+                self._save_rows([value], kept)
+            except UnsupportedValue:
+                kept[id(value)] = value
+        return self._save_rows(attributes, kept)
+
+    def _is_tree(self, value: Any) -> bool:
+        """Return whether a value is shallow, and no container or long text occurs twice in it."""
+        roles, level, seen, count = self._roles, [value], set[int](), 0
+        for _ in range(_TREE_LEVELS_MAX):
+            branches = []
+            for one in _shareable(level):
+                if (role := roles.get(type(one))) is None:
+                    role = roles[type(one)] = self._role_of(type(one))
+                if role == _BRANCH:
+                    branches.append(one)
+                elif role == _OTHER:
+                    return False
+            if not branches:
+                return True
+            seen.update(map(id, branches))
+            if len(seen) < (count := count + len(branches)):
+                return False
+            level = get_referents(*branches)
+        return False
+
+    def _role_of(self, kind: type) -> int:
+        name = _full_name(kind)
+        if name in _CONTAINERS or kind in _TEXTS or self.is_object_type(kind):
+            return _BRANCH
+        is_constant = name in _EXTENSION_TYPES or name in ("builtins.complex", "fractions.Fraction")
+        return _LEAF if is_constant or issubclass(kind, Enum | type | FunctionType) else _OTHER
+
+    def _expand(self, root: Any, done: Expansions, depth_max: float = inf) -> Piece:
+        """Return the plain encoding of any value, and add it to `done` with those of its parts."""
+
+        def form_of(value: Any) -> Any:
+            if (kind := type(value)) is dict:
+                return [*_flat(value)]
+            if kind is set or kind is frozenset:
+                return [_LIBRARY_TAG, _full_name(kind), *value]
+            is_native = kind is list or kind in ATOMS or kind in (bytearray, memoryview)
+            return value if is_native else self._convert(value)
+
+        packer = msgpack.Packer(buf_size=8)
+        try:
+            for value, form, has_inner in _post_order(root, form_of, done, depth_max):
+                kind = type(value)
+                if not has_inner:
+                    data = self.pack_tree(value if kind in (dict, set, frozenset) else form)
+                    done[id(value)] = concatenate([data]), _flat_depth(form), value
+                    continue
+                rows = [done.get(id(one)) or (self.pack_tree(one), 1) for one in form]
+                pieces = [row[0] for row in rows]
+                if kind is set or kind is frozenset:
+                    order = _set_order(form[2:], pieces[2:])
+                    pieces[2:] = [pieces[2 + position] for position in order]
+                if kind is dict:
+                    head = packer.pack_map_header(len(value))
+                else:
+                    head = packer.pack_array_header(len(form))
+                if (depth := 1 + max([row[1] for row in rows])) > depth_max:
+                    raise _TooDeep("a value that is nested too deeply")
+                done[id(value)] = concatenate([head, *pieces]), depth, value
+        except Exception as error:
+            raise _unsupported(error) from None
+        return done[id(root)][0]
+
+    def _save_rows(self, root: Any, kept: dict[int, Any] | None) -> bytes:
+        rows: list[Any] = []
+        done: dict[int, tuple[Any, Any]] = {}
+        expansions: Expansions = {}
+
+        def form_of(value: Any) -> Any:
+            kind = type(value)
+            if kept and id(value) in kept:
+                return [_KEPT, id(value)]
+            if kind is list or kind in ATOMS:
+                return value
+            try:
+                if kind is dict and not _shareable(value) and not _shareable(value.values()):
+                    return value
+                if (kind is set or kind is frozenset) and _shareable(value):
+                    items = [*value]
+                    order = _set_order(items, [self._expand(one, expansions) for one in items])
+                    return [_LIBRARY_TAG, _full_name(kind), *[items[n] for n in order]]
+                return self._convert(value)
             except Exception as error:
-                if kept is None or isinstance(error, RecursionError | MemoryError):
+                if kept is None or isinstance(error, MemoryError):
                     raise
                 kept[id(value)] = value
                 return [_KEPT, id(value)]
-            if type(form) is not list:
-                return form
-            form = [one if type(one) in _ATOMS else self._numbered(one, seen, kept) for one in form]
-        seen[id(value)] = len(seen), value  # the reference keeps its id from being used again
-        return [_NUMBERED, form]
+
+        try:
+            for value, form, has_inner in _post_order(root, form_of, done):
+                if has_inner:
+                    form = [done[id(one)][0] if id(one) in done else one for one in form]
+                if type(form) is not msgpack.ExtType or value is root:
+                    rows.append([_NUMBERED, form])
+                    form = [_SAME, len(rows) - 1]
+                done[id(value)] = form, value
+        except Exception as error:
+            raise _unsupported(error) from None
+        return self.pack_tree([_SAME, len(rows) - 1, *rows])
 
     def _convert(self, value: Any) -> Any:
         """Return a value that msgpack lacks as an extension type, or as an array with a tag."""
@@ -301,12 +491,8 @@ class ValueCodec:
         name = _full_name(kind)
         if kind is tuple:
             return lambda value: [_TUPLE, *value]
-        if name in _LIBRARY and name in _EXTENSION_TYPES:  # which lack the name of a `timezone`
-            return lambda value: (
-                [_LIBRARY_TAG, name, *parts]
-                if (parts := _named_zone(value))
-                else shuffle_values.to_extension(value)
-            )
+        if name in _LIBRARY and name in _EXTENSION_TYPES:
+            return partial(self._convert_time, name)
         if name in _LIBRARY:
             items = self._sorted if kind in (set, frozenset) else _LIBRARY[name][0]
             return lambda value: [_LIBRARY_TAG, name, *items(value)]
@@ -323,14 +509,19 @@ class ValueCodec:
         name = name.removeprefix("builtins.").removeprefix(f"{self._home}.")
         raise UnsupportedValue(f"a value of type {name}, which is not supported")
 
+    def _convert_time(self, name: str, value: Any) -> Any:
+        """Convert a `datetime` or a `time`. Their extension types only name a `ZoneInfo`."""
+        is_foreign = self._keeps_zones and time_zones.is_foreign(value.tzinfo)
+        parts = _foreign_zone(value) if is_foreign else _named_zone(value)
+        return [_LIBRARY_TAG, name, *parts] if parts else shuffle_values.to_extension(value)
+
     def _convert_factory(self, value: Any) -> Any:
         if not self._is_factory(value):
             raise UnsupportedValue(f"{_full_name(value)} itself, which is not supported")
         return [_NAMED, *self.name_of(value)]
 
     def _sorted(self, items: Any) -> list[Any]:
-        is_simple = len(items) < 2 or set(map(type, items)) in ({str}, {int}, {bytes})
-        return sorted(items) if is_simple else sorted(items, key=self.pack)
+        return sorted(items) if _is_ordered(items) else sorted(items, key=self.pack_tree)
 
     def is_object_type(self, kind: Any) -> bool:
         """Return whether the objects of a class consist of their fields or attributes."""
@@ -381,9 +572,12 @@ class ValueCodec:
     def load(self, data: bytes, kept: dict[int, Any] | None = None, *, is_old: bool = False) -> Any:
         """Decode the result of `save`, or of `capture`. Objects get the fields that they lack only
         if the data `is_old`, that is, may be of other code."""
-        return self._decode(data, partial(self._from_saved_array, [], kept or {}, is_old))
+        from_array = partial(self._from_saved_array, kept or {}, is_old)
+        return self._decode(data, partial(_from_numbered, [], from_array))
 
     def _decode(self, data: bytes, from_array: Callable[[list[Any]], Any]) -> Any:
+        if data.startswith(EXTENDED):
+            data, from_array = data[len(EXTENDED) :], partial(_from_numbered, [], from_array)
         try:
             return msgpack.unpackb(
                 data,
@@ -404,15 +598,8 @@ class ValueCodec:
             raise UnsupportedValue(f"the function or class {items[-1]}, which is not supported")
         return self._from_array(items)
 
-    def _from_saved_array(
-        self, numbered: list[Any], kept: dict[int, Any], is_old: bool, items: list[Any]
-    ) -> Any:
+    def _from_saved_array(self, kept: dict[int, Any], is_old: bool, items: list[Any]) -> Any:
         tag = items[0] if items else None
-        if tag is _ArrayTag.NUMBERED:
-            numbered.append(items[1])
-            return items[1]
-        if tag is _ArrayTag.SAME:
-            return numbered[items[1]]
         if tag is _ArrayTag.KEPT:
             return kept[items[1]]
         if (tag is _ArrayTag.OBJECT or tag is _ArrayTag.MEMBER) and items[1]:
@@ -445,6 +632,16 @@ class ValueCodec:
         )
 
 
+def _from_numbered(
+    numbered: list[Any], from_array: Callable[[list[Any]], Any], items: list[Any]
+) -> Any:
+    tag = items[0] if items else None
+    if tag is _ArrayTag.NUMBERED:
+        numbered.append(items[1])
+        return items[1]
+    return numbered[items[1]] if tag is _ArrayTag.SAME else from_array(items)
+
+
 def _from_extension(code: int, data: bytes) -> Any:
     return shuffle_values.from_extension(code, data) if code in _EXTENSIONS else _TAGS[code]
 
@@ -453,6 +650,4 @@ def _unsupported(error: Exception) -> Exception:
     """Return the error for any exception of encoding, in which the user's code may take part."""
     if isinstance(error, UnsupportedValue | MemoryError):
         return error
-    if "recursion" in str(error):  # of Python or of msgpack
-        return UnsupportedValue("a value that contains itself, or is nested too deeply")
     return UnsupportedValue(f"a value that cannot be encoded ({type(error).__name__})")

@@ -85,7 +85,7 @@ if TYPE_CHECKING:
 KINDS = {
     # package: (kinds in use, free kinds)
     "engine.wire": ("1-7", "8-15"),
-    "engine.mapreduce": ("16-22 32-38 64-74", "23-31 39-63 75-79"),
+    "engine.mapreduce": ("16-22 32-38 64-74", "23-31 39-63 75"),
     "engine.labs.locks": ("80-85", "86-95"),
     "engine.labs.views": ("96-98", "99-111"),
     "engine.labs.primary_backup": ("112-117", "118-127"),
@@ -93,7 +93,7 @@ KINDS = {
     "engine.replica": ("144-158 204-205 210-215", "208-209"),
     "engine.kv": ("159-181 183 201-202 216-217", "182 218-219"),
     "engine.shards": ("184-200 203 206-207 220-223 225-226", "224 227-228"),
-    "engine.replicated": ("229", ""),
+    "engine.replicated": ("76-79 229", ""),
 }
 """Kinds of messages, by the package that defines them. A released kind keeps its meaning. A package
 may take free kinds from another, except those of the handshake (1-15)."""

@@ -2,6 +2,7 @@
 
 import enum
 import logging
+import os
 import random
 import sys
 import time
@@ -148,6 +149,81 @@ class Box:
     @query
     def take(self, key):
         return self.items.pop(key)
+
+
+@dataclass
+class Job:
+    name: str
+    after: list
+
+
+class Scheduler:
+    """Its jobs refer to the jobs that they wait for."""
+
+    def __init__(self):
+        self.jobs = {}
+
+    @command
+    def submit(self, name, after):
+        self.jobs[name] = Job(name, [self.jobs[one] for one in after])
+        return self.jobs[name]
+
+    @command
+    def adopt(self, job):
+        self.jobs[job.name] = job
+
+    @query
+    def job(self, name):
+        return self.jobs[name]
+
+
+class Ledger:
+    """Too large for a check after every call, with queries that change it."""
+
+    def __init__(self):
+        self.balances = defaultdict(int)
+        self.branches = {"north": defaultdict(int)}
+        self.entries = []
+        self.ballast = bytes(1 << 18)
+
+    @command
+    def deposit(self, account, reply_bytes=0):
+        self.balances[account] += 1
+        self.entries.append(account)
+        return len(self.balances), len(self.branches["north"]), bytes(reply_bytes)
+
+    @command
+    def damage(self, pid):
+        """Change the object of one replica, as a fault of its memory would."""
+        if os.getpid() == pid:
+            self.balances["damage"] = 1
+
+    @query
+    def balance(self, account):
+        return self.balances[account]
+
+    @query
+    def branch_balance(self, account):
+        return self.branches["north"][account]
+
+    @query
+    def accounts(self):
+        return [*self.balances, *self.branches["north"]]
+
+    @query
+    def history(self):
+        return self.entries
+
+    @query
+    def report(self, gate):
+        """Take until the FIFO `gate` is written."""
+        print("report runs")
+        with open(gate) as file:
+            return file.read()
+
+    @query
+    def crash(self):
+        os._exit(1)
 
 
 # --- planted faults ------------------------------------------------------------------------------

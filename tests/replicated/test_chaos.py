@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from pathlib import Path
 from random import Random
 
@@ -52,7 +53,8 @@ def test_planted_fault_is_found_and_explained(tmp_path, name, method, cause):
     faults = plan(tmp_path, "snapshot:all", "kill:leader", "quiet", "quiet")
     code, report = chaos(tmp_path, name, *faults, env={**os.environ, "PYTHONHASHSEED": "0"})
     assert (code, report["verdict"]) == (1, "failed")
-    assert f"its group has halted: {method} (command " in report["violations"][0]
+    found = rf"(has halted|was repaired): {method} \(command |{method} was carried out, but"
+    assert re.search(found, report["violations"][0])
     assert report["cause"].startswith(method)
     assert cause in report["cause"]
     assert (Path(report["dir"]) / "history.jsonl").exists()

@@ -63,7 +63,7 @@ def test_values_arrive_with_their_types(box):
     assert repr(box.get(frozenset("a"))) == repr(value)
     with pytest.raises(UsageError, match=r"^An argument of Box\.put has a value of type object"):
         box.put("a", object())
-    with pytest.raises(RefusedError, match="request is too large"):
+    with pytest.raises(RefusedError, match=r"it has 2,097,\d+ bytes, and the limit is 1,572,864"):
         box.put("a", bytes(2 << 20))
     with pytest.raises(AttributeError, match="Box has no command or query 'items'"):
         box.items()
@@ -143,6 +143,8 @@ def test_wrong_argument_gets_one_sentence(tmp_path, box_folder):
         (lambda: connect(examples.Box, box_folder, timeout="3"), "number of seconds"),
         (lambda: connect_async(examples.Box, None), "None is no cluster"),
         (lambda: connect(examples.Box, tmp_path / "missing"), "engine raft up"),
+        (lambda: Replicas(examples.Box, tmp_path, 2.0), "`replicas` must be an integer"),
+        (lambda: Replicas(examples.Box, tmp_path, election_timeout=0), "0.05 to 600 seconds"),
         (lambda: Replicas(examples.Box, None), "None is no folder"),
     ):
         with pytest.raises(EngineError, match=text):

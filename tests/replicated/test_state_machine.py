@@ -1,9 +1,14 @@
 """The state machine of a class, without processes: sessions, checks, snapshots and bad frames."""
 
+import copy
+import pickle
+from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
+from zlib import crc32
 
 import pytest
+from dateutil import tz
 from kv.machine_requests import apply, read
 
 from engine.errors import RefusedError
@@ -16,6 +21,7 @@ from engine.replicated.calls import CALL, pack_arguments, result_of
 from engine.replicated.client import prepare_call
 from engine.replicated.definition import COMMAND, load_class
 from engine.replicated.fingerprint import ReachedCode
+from engine.replicated.outside_state import OutsideState
 from engine.replicated.request_handler import ServedClass
 from engine.replicated.state_machine import ClassStateMachine
 from engine.replicated.trail import describe_difference
@@ -26,8 +32,8 @@ SESSION = bytes(16)
 
 
 class Replica:
-    def __init__(self, name):
-        self.definition = load_class(f"{CLASSES}:{name}")
+    def __init__(self, name, path=CLASSES):
+        self.definition = load_class(f"{path}:{name}")
         self.machine = self.new_machine()
         self.binding = CLASS_ENTRY + ReachedCode(self.definition).fingerprint().encode()
         self.machine.apply(self.binding)
@@ -59,9 +65,7 @@ class Replica:
 
     def difference(self, other):
         assert self.machine.digest != other.machine.digest
-        return describe_difference(
-            self.rows().items(), other.rows(), self.machine.unchecked_queries
-        )
+        return describe_difference(self.rows().items(), other.rows())
 
 
 def test_repeated_command_takes_effect_once_also_after_a_snapshot():
@@ -123,22 +127,139 @@ def test_query_that_changes_the_object_fails_and_is_undone():
     assert replica.call("get", "a") == 1
 
 
-def test_unchecked_query_is_found_by_a_later_query_or_by_the_digest():
-    leader, follower = Replica("Box"), Replica("Box")
-    for replica in (leader, follower):
-        replica.call("put", "a", bytes(1 << 19))
-    for _ in range(2):
-        with pytest.raises(KeyError):
-            leader.call("take", "missing")
-    assert leader.call("take", "a")
-    with pytest.raises(MethodFailed, match="get or take has changed"):
-        leader.call("get", "a")
-    with pytest.raises(KeyError):
-        leader.call("take", "missing")
-    assert leader.call("take", "a")
-    for replica in (leader, follower):
-        replica.call("put", "b", 1)
-    assert leader.difference(follower).endswith("or the query take has changed the object")
+@pytest.mark.parametrize(("width", "stages"), [(4, 40), (1, 2100)])
+def test_shared_objects_and_deep_chains_cost_their_size(width, stages):
+    steady, restarted = replicas = Replica("Scheduler"), Replica("Scheduler")
+    for replica in replicas:
+        jobs, before = replica.machine.instance.jobs, []
+        job_class = replica.definition.codec.find("", "Job")
+        for stage in range(stages):
+            before = [job_class(f"{stage}-{n}", [*before]) for n in range(width)]
+            jobs |= {job.name: job for job in before}
+    assert sum(map(len, restarted.machine.snapshot_chunks())) < 200 * width * stages
+    restarted.restart()
+    for replica in replicas:
+        job = replica.call("submit", "last", [job.name for job in before])
+        for _ in range(stages):
+            job = job.after[-1]
+        assert (job.name, job.after) == (f"0-{width - 1}", [])
+    assert steady.machine.digest == restarted.machine.digest
+    assert [*steady.machine.state_hash()] == [*restarted.machine.state_hash()] != [0]
+    restarted.machine.instance.jobs["0-0"].name = "other"
+    assert [*steady.machine.state_hash()] != [*restarted.machine.state_hash()]
+
+
+def test_argument_that_release_0_3_cannot_read_needs_version_2_of_the_binding():
+    replica, moment = Replica("Box"), datetime(2030, 1, 1, tzinfo=tz.gettz("Asia/Tokyo"))
+    with pytest.raises(MethodFailed, match=r"Nothing was done: .* after 0\.3"):
+        replica.call("put", "a", moment)
+    replica.machine.apply(CLASS_ENTRY + replica.machine.binding._replace(version=2).encode())
+    replica.machine.apply(replica.binding)
+    replica.restart()
+    assert replica.call("put", "a", moment).tzinfo is moment.tzinfo
+
+
+HEAD = """
+import functools, itertools, logging, re, threading
+from collections import defaultdict
+from engine.replicated import command
+
+def counting():
+    seen = []
+    def add(item):
+        seen.append(item)
+    return add
+
+def with_default(item, seen=[]):
+    seen.append(item)
+
+@functools.cache
+def square(number):
+    return number * number
+
+__caches__ = ["hits"]
+LIMITS, total, pattern, ids, in_closure = {"a": [1]}, 0, None, itertools.count(), counting()
+log, lock, rate_cache, hits, memory = logging.getLogger("app"), threading.Lock(), {}, [], []
+
+class App:
+    votes, lazy, value = {}, defaultdict(lambda: 0), 0
+
+    def __init__(self, items=[]):
+        self.items = items
+
+    @command
+    def run(self, own={}):
+        global total, pattern
+"""
+
+
+def app_that_runs(statement, tmp_path):
+    path = tmp_path / f"app_{crc32(statement.encode())}.py"
+    path.write_text(f"{HEAD}        {statement}\n")
+    replica = Replica("App", path)
+    attributes = vars(replica.machine.instance).values()
+    replica.machine.outside = OutsideState(replica.definition, attributes)
+    return replica
+
+
+@pytest.mark.parametrize(
+    ("statement", "text"),
+    [
+        ("self.votes['a'] = 1", "the class attribute App.votes"),
+        ("self.lazy['a'] += 1", "the class attribute App.lazy"),
+        ("App.value += 1", "the class attribute App.value"),
+        ("App.added = 1", "the class attribute App.added"),
+        ("total += 1", "the global variable total"),
+        ("LIMITS['a'].append(2)", "the global variable LIMITS"),
+        ("memory.append(lock)", "the global variable memory"),
+        ("next(ids)", "the global variable ids"),
+        ("own['a'] = 1", "the default value of App.run.own"),
+        ("with_default(1)", "the default value of with_default.seen"),
+        ("in_closure(1)", "the closure variable counting.<locals>.add.seen"),
+        ("counting.calls = 1", "the function attribute counting.calls"),
+    ],
+)
+def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, statement, text):
+    replica = app_that_runs(statement, tmp_path)
+    with pytest.raises(MethodFailed, match=f"App.run was carried out, but now {text} has changed"):
+        replica.call("run")
+    replica.call("run")
+    with pytest.raises(SnapshotPostponed, match=text):
+        replica.machine.snapshot_chunks()
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "self.value += LIMITS['a'][0]; self.items.append(1)",
+        "log.setLevel(10); log.debug('a'); lock.acquire()",
+        "square(3); rate_cache[1] = 2; hits.append(1); pattern = re.compile('a')",
+    ],
+)
+def test_constants_loggers_and_caches_are_no_state(tmp_path, statement):
+    replica = app_that_runs(statement, tmp_path)
+    replica.call("run")
+    replica.restart()
+
+
+def test_snapshots_return_when_the_state_outside_of_self_is_removed(tmp_path):
+    replica = app_that_runs(
+        "self.votes.clear() if self.votes else self.votes.update(a=1)", tmp_path
+    )
+    with pytest.raises(MethodFailed):
+        replica.call("run")
+    replica.call("run")
+    replica.restart()
+
+
+def test_exception_with_a_constructor_of_its_own_survives_pickle_and_copy():
+    with pytest.raises(Exception, match="ann lacks 5") as caught:
+        Replica("Box").call("fail", "own")
+    error = caught.value
+    for duplicate in (copy.copy, copy.deepcopy, lambda one: pickle.loads(pickle.dumps(one))):
+        twice = duplicate(duplicate(error))
+        assert (type(twice), str(twice), twice.missing) == (type(error), "ann lacks 5", 5)
+        assert twice.__notes__ == error.__notes__
 
 
 def test_unsupported_attribute_postpones_snapshots_until_it_is_removed():

@@ -4,7 +4,8 @@ import collections
 import random
 import re
 import sys
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from contextlib import nullcontext
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
@@ -13,14 +14,18 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
+import pytz
+from dateutil import tz
 from hypothesis import given
 from hypothesis import strategies as st
 from support import run
 
+from engine.kernels.checksum import crc32c
 from engine.replicated.definition import load_class
 from engine.replicated.json_values import from_json, to_json
+from engine.replicated.ropes import crc_of, depth_limit, size_of
 from engine.replicated.text_values import from_text
-from engine.replicated.values import UnsupportedValue, ValueCodec
+from engine.replicated.values import EXTENDED, UnsupportedValue, ValueCodec
 
 pytestmark = pytest.mark.new_interpreters  # a test needs the real `subprocess.Popen`
 CLASSES = Path(__file__).with_name("example_classes.py")
@@ -35,6 +40,11 @@ VALUES = [
     datetime(2030, 6, 1, tzinfo=ZoneInfo("Europe/Berlin")),
     datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
     *(time(1, tzinfo=timezone(timedelta(0), "GMT")), re.I | re.M, re.NOFLAG, re.RegexFlag(1 << 20)),
+    *[pytz.timezone("Europe/Berlin").localize(datetime(2030, month, 1)) for month in (1, 7)],
+    *[datetime(2030, 1, 1, tzinfo=zone) for zone in (pytz.utc, pytz.timezone("Asia/Tokyo"))],
+    *[datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=tz.gettz("Europe/Berlin"))],
+    *[time(1, tzinfo=zone) for zone in (tz.UTC, tz.tzoffset("a b", 90), pytz.FixedOffset(-90))],
+    *(time(1, tzinfo=tz.tzoffset(None, 60)), time(1, tzinfo=ZoneInfo("Asia/Tokyo"))),
     *(collections.deque([1, 2], 5), collections.Counter("abb"), collections.OrderedDict(b=1, a=2)),
     collections.defaultdict(list, {1: [2]}),
     *(examples.Point(1, 2), examples.Priority.HIGH, examples.Account(Decimal(1), {"a"})),
@@ -70,6 +80,56 @@ def test_saved_value_has_the_same_bytes(value):
     copy = codec.load(codec.save([value, value]))
     assert copy == [value, value]
     assert codec.pack(copy[1]) == codec.pack(value)
+
+
+class Node:
+    """Hashed by its identity, so that sets can have large items."""
+
+    def __init__(self, *items):
+        self.items = items
+
+
+@given(st.lists(st.tuples(st.integers(0, 4), st.lists(st.integers(0, 99), max_size=3)), max_size=9))
+def test_shared_value_has_the_bytes_and_the_checksum_of_its_copies(steps):
+    own, pool = ValueCodec(__name__), [Node(text) for text in ("a" * 2000, "a" * 1999 + "b", 1)]
+    for kind, positions in steps:
+        items = [pool[-1 - position % len(pool)] for position in positions]
+        shapes = items, tuple(items), {*items, "a"}, dict(enumerate(items)), [Decimal(1), *items]
+        pool.append(Node(shapes[kind]))
+    value = [pool, pool[-1]]
+    expected, piece = own.pack_tree(value), own.plain(value)
+    assert (size_of(piece), crc_of(piece, 7)) == (len(expected), crc32c(expected, 7))
+    assert own.pack(value, 1 << 40) == own.pack_tree(own.load(own.save(value))) == expected
+
+
+@pytest.mark.parametrize("wrap", [lambda x: [x], lambda x: {1: x}, lambda x: (x,), Node])
+@pytest.mark.parametrize("innermost", [1, [], (), Decimal(1)], ids=repr)
+def test_value_is_extended_from_the_depth_that_msgpack_refuses(wrap, innermost):
+    own, value, forms = ValueCodec(__name__), innermost, set()
+    limit = depth_limit() // (2 if wrap is Node else 1)
+    for depth in range(limit + 3):
+        value = wrap(value)
+        if depth > limit - 4:
+            forms.add(is_extended := own.pack(value).startswith(EXTENDED))
+            with pytest.raises(UnsupportedValue) if is_extended else nullcontext():
+                own.pack_tree(value)
+    assert forms == {False, True}
+
+
+@pytest.mark.parametrize("pair", [lambda x: [x, x], lambda x: Node({Node(x, 1), Node(x, 2)})])
+def test_shared_objects_are_encoded_once(pair):
+    own, value = ValueCodec(__name__), ["a" * 100_000] * 1000
+    for _ in range(100):
+        value = pair(value)
+    data = own.pack(value)
+    assert len(data) < 150_000
+    assert crc_of(own.plain(own.unpack_arguments(data))) == crc_of(own.plain(value))
+    assert own.pack(from_json(own, to_json(own, value))) == data
+
+
+class Summer(tzinfo):
+    def utcoffset(self, moment):
+        return timedelta(hours=2)
 
 
 def test_worked_example():
@@ -110,6 +170,9 @@ def cycle():
         (type("Items", (list,), {})(), "Items, which is not supported"),
         (collections.defaultdict(lambda: 0), "<lambda>, which is not defined at the top"),
         (cycle(), "contains itself"),
+        (datetime(2030, 1, 1, tzinfo=Summer()), "a datetime in a zone of type Summer"),
+        (datetime(2030, 1, 1, tzinfo=tz.tzlocal()), "a datetime in a zone of type tzlocal"),
+        (time(9, tzinfo=tz.gettz("Europe/Berlin")), "a time in a zone of type tzfile"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

@@ -7,6 +7,7 @@ differ, if the history is not that of a single object, or if replays of it diffe
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections import Counter
 from functools import partial
@@ -24,7 +25,7 @@ from engine.replicated.calls import MethodFailed, Outcome
 from engine.replicated.client import prepare_call, prepare_commands
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.model import ClassModel, history_row
-from engine.replicated.request_handler import HALT_ADVICE
+from engine.replicated.request_handler import DIFFERS, HALT_ADVICE, REPAIRED
 from engine.runtime.health import start_thread
 from engine.testing.chaos.invariants import Undecided, Violation, WrongData
 from engine.testing.chaos.nemesis import Nemesis
@@ -173,8 +174,20 @@ class ClassChaosRun(ChaosRun):
             self._await_halt()
             raise
 
+    def _check_convergence(self) -> None:
+        super()._check_convergence()
+        self._raise_if_repaired()
+
+    def _raise_if_repaired(self) -> None:
+        """Raise WrongData if a replica has differed from the majority."""
+        logs = sorted((self.folder / "replicas").glob("*.log"))
+        text = "".join(log.read_text("utf-8", "replace") for log in logs)
+        if f" {REPAIRED}: " in text and (found := re.search(f"{DIFFERS}: (.*)", text)):
+            name = self.definition.name
+            raise WrongData(f"{name} is not deterministic, and a replica was repaired: {found[1]}.")
+
     def _await_halt(self) -> None:
-        """Raise WrongData with the command's name once the group halts, if it does so in time."""
+        """Raise WrongData with the command's name if a halt or a repair comes in time."""
         timeout = self._recovery_timeout()
         deadline, request = Deadline(timeout, POLL_SECONDS), prepare_commands([b""], [b""])
         with Store([*map(self.group.client_address, self.group.names)], timeout=timeout) as store:
@@ -183,6 +196,7 @@ class ClassChaosRun(ChaosRun):
                     store.run(request)
                 except EngineError as error:
                     _raise_if_halted(error)
+                self._raise_if_repaired()
                 if not deadline.wait():
                     return
 

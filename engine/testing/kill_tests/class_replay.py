@@ -27,9 +27,11 @@ from engine.kernels.process import parent_death_signal
 from engine.record import Record
 from engine.replicated.calls import run_method
 from engine.replicated.definition import COMMAND, load_class
+from engine.replicated.json_values import short_repr
 from engine.replicated.model import ClassModel
-from engine.replicated.outside_state import OutsideState, encoded
-from engine.replicated.values import attributes_of, is_own_module, set_attributes
+from engine.replicated.outside_state import OutsideState
+from engine.replicated.ropes import crc_of
+from engine.replicated.values import UnsupportedValue, attributes_of, is_own_module, set_attributes
 from engine.verify.history import Operation
 
 HASH_SEEDS = ("1", "1", "2", "3")
@@ -159,7 +161,15 @@ class Replay:
         return steps
 
     def _checksums(self, values: dict[str, Any]) -> dict[str, int]:
-        return {name: crc32c(encoded(self.definition.codec, one)) for name, one in values.items()}
+        return {name: self._checksum(one) for name, one in values.items()}
+
+    def _checksum(self, value: Any) -> int:
+        """Return the checksum of a value, or of its `repr` without an address if it is
+        unsupported."""
+        try:
+            return crc_of(self.definition.codec.plain(value, any_depth=True))
+        except UnsupportedValue:
+            return crc32c(ascii(short_repr(value).partition(" at 0x")[0]).encode())
 
     def _note_changes(self, outside: OutsideState) -> None:
         for name in outside.changes():

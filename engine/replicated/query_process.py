@@ -1,0 +1,281 @@
+"""Process in which the leader runs queries: a fork of the replica, with a copy of the object.
+
+So a query cannot change what commands, digests and snapshots see, and the replica sends heartbeats
+and applies commands however long a query takes. Before each round of queries the copy applies the
+entries that it has missed; the replica forks again if that is cheaper, or if the copy is in doubt.
+
+    request = [[entry, …], digest after them, [frame, …]]
+    reply   = [[answer, …], [arguments of a slow query, …], 1 if all were checked, debt, counts]
+              or the name of a query that seems to change the object, or "" if the digest differs
+
+Both are msgpack, behind their length in four bytes.
+"""
+
+from __future__ import annotations
+
+import gc
+import mmap
+import os
+import signal
+import socket
+import stat
+import warnings
+from collections import deque
+from contextlib import redirect_stdout, suppress
+from io import TextIOBase
+from time import monotonic_ns
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv.server.request_handler import ITERATION_ANSWER_BYTES
+from engine.replicated.calls import Outcome, failure, without_output
+from engine.replicated.state_machine import ClassStateMachine
+from engine.replicated.trail import CheckSchedule
+from engine.replicated.values import ATOMS, attributes_of
+from engine.runtime.child_setup import become_child
+from engine.runtime.stderr_log import STDERR
+from engine.sansio import SECOND, Nanos
+
+SLOW_QUERY: Nanos = SECOND // 20
+"""Duration from which a client may have sent a query again."""
+CATCH_UP_MAX: Nanos = SECOND // 50
+CATCH_UP_BYTES_MAX = 1 << 20
+"""Limits of the missed entries, beyond which a new fork is cheaper."""
+UNCHECKED_AGE_MAX: Nanos = SECOND
+"""Lifetime of a copy that a query may have changed without being noticed."""
+AGE_MAX: Nanos = 30 * SECOND
+"""Lifetime of any copy, whose memory grows as its pages are written."""
+_CONTAINERS = (list, dict, set, deque)
+
+
+class LogOutput(TextIOBase):
+    """Stdout of the user's methods: the replica's log. A full disk does not make them fail."""
+
+    def write(self, text: str) -> int:
+        with suppress(OSError):
+            os.write(STDERR, text.encode(errors="backslashreplace"))
+        return len(text)
+
+
+class QueryRunner:
+    """Runs one round of queries at a time. `inherited` are the descriptors that belong to the
+    user's code, and `folder` has the files that do not."""
+
+    def __init__(self, folder: str, inherited: set[int]) -> None:
+        self._folder, self._inherited = os.path.realpath(folder), inherited
+        self._pid = 0
+        self._ended: list[int] = []
+        self._socket: socket.socket | None = None
+        self._forked_at: Nanos = 0
+        self._is_checked = True
+        self._missed: list[bytes] = []
+        self._missed_bytes = self._missed_time = 0
+        self._checks = CheckSchedule()
+        self._suspects: set[str] = set()
+        """Queries that are always checked."""
+        self._current = mmap.mmap(-1, 8)
+        """Hash of the query that runs, shared with the child."""
+        self._fatal: set[bytes] = set()
+        """Hashes of the queries of this round that have ended their process."""
+        self._slow: list[bytes] = []
+
+    @property
+    def has_copy(self) -> bool:
+        return self._socket is not None
+
+    def pollables(self) -> tuple[int]:
+        assert self._socket is not None
+        return (self._socket.fileno(),)
+
+    # --- in the replica ---------------------------------------------------------------------------
+
+    def add_entry(self, body: bytes, duration: Nanos) -> None:
+        """Keep an entry that the replica has applied in this time for the copy."""
+        self._missed_bytes += len(body)
+        self._missed_time += duration
+        if self._missed_bytes > CATCH_UP_BYTES_MAX or self._missed_time > CATCH_UP_MAX:
+            self.mark_outdated()
+        else:
+            self._missed.append(body)
+
+    def mark_outdated(self) -> None:
+        """Do not use the copy for another round."""
+        self._missed, self._missed_time = [], CATCH_UP_MAX + 1
+
+    def end_if_outdated(self) -> None:
+        """End a copy that is not to be used again. No round may be running."""
+        age_max = AGE_MAX if self._is_checked else UNCHECKED_AGE_MAX
+        if self._missed_time > CATCH_UP_MAX or monotonic_ns() - self._forked_at > age_max:
+            self.end_copy()
+
+    def end_copy(self) -> None:
+        """Kill the child, if there is one, without waiting for it."""
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+            self._ended.append(self._pid)
+            with suppress(ProcessLookupError):
+                os.kill(self._pid, signal.SIGKILL)
+        self._ended = [pid for pid in self._ended if not _reap(pid)]
+
+    def start(self, machine: ClassStateMachine, frames: list[bytes]) -> None:
+        """Start a round. Raises OSError if there is no process for it."""
+        self.end_if_outdated()
+        connection = self._socket or self._fork(machine)
+        missed, self._missed, self._missed_bytes, self._missed_time = self._missed, [], 0, 0
+        with suppress(ConnectionError):  # `finish` finds the end of the child
+            _send(connection, (missed, machine.digest, frames))
+
+    def is_ready(self) -> bool:
+        """Return whether the round has ended."""
+        assert self._socket is not None
+        try:
+            self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
+
+    def finish(self) -> tuple[list[bytes], list[bytes]]:
+        """Return the answers to the first frames of a round that has ended, and the arguments of
+        its slow queries. The other frames, which may be all, need another round."""
+        assert self._socket is not None
+        reply = _receive(self._socket)
+        if type(reply) is not list:
+            if reply is None:
+                self._fatal.add(self._current[:])
+            elif reply:
+                self._suspects.add(reply)
+            self.end_copy()
+            return [], []
+        answers, slow, self._is_checked, self._checks.debt, self._checks.counts = reply
+        if self._fatal:
+            self._fatal.clear()
+            self.end_copy()
+        return answers, slow
+
+    def _fork(self, machine: ClassStateMachine) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        parent, self._current[:] = os.getpid(), bytes(8)
+        self._is_checked, self._missed = True, []
+        with theirs, warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # it needs no lock of a thread
+            try:
+                self._pid = os.fork()
+            except OSError:
+                ours.close()
+                raise
+            if not self._pid:
+                try:
+                    become_child("engine queries", parent, None)
+                    gc.freeze()  # the replica's garbage must not be finalized here
+                    self._release_descriptors(theirs.fileno())
+                    with redirect_stdout(LogOutput()):
+                        self._serve(machine, theirs)
+                finally:
+                    os._exit(0)
+        ours.setblocking(True)  # the user's code may have set a default timeout
+        self._socket, self._forked_at = ours, monotonic_ns()
+        return ours
+
+    # --- in the child -----------------------------------------------------------------------------
+
+    def _release_descriptors(self, connection: int) -> None:
+        """Let go of the replica's connections, locks and files, but keep their numbers taken."""
+        null = os.open(os.devnull, os.O_RDWR)
+        for number in open_descriptors() - self._inherited - {connection, null}:
+            path = os.readlink(f"/proc/self/fd/{number}")
+            if not stat.S_ISREG(os.fstat(number).st_mode) or path.startswith(self._folder + os.sep):
+                os.dup2(null, number)
+
+    def _serve(self, machine: ClassStateMachine, connection: socket.socket) -> None:
+        connection.setblocking(True)
+        machine.outside = None
+        machine.run_query = lambda method, data: self._run_query(machine, method, data)
+        while (request := _receive(connection)) is not None:
+            try:
+                _send(connection, self._run_round(machine, *request))
+            except _CopyInDoubt as doubt:
+                _send(connection, doubt.args[0])
+                return
+
+    def _run_round(
+        self, machine: ClassStateMachine, entries: list[bytes], digest: int, frames: list[bytes]
+    ) -> list[Any]:
+        if entries:
+            with without_output():
+                for body in entries:
+                    machine.apply(body)
+        if machine.digest != digest:
+            raise _CopyInDoubt("")
+        answers, size, self._slow = [], 0, []
+        for frame in frames:
+            answers.append(machine.read(frame))
+            if (size := size + len(answers[-1])) >= ITERATION_ANSWER_BYTES:
+                break
+        return [answers, self._slow, self._is_checked, self._checks.debt, self._checks.counts]
+
+    def _run_query(self, machine: ClassStateMachine, method: str, data: bytes) -> Outcome:
+        """Run a query, and check it if that is due. Raises _CopyInDoubt."""
+        definition, mark = machine.definition, hash((method, data)).to_bytes(8, signed=True)
+        if mark in self._fatal:
+            return failure(definition, f"The query {definition.name}.{method} ended its process.")
+        self._current[:], started_at = mark, monotonic_ns()
+        if self._checks.add_call(method) or self._checks.debt <= 0 or method in self._suspects:
+            outcome, self._checks.debt = machine.run_checked_query(method, data)
+        else:
+            self._is_checked, before = False, _outline(machine.instance)
+            outcome = machine.run_unchecked_query(method, data)
+            if _outline(machine.instance) != before:
+                raise _CopyInDoubt(method)
+        self._current[:] = bytes(8)
+        if monotonic_ns() - started_at >= SLOW_QUERY:
+            self._slow.append(b"%b\0%b" % (method.encode(), data))
+        return outcome
+
+
+class _CopyInDoubt(Exception):
+    """The copy may differ from the object; the argument is the reply."""
+
+
+def open_descriptors() -> set[int]:
+    """Return the file descriptors of this process."""
+    listed = os.listdir("/proc/self/fd")
+    return {int(name) for name in listed if os.path.lexists(f"/proc/self/fd/{name}")}
+
+
+def _outline(instance: Any) -> list[Any]:
+    """Return what most changes of an object alter: its attributes, and their lengths."""
+    return [
+        one if type(one) in ATOMS else len(one) if isinstance(one, _CONTAINERS) else id(one)
+        for one in attributes_of(instance).values()
+    ]
+
+
+def _reap(pid: int) -> bool:
+    try:
+        return bool(os.waitpid(pid, os.WNOHANG)[0])
+    except ChildProcessError:  # the user's code ignores SIGCHLD
+        return True
+
+
+def _send(connection: socket.socket, message: Any) -> None:
+    data = msgpack.packb(message)
+    connection.sendall(len(data).to_bytes(4) + data, socket.MSG_NOSIGNAL)
+
+
+def _receive(connection: socket.socket) -> Any:
+    """Return the next message, or None if the other process has ended."""
+
+    def read(size: int) -> bytes:
+        data = b""
+        while len(data) < size:
+            if not (part := connection.recv(size - len(data), socket.MSG_WAITALL)):
+                raise ConnectionResetError
+            data += part
+        return data
+
+    try:
+        return msgpack.unpackb(read(int.from_bytes(read(4))))
+    except ConnectionError:
+        return None

@@ -1,0 +1,146 @@
+"""Request handling of a replica whose confirmed queries wait for a `QueryRunner`, while its event
+loop goes on. A confirmed read may see any later state."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import redirect_stdout
+from typing import TYPE_CHECKING, Any, cast
+
+from engine.kv.server.request_handler import Frames, KvRequestHandler
+from engine.raft.node import NO_NODE
+from engine.replicated.calls import QUERY_PREFIX
+from engine.replicated.query_process import SLOW_QUERY, LogOutput, QueryRunner
+from engine.sansio import NEVER, Link, Nanos, earliest
+
+if TYPE_CHECKING:
+    from engine.kv.server.slowlog import InFlight
+    from engine.replica.replica_process import ReplicaProcess
+    from engine.replicated.state_machine import ClassStateMachine
+
+REPEATED_QUERY = "the query was answered meanwhile"
+
+
+class QueryRequestHandler(KvRequestHandler):
+    """The store's handler, with queries in another process."""
+
+    state_machine: ClassStateMachine
+
+    def __init__(
+        self, machine: ClassStateMachine, quarantine: Callable[[str], None], queries: QueryRunner
+    ) -> None:
+        super().__init__(machine, quarantine)
+        self._queries = queries
+        self._output = redirect_stdout(LogOutput())
+        self._rounds: deque[tuple[InFlight, Frames]] = deque()
+        """Unanswered frames with queries, by their rounds of reads."""
+        self._is_running = False
+        """Set while the first of them runs."""
+        self._held_until: Nanos = NEVER
+        """Time until which further reads are collected while it runs."""
+
+    def reason_to_wait(self) -> str:
+        """Return why no call may be carried out now, or ""."""
+        raise NotImplementedError
+
+    def _answer_reads(self) -> None:
+        reads = self._confirmed_reads
+        if queries := [one for one in reads if QUERY_PREFIX in one[1]]:
+            self._rounds.append((self.slowlog.read_round, queries))
+            self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
+        if self._confirmed_reads or not queries:
+            super()._answer_reads()
+        elif self._is_running:
+            self._read_round_active = False
+        else:
+            self._held_until = self.replica.environment.now() + SLOW_QUERY
+        self._run_next()
+
+    def _run_next(self) -> None:
+        while self._rounds and not self._is_running:
+            frames = [frame for _, frame in self._rounds[0][1]]
+            if not frames:
+                self._rounds.popleft()
+                continue
+            if reason := self.reason_to_wait():
+                self.reply_rejected(self._rounds.popleft()[1], reason, NO_NODE, unknown=False)
+                continue
+            try:
+                self._queries.start(self.state_machine, frames)
+            except OSError:  # there is no memory for a fork, so each query is checked instead
+                with self._output:
+                    self._answer_queries([self.state_machine.read(frames[0])])
+            else:
+                self._set_running(True)
+        if not self._is_running:
+            self._release_reads()
+
+    def _set_running(self, is_running: bool) -> None:
+        sockets, self._is_running = cast("ReplicaProcess", self.replica).sockets, is_running
+        (sockets.watch if is_running else sockets.unwatch)(self._queries)
+
+    def _release_reads(self) -> None:
+        if self._held_until != NEVER:
+            self._held_until, self._read_round_active = NEVER, False
+
+    def _answer_queries(self, answers: list[bytes]) -> Frames:
+        """Send the answers to the first frames, and return those."""
+        (read_round, frames), slowlog = self._rounds[0], self.slowlog
+        batch, frames[:] = frames[: len(answers)], frames[len(answers) :]
+        self.outcomes["reads"] += len(batch)
+        count, now = self._answer("read_requests", batch, answers), self.replica.environment.now()
+        current, slowlog.read_round = slowlog.read_round, read_round
+        slowlog.on_reads_ended(batch, answers, now, count)
+        slowlog.read_round = current
+        self.read_batching.on_replies_sent(len(batch), len(self._pending_reads), now)
+        return batch
+
+    def _finish_round(self) -> None:
+        self._set_running(False)
+        answers, slow = self._queries.finish()
+        answered = self._answer_queries(answers) if answers else []
+        if slow:
+            # Clients have repeated these queries meanwhile. One that still needs an answer, since
+            # it has called the query again, repeats it once more.
+            links = {link for link, _ in answered}
+            repeated = self._remove(lambda link, frame: link in links and _has_any(frame, slow))
+            self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
+        self._run_next()
+
+    def _remove(self, is_meant: Callable[[Link, bytes], bool]) -> Frames:
+        """Remove frames from the rounds, and return them."""
+        removed = []
+        for _, frames in self._rounds:
+            removed += [one for one in frames if is_meant(*one)]
+            frames[:] = [one for one in frames if not is_meant(*one)]
+        return removed
+
+    def on_disconnect(self, link: Link) -> None:
+        super().on_disconnect(link)
+        if self._is_running and any(one == link for one, _ in self._rounds[0][1]):
+            self._set_running(False)  # its query may never end
+            self._queries.end_copy()
+        self._remove(lambda one, _: one == link)
+        self._run_next()
+
+    @property
+    def has_responses(self) -> bool:
+        return super().has_responses or (self._is_running and self._queries.is_ready())
+
+    @property
+    def next_wakeup(self) -> Nanos | None:
+        wakeup = super().next_wakeup
+        return wakeup if self._held_until == NEVER else earliest(wakeup, self._held_until)
+
+    def periodic_events(self, now: Nanos) -> list[Any]:
+        if self._is_running:
+            if self._queries.is_ready():
+                self._finish_round()
+            if now >= self._held_until:
+                self._release_reads()
+        return super().periodic_events(now)
+
+
+def _has_any(frame: bytes, queries: list[bytes]) -> bool:
+    return any(query in frame for query in queries)
