@@ -17,7 +17,7 @@ def reduce_exception(error: BaseException) -> tuple[object, ...]:
     """`__reduce__` for an exception whose constructor takes other arguments than its `args`.
     Without it, the exception cannot be copied, and hangs a `multiprocessing.Pool`."""
     base = next(kind for kind in type(error).__mro__ if kind.__module__ == "builtins")
-    _, arguments, *state = base.__reduce__(error)  # type: ignore[call-arg]
+    _, arguments, *state = base.__reduce__(error)  # type: ignore[call-arg, str-unpack]
     return _restore_exception, (type(error), base, arguments), *state
 
 
