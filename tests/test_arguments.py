@@ -10,12 +10,13 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
+from support import import_or_skip
 
 from engine.arguments import as_flag, as_integer, as_list, as_path, as_seconds, as_text, as_timeout
 from engine.errors import UsageError
 
+np = import_or_skip("numpy", "test-extras")
 Level = IntEnum("Level", ["LOW"])
 Name = StrEnum("Name", ["a"])
 

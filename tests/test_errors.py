@@ -44,7 +44,11 @@ def exception_classes() -> list[type[BaseException]]:
     for path, name, bases in classes:
         if bases & names:
             module = re.sub("^cmd", "engine_cmd", ".".join(path.with_suffix("").parts))
-            found.append(getattr(import_module(module.removesuffix(".__init__")), name))
+            try:
+                found.append(getattr(import_module(module.removesuffix(".__init__")), name))
+            except ModuleNotFoundError as error:
+                if error.name not in ("numpy", "pyarrow"):  # the extra `test` lacks them
+                    raise
     return list(filter(is_exception, found))
 
 

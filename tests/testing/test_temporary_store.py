@@ -14,11 +14,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import numpy as np
 import psutil
 import pytest
 import redis
-from support import WATCHDOG, engine, eventually, first_seed, is_running, run
+from support import WATCHDOG, engine, eventually, first_seed, import_or_skip, is_running, run
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError, UsageError
 from engine.kv.aio import AsyncStore
@@ -219,6 +218,7 @@ def test_wrong_arguments_are_refused(store: TemporaryStore, tmp_path: Path) -> N
 
 
 def test_every_parameter_refuses_another_type(store: TemporaryStore) -> None:
+    np = import_or_skip("numpy", "test-extras")
     methods = [
         getattr(store, name)
         for name, member in vars(TemporaryStore).items()
@@ -235,6 +235,7 @@ def test_every_parameter_refuses_another_type(store: TemporaryStore) -> None:
 
 
 def test_numbers_and_paths_may_have_any_type(tmp_path: Path) -> None:
+    np = import_or_skip("numpy", "test-extras")
     one = np.int64(1)
     with TemporaryStore(one, groups=np.int8(0), redis=np.False_, dir=tmp_path, seed=one) as store:
         assert repr((store.seed, store.leader(one), store.restart(one))) == "(1, 1, [1])"

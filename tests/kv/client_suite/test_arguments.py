@@ -12,16 +12,16 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pytest
 from kv.client_suite.deployments import Deployment
-from support import WATCHDOG
+from support import WATCHDOG, import_or_skip
 
 from engine.errors import EngineError, UsageError
 from engine.kv import commands
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations, reads
 
+np = import_or_skip("numpy", "test-extras")
 SENTENCE = r"^[^\n]{20,200}\.$"
 KEY = "{arguments}"
 TEXT, INTEGER = KEY, 1
