@@ -56,15 +56,14 @@ def read_bytes(
 
 
 def write_value(path: str, value: bytes) -> None:
-    """Write a value to a file, byte for byte; see `write_chunks`."""
-    write_chunks(path, iter([value]))
+    """Write a value to a file, byte for byte; an existing one keeps its permissions."""
+    write_chunks(path, iter([value]), keeps_mode=True)
 
 
-def write_chunks(path: str, chunks: Iterator[bytes]) -> None:
-    """Write a file; an existing one is replaced atomically.
+def write_chunks(path: str, chunks: Iterator[bytes], *, keeps_mode: bool = False) -> None:
+    """Write a file that only this user can read; an existing one is replaced atomically.
 
-    A symbolic link is kept and its target is replaced, with the same permissions. Devices and pipes
-    are written to directly.
+    A symbolic link is kept and its target is replaced. Devices and pipes are written to directly.
     """
     from engine.storage.files import write_atomically
 
@@ -74,7 +73,8 @@ def write_chunks(path: str, chunks: Iterator[bytes]) -> None:
                 file.writelines(chunks)
             return
         target = os.path.realpath(path)
-        mode = stat.S_IMODE(os.stat(target).st_mode) if os.path.exists(target) else 0o666
+        keeps_mode = keeps_mode and os.path.exists(target)
+        mode = stat.S_IMODE(os.stat(target).st_mode) if keeps_mode else 0o600
         write_atomically(target, chunks, mode=mode)
     except BrokenPipeError:
         raise

@@ -33,7 +33,6 @@ import codecs
 import ipaddress
 import os
 import re
-import stat
 import tomllib
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -43,6 +42,7 @@ from engine.bounded_input import DEPTH_MAX, TOO_DEEP, check_depth, read_limited
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
 from engine.kv.cluster_config import CLUSTER_FILE, REPLICAS_MAX
 from engine.kv.store_parts import CONTROLLER, part_name
+from engine.permissions import WRITE, chmod_advice, has_trusted_owner, others_may
 from engine.record import Record
 
 VERSION, SHARDED_VERSION = 1, 2
@@ -264,10 +264,10 @@ def read_cluster_file(cluster: str) -> ClusterFile:
         missing = f"There is no cluster file {path}: create one with `engine kv init`."
         raise unreadable_file(path, error, missing=missing) from None
     # The file decides which keys are trusted as replicas.
-    if status.st_uid not in (os.geteuid(), 0):
+    if not has_trusted_owner(status):
         raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
-    if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-        raise RefusedError(f"Other users can change {path}: run chmod 644 {path}.")
+    if others_may(status, WRITE):
+        raise RefusedError(f"Other users can change {path}: {chmod_advice(path, 644)}.")
     try:
         return _parse(path, _decode(data))
     except UsageError as error:

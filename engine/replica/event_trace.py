@@ -68,6 +68,7 @@ from itertools import groupby
 from time import monotonic_ns, time_ns
 from typing import Any
 
+from engine.permissions import open_private
 from engine.raft.membership import Configuration, decode_configuration
 from engine.raft.messages import (
     AppendEntries,
@@ -108,7 +109,7 @@ class Trace:
     def __init__(self, path: str, clock: Callable[[], Nanos] = monotonic_ns) -> None:
         self.clock, self.at = clock, clock()
         self._lines: list[str] = []
-        self._file = open(path, "a+b", buffering=0)
+        self._file = open(path, "a+b", buffering=0, opener=open_private)
         size = self._file.seek(0, os.SEEK_END)
         if size:
             self._file.seek(size - 1)

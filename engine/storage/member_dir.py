@@ -26,6 +26,7 @@ import os
 
 from engine.bounded_input import parse_json, read_limited
 from engine.errors import RefusedError, UsageError, unreadable_file
+from engine.permissions import LOST_AND_FOUND, make_private
 from engine.storage.files import (
     DirectoryLock,
     make_directories,
@@ -135,13 +136,13 @@ def create_member_dir(path: str, member: int = 0) -> int:
         make_directories(path, 0o700)
         if os.path.lexists(os.path.join(path, "member")):
             return read_member_id(path)
-        names = set(os.listdir(path)) - {"lock", "log"}
+        names = set(os.listdir(path)) - {"lock", "log", LOST_AND_FOUND}
         unfinished = {name for name in names if name.startswith(".member.")}
         if names - unfinished:
             raise RefusedError(f"{path} is not empty: name a new folder.")
         for name in unfinished:  # left by a process that died before the ID was published
             os.unlink(os.path.join(path, name))
-        os.chmod(path, 0o700)
+        make_private(path)
         os.makedirs(os.path.join(path, "log"), 0o700, exist_ok=True)
         member = member or draw_member_id()
         _write_ids(os.path.join(path, "member"), member=member)

@@ -26,6 +26,7 @@ import sys
 from typing import Any
 
 from engine.errors import RefusedError, UsageError
+from engine.permissions import ACCESS, has_trusted_owner, others_may
 from engine.wire import token_auth
 
 IPC_PATH_MAX = 107 if sys.platform == "linux" else 103
@@ -97,7 +98,7 @@ def check_listen(address: str, token: str | None) -> None:
         raise UsageError(f"Cannot listen at {address}: {error.strerror}.") from None
     if os.path.islink(directory):
         raise RefusedError(f"{directory} is a symbolic link, which may change: give its target.")
-    if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+    if not has_trusted_owner(status) or others_may(status, ACCESS):
         raise RefusedError(
             f"{directory} is open to other users, who could then connect: "
             f"listen in a directory of your own with mode 0700."

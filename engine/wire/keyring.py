@@ -43,6 +43,14 @@ import stat
 
 from engine.bounded_input import read_limited
 from engine.errors import NotFoundError, RefusedError, UsageError, unreadable_file
+from engine.permissions import (
+    ACCESS,
+    WRITE,
+    chmod_advice,
+    has_trusted_owner,
+    is_read_only_mount,
+    others_may,
+)
 from engine.record import Record
 from engine.wire.key_roles import READER
 
@@ -52,6 +60,8 @@ KEY_BYTES = 32
 FILE_MAX = 1 << 20
 REVOKED = "revoked"
 READER_MARK = "#+ "
+MOUNTED_DATA = "..data/"
+"""Beginning of the only links that are followed: those with which Kubernetes mounts a secret."""
 ROLE_PERMISSIONS = {
     "replica": frozenset({"replica", "server", "client"}),
     "coordinator": frozenset({"coordinator", "worker"}),
@@ -68,6 +78,7 @@ ROLES = tuple(role for role in ROLE_PERMISSIONS if role != REVOKED)
 
 _KEY = re.compile(r"[0-9a-f]{64}", re.ASCII)
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}", re.ASCII)
+_MOUNT_BITS = stat.S_ISVTX | stat.S_ISGID
 _MEMBER_MAX = 1 << 64
 
 
@@ -164,7 +175,7 @@ def format_key(half: str, name: str, key: str) -> bytes:
 
 
 def check_key_folder(path: str) -> None:
-    """Raise NotFoundError or RefusedError unless the folder exists and only we can enter it."""
+    """Raise NotFoundError or RefusedError unless the folder exists and is safe from other users."""
     try:
         status = os.stat(path)
     except OSError:
@@ -173,35 +184,42 @@ def check_key_folder(path: str) -> None:
         ) from None
     if not stat.S_ISDIR(status.st_mode):
         raise RefusedError(f"{path} is not a key folder.")
-    if status.st_uid != os.geteuid():
+    if not has_trusted_owner(status):
         raise RefusedError(f"The keys in {path} belong to another user, so they are not trusted.")
-    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+    # Anyone may list a mounted secret, whose own folder has the mode 3777 with `fsGroup`. Each
+    # file in it is checked when it is read.
+    if status.st_uid == os.geteuid():
+        is_open = others_may(status, ACCESS)
+    else:
+        is_open = others_may(status, WRITE) and status.st_mode & _MOUNT_BITS != _MOUNT_BITS
+    if is_open and not is_read_only_mount(path):
         raise RefusedError(f"The keys in {path} are open to other users: run chmod 700 {path}.")
 
 
 def read_private(path: str) -> str:
     """Read a file that no other user can read. Raises NotFoundError, RefusedError."""
-    return _read(path, stat.S_IRWXG | stat.S_IRWXO, 600)
+    return _read(path, ACCESS, 600)
 
 
 def read_public(path: str) -> str:
     """Read a file that no other user can write. Raises NotFoundError, RefusedError."""
-    return _read(path, stat.S_IWGRP | stat.S_IWOTH, 644)
+    return _read(path, WRITE, 644)
 
 
 def _read(path: str, forbidden: int, mode: int) -> str:
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        is_mounted = os.path.islink(path) and os.readlink(path).startswith(MOUNTED_DATA)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | (0 if is_mounted else os.O_NOFOLLOW))
     except OSError as error:
         missing = f"There is no {path}: see `engine keys --help`."
         raise unreadable_file(path, error, missing=missing, error_class=RefusedError) from None
     with open(fd, "rb") as file:
         status = os.fstat(fd)
         data = read_limited(file, FILE_MAX, path, RefusedError)
-    if status.st_uid not in (os.geteuid(), 0):
+    if not has_trusted_owner(status):
         raise RefusedError(f"{path} belongs to another user, so it is not trusted.")
-    if status.st_mode & forbidden:
-        raise RefusedError(f"{path} is open to other users: run chmod {mode} {path}.")
+    if others_may(status, forbidden):
+        raise RefusedError(f"{path} is open to other users: {chmod_advice(path, mode)}.")
     return data.decode("utf-8", "replace")
 
 

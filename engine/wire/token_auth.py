@@ -10,10 +10,10 @@ reflected (the handshake is described in `engine.wire.endpoint`).
 from __future__ import annotations
 
 import os
-import stat
 
 from engine.bounded_input import read_limited
 from engine.errors import RefusedError, unreadable_file
+from engine.permissions import ACCESS, chmod_advice, has_trusted_owner, others_may
 
 FILE_BYTES_MAX = 4096
 TOKEN_BYTES = 32
@@ -52,10 +52,11 @@ def read_token(path: str) -> str:
         raise unreadable_file(name, error, missing=missing, error_class=RefusedError) from None
     with open(fd, "rb") as file:
         status, text = os.fstat(fd), read_limited(file, FILE_BYTES_MAX, path, RefusedError)
-    if status.st_uid != os.geteuid():
+    if not has_trusted_owner(status):
         raise RefusedError(f"The token file {path} belongs to another user, so it is not trusted.")
-    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        raise RefusedError(f"The token file {path} is open to other users: run chmod 600 {path}.")
+    if others_may(status, ACCESS):
+        advice = chmod_advice(path, 600)
+        raise RefusedError(f"The token file {path} is open to other users: {advice}.")
     return _parse_token(text, path)
 
 

@@ -19,6 +19,7 @@ LAYERS = (
         "engine.errors",
         "engine.extras",
         "engine.json_text",
+        "engine.permissions",
         "engine.record",
         "engine.static_files",
         "engine.terminal",

@@ -433,7 +433,7 @@ def test_invalid_certificate_files_are_refused(tmp_path: Path) -> None:
             Certificate(*pair)
     with pytest.raises(RefusedError, match="has no certificates in PEM"):
         Certificate(certificate, key, other_key)
-    for mode in (0o640, 0o604, 0o660):
+    for mode in (0o644, 0o604, 0o662):
         os.chmod(key, mode)
         with pytest.raises(RefusedError, match=f"run chmod 600 {key}"):
             Certificate(certificate, key)

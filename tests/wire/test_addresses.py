@@ -120,7 +120,7 @@ def test_relative_path_with_at_sign_is_accepted(
     check_listen("ipc://./@s", None)
 
 
-@pytest.mark.parametrize("mode", [0o710, 0o701, 0o755])
+@pytest.mark.parametrize("mode", [0o701, 0o755])
 def test_directory_open_to_others_is_rejected(private: Path, mode: int) -> None:
     private.chmod(mode)
     with pytest.raises(RefusedError, match="mode 0700"):

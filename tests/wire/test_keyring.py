@@ -66,7 +66,7 @@ def test_invalid_key_name_is_rejected() -> None:
     assert keyring.check_name("n1.example-2_x") == "n1.example-2_x"
 
 
-@pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o601, 0o644])
+@pytest.mark.parametrize("mode", [0o604, 0o602, 0o601, 0o644])
 def test_secret_readable_by_others_is_rejected(people: KeyFolders, mode: int) -> None:
     (people.folder / "n1" / "n1.secret").chmod(mode)
     with pytest.raises(RefusedError, match=r"n1\.secret is open to other users: run chmod 600"):
@@ -78,7 +78,7 @@ def test_file_writable_by_others_is_rejected(people: KeyFolders, name: str) -> N
     path = people.folder / "n1" / name
     path.chmod(0o644)
     people.ring("n1")
-    for mode in (0o664, 0o646):
+    for mode in (0o666, 0o646):
         path.chmod(mode)
         with pytest.raises(RefusedError, match="open to other users: run chmod 644"):
             people.ring("n1")

@@ -26,7 +26,7 @@ def test_token_is_created_once_and_read_back(tmp_path: Path) -> None:
     assert read_token(str(path)) == token
 
 
-@pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o601])
+@pytest.mark.parametrize("mode", [0o604, 0o602, 0o601])
 def test_token_file_open_to_others_is_rejected(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "token"
     make_token(str(path))

@@ -38,7 +38,7 @@ from engine.kv.cluster_config import ReplicaInfo, new_cluster, write_cluster
 from engine.kv.cluster_file import ClusterFile, HostAddress
 from engine.kv.hosts.data import write_first_log
 from engine.kv.hosts.folders import check_new_folder as check_new_folder
-from engine.kv.hosts.folders import create_cluster, new_folder
+from engine.kv.hosts.folders import create_cluster, create_private_folder, new_folder
 from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.socket_directory import remove_socket_directory
 from engine.kv.state.snapshot_codec import HEAD
@@ -229,6 +229,7 @@ def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[byte
         for _ in _restored_chunks(read_file_chunks(file, backup), clock):
             pass  # check the whole backup before creating anything
         try:
+            create_private_folder(folder)
             yield backup, _restored_chunks(read_file_chunks(file, backup), clock)
         except OSError as error:
             raise UsageError(f"{path} cannot be restored in {folder}: {error.strerror}.") from None

@@ -28,6 +28,7 @@ from engine.kv.cluster_config import (
     open_or_create,
 )
 from engine.kv.format_level import FIRST_LEVEL
+from engine.permissions import open_private
 from engine.runtime.interpreter import pidfd_open
 from engine.runtime.stderr_log import log_error, log_info, log_warning
 from engine.runtime.systemd import without_systemd
@@ -337,10 +338,10 @@ def replica_environment() -> dict[str, str]:
 
 
 def open_log(path: str) -> IO[bytes]:
-    """Open a log file for appending, or /dev/null if the disk is too full to create one. Raises
-    OSError."""
+    """Open a private log file for appending, or /dev/null if the disk is too full to create one.
+    Raises OSError."""
     try:
-        return open(path, "ab")
+        return open(path, "ab", opener=open_private)
     except OSError as error:
         if not is_disk_full(error):
             raise

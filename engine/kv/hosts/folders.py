@@ -49,6 +49,7 @@ from engine.kv.hosts.keys import (
     update_allowed,
 )
 from engine.kv.store_parts import CONTROLLER
+from engine.permissions import LOST_AND_FOUND, make_private
 from engine.storage.files import make_directories, remove_tree, sync_directory, write_atomically
 from engine.storage.member_dir import MEMBER_BITS
 from engine.wire import keyring
@@ -157,8 +158,26 @@ def adding_replicas(cluster: ClusterFile, added: Mapping[HostReplica, KeyPair]) 
 
 def check_new_folder(folder: str) -> None:
     """Raise RefusedError if there is something in a folder."""
-    if os.path.isdir(folder) and os.listdir(folder):
+    if os.path.isdir(folder) and set(os.listdir(folder)) - {LOST_AND_FOUND}:
         raise RefusedError(f"{folder} is not empty: name a new folder.")
+
+
+def create_private_folder(folder: str) -> None:
+    """Create a folder, or take an empty one, and close it to other users. Raises RefusedError,
+    UsageError or OSError."""
+    check_new_folder(folder)
+    create_directory(folder)
+    make_private(folder)
+
+
+def _remove_new_folder(folder: str) -> None:
+    """Remove a folder; of a volume, only what was written to it."""
+    if not os.path.isdir(os.path.join(folder, LOST_AND_FOUND)):
+        remove_tree(folder)
+        return
+    for name in set(os.listdir(folder)) - {LOST_AND_FOUND}:
+        path = os.path.join(folder, name)
+        (remove_tree if os.path.isdir(path) else os.unlink)(path)
 
 
 @contextmanager
@@ -166,14 +185,12 @@ def new_folder(folder: str) -> Iterator[None]:
     """Create a private folder, and remove it again if it cannot be filled. Raises RefusedError or
     UsageError."""
     try:
-        check_new_folder(folder)
-        create_directory(folder)
-        os.chmod(folder, 0o700)
+        create_private_folder(folder)
         try:
             yield
             sync_directory(os.path.dirname(os.path.abspath(folder)))
         except BaseException:
-            remove_tree(folder)
+            _remove_new_folder(folder)
             raise
     except OSError as error:
         raise unusable_directory_error(folder, error) from None

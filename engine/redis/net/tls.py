@@ -11,11 +11,11 @@ import os
 import select
 import socket
 import ssl
-import stat
 from typing import Any
 
 from engine.bounded_input import read_limited
 from engine.errors import NotFoundError, RefusedError, unreadable_file
+from engine.permissions import ACCESS, chmod_advice, others_may
 from engine.redis.net.networking import READ_BYTES, Client, RespListener
 from engine.wire.keyring import file_fingerprint
 
@@ -139,8 +139,8 @@ def _check_file(path: str, *, private: bool) -> None:
     except OSError as error:
         missing = f"There is no certificate or key {path} for TLS."
         raise unreadable_file(path, error, missing=missing, error_class=RefusedError) from None
-    if private and status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        raise RefusedError(f"The key {path} is open to other users: run chmod 600 {path}.")
+    if private and others_may(status, ACCESS):
+        raise RefusedError(f"The key {path} is open to other users: {chmod_advice(path, 600)}.")
 
 
 def _no_passphrase() -> str:

@@ -17,7 +17,7 @@ from engine.kv.admin.backup import NewCluster, check_new_folder, open_backup
 from engine.kv.admin.revision_bump import bump_revisions
 from engine.kv.cluster_config import create_directory, mark_as_sharded
 from engine.kv.cluster_file import ClusterFile, HostAddress
-from engine.kv.hosts.folders import create_cluster, new_folder
+from engine.kv.hosts.folders import create_cluster, create_private_folder, new_folder
 from engine.kv.hosts.initial_data import InitialSnapshot
 from engine.kv.sharding import ShardConfiguration
 from engine.kv.store_parts import CONTROLLER
@@ -47,7 +47,7 @@ def restore(path: str, folder: str, group_count: int = 0, replica_count: int = R
     """Create a new sharded store from a backup, and return its number of groups, by default that of
     the old store; `engine shards up` starts it. Raises EngineError."""
     with _restoring(path, folder, group_count) as backup:
-        create_directory(folder)
+        create_private_folder(folder)
         backup.write_store(folder, replica_count)
         for part in (CONTROLLER, *backup.groups):
             record_part(folder, part)
@@ -125,6 +125,8 @@ class NewShardedStore:
         def create(part: int, count: int) -> NewPart:
             if isinstance(folder, ClusterFile):
                 return stack.enter_context(InitialSnapshot(folder, part, FIRST_ENTRY, FIRST_TERM))
+            for path in (os.path.join(folder, "shards"), part_folder(folder, part)):
+                create_directory(path)  # as parents of others, they would follow the umask
             cluster = NewCluster(part_folder(folder, part), count, FIRST_ENTRY, FIRST_TERM)
             mark_as_sharded(part_folder(folder, part))
             return stack.enter_context(cluster)

@@ -50,11 +50,8 @@ def test_unit_file_starts_the_first_host_without_the_others(
         replica = start(*words)
         manager.wait_for("READY=1")
         manager.wait_for("WATCHDOG=1")
-        paths = dict(
-            re.findall(rf"^(\w+)Probe:\n +httpGet: .path: (\S+), port: {PORT}", PAGE, re.M)
-        )
-        wait_for_probe(f"127.0.0.1:{port}", paths["liveness"], 200)
-        wait_for_probe(f"127.0.0.1:{port}", paths["readiness"], 503, "first start: waiting")
+        wait_for_probe(f"127.0.0.1:{port}", "/health", 200)
+        wait_for_probe(f"127.0.0.1:{port}", "/ready", 503, "first start: waiting")
         replica.process.terminate()
         assert replica.wait() in (0, int(UNIT["SuccessExitStatus"]))
 

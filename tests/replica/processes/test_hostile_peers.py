@@ -192,7 +192,8 @@ def test_wrong_kinds(folder: Path) -> None:
             client.send(Reconfigure(1, ()))
             client.send(RequestTransfer(1, 0))
             client.send(GetStatus(1))
-            assert client.receive(0.2) is None
+            for _ in range(3):
+                assert "only at the admin endpoint" in client.receive(WATCHDOG).reason
 
     with RaftGroup(folder, 3, flags=FIXED_TIMING) as group, under_load(group) as load:
         check_undisturbed(group, strangers)
