@@ -9,7 +9,7 @@ from frame_numbers cimport frame_shard
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 from msgpack_buffer cimport (
-    array, big, binary, integer, little, natural, put_array, put_bytes, put_integer, put_little,
+    array, big, binary, integer, little, put_array, put_bytes, put_integer, put_little,
     skip,
 )
 
@@ -42,13 +42,17 @@ cdef inline const uint8_t *_skip_values(
 
 
 cdef inline const uint8_t *_operation(
-    const uint8_t *at, const uint8_t *end, uint64_t before, uint64_t operations, uint64_t *op,
+    const uint8_t *at, const uint8_t *end, bint has_session, uint64_t operations, uint64_t *op,
     uint64_t *arguments
 ) noexcept:
-    """Read a request up to its op code, which follows `before` fields; NULL unless it is one of the
-    `operations`."""
-    cdef uint64_t count = 0
-    at = natural(_skip_values(array(at, end, &count), end, before), end, op)
+    """Read a request up to its op code; NULL unless that is one of the `operations`."""
+    cdef uint64_t count = 0, before = 2 if has_session else 0
+    cdef const uint8_t *session = NULL
+    cdef size_t size = 0
+    at = array(at, end, &count)
+    if has_session:
+        at = integer(binary(at, end, &session, &size), end, op)  # the sequence
+    at = integer(at, end, op)
     if at == NULL or count <= before or op[0] > 63 or not operations >> op[0] & 1:
         return NULL
     arguments[0] = count - before - 1
@@ -61,10 +65,10 @@ cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
     cdef uint64_t count = 0, op = 0, arguments = 0, in_branch = 0
     cdef int branch
-    at = skip(array(at, end, &count), end, 0)
+    at = integer(array(at, end, &count), end, &op)  # the number
     while at != NULL and count > 1:
         at = _skip_values(at, end, arguments)  # of the previous request
-        at = _operation(at, end, 2 if mode == WRITE else 0, operations, &op, &arguments)
+        at = _operation(at, end, mode == WRITE, operations, &op, &arguments)
         if at == NULL or (op < FIRST_READ) != (mode == WRITE):
             return False
         if op == TXN:
@@ -72,7 +76,7 @@ cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
             for branch in range(2):
                 at = array(at, end, &in_branch)
                 while at != NULL and in_branch:
-                    at = _operation(at, end, 0, operations, &op, &arguments)
+                    at = _operation(at, end, False, operations, &op, &arguments)
                     at, in_branch = _skip_values(at, end, arguments), in_branch - 1
             arguments = 0
         count -= 1
