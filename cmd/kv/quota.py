@@ -20,7 +20,7 @@ HELP = """\
 Print the quota and its use, or set it. The quota limits the keys, values and sessions of a replica,
 with all its shards; at the quota, writes that need space are refused. It is lower than SIZE if a
 replica has too little memory for that. SIZE replaces --quota of the replicas, and is kept across
-restarts; `default` returns to --quota, or to 8G.
+restarts; `default` returns to --quota, or to 8G. It needs the admin's key.
 """
 
 

@@ -36,7 +36,7 @@ CHANGED_CONTAINERS = (
 def export(argv: list[str]) -> int:
     """write keys as JSON lines"""
     parser = kv_parser("export", EXPORT_HELP)
-    help_text = "replaced atomically, and compressed if it ends with .gz (default: stdout)"
+    help_text = "private, replaced atomically, and compressed if it ends with .gz (default: stdout)"
     parser.add_argument("file", metavar="FILE", nargs="?", default="-", help=help_text)
     parser.option("--prefix", "P", "only the keys with this prefix", default="")
     flags = parse_flags(parser, argv)

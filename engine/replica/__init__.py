@@ -7,6 +7,7 @@ clients and status. Read the modules in this order:
   committed entries to the `StateMachine` (`apply_loop`). `snapshots` takes and receives snapshots;
   `disk_space` detects a full disk and schedules the maintenance of the write-ahead log.
 * `replica_server`: `ReplicaServer` adds client requests, and a short path for reads.
+* `rights`: the table of the roles that may send each operation and message.
 * `request_handler`: `RequestHandler` turns client requests into entries, and applied entries into
   replies; `batching` decides how long to wait for more requests (group commit).
 * `process`: `ReplicaProcess` with its data directory, its endpoints for peers, clients and

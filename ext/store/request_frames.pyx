@@ -9,8 +9,7 @@ from frame_numbers cimport frame_shard
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 from msgpack_buffer cimport (
-    array, big, binary, integer, little, put_array, put_bytes, put_integer, put_little,
-    skip,
+    array, big, binary, integer, little, put_array, put_bytes, put_integer, put_little, skip
 )
 
 cdef extern from "key_slots.h":
