@@ -110,6 +110,21 @@ def test_batch_without_disk_space_is_refused_whole(whose: str) -> None:
     assert full_node.raft.log.last == leader(cluster).raft.log.last > last_index
 
 
+def test_full_followers_take_the_entry_that_was_sent_before_the_leader_knew() -> None:
+    cluster = group(2)
+    wait(cluster, SECOND)
+    first = leader(cluster)
+    before = first.raft.commit_index
+    for node in cluster.nodes():
+        if node is not first:
+            node.disk.capacity = node.disk.used_bytes()
+            node.server.space.on_writes_refused(1 << 20)
+    propose(cluster, 1)
+    wait(cluster, SECOND)
+    assert first.raft.commit_index == before + 1
+    assert first.raft.role.lacks_disk_space()
+
+
 def test_space_for_smaller_batch_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Space for the refused batch is free again, but a larger batch arrives in the same
     iteration."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually, in_soak
+from support import REPORT_LINES, SOAK_FACTOR, WATCHDOG, ci_or_full, eventually, first_seed, in_soak
 
 from engine.errors import EngineError
 from engine.testing.chaos import nemesis as nemesis_module
@@ -195,6 +195,20 @@ def test_full_and_slow_disks_take_effect(sharded: bool, tmp_path: Path) -> None:
     assert disks["full_replicas"] >= 4
     assert disks["slow_syncs"] >= disks["slow_replicas"] == 3
     assert disks["refused_writes"] >= 2
+
+
+@pytest.mark.parametrize("sharded", [False, True], ids=["plain", "sharded"])
+@in_soak
+def test_ten_minutes_of_full_and_slow_disks(sharded: bool, tmp_path: Path) -> None:
+    kinds = ["full-disk", "full-disk-logs", "full-disk-restart", "slow-sync", "power-loss"]
+    kinds += ["move"] * sharded
+    seed = first_seed()
+    faults = schedule(seed, kinds, FAULT_SECONDS_MAX)
+    config = RunConfig(str(tmp_path / "run"), 600, seed, 5, faults, len(kinds), sharded=sharded)
+    chaos = ChaosRun(config, print)
+    passed, report = chaos.run(), chaos.report()
+    assert passed, report["violations"] + report["undecided"]
+    assert all(report["disks"].values()), report["disks"]
 
 
 @pytest.mark.usefixtures("no_deadlines")

@@ -63,8 +63,8 @@ class StoreAdminClient(AdminClient):
 
     def take_snapshot(self) -> messages.SnapshotTaken:
         """Take a snapshot of the replica's current state. Raises RefusedError."""
-        snapshot: messages.SnapshotTaken | AdminReply
-        snapshot = self._request(messages.TakeSnapshot(self._next_number()))
+        request = messages.TakeSnapshot(self._next_number())
+        snapshot: messages.SnapshotTaken | AdminReply = self._request(request)
         if isinstance(snapshot, AdminReply):
             raise RefusedError(f"No backup was written: {snapshot.reason}.")
         return snapshot

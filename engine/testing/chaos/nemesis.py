@@ -392,8 +392,9 @@ class Nemesis:
     ) -> int:
         """Wait until a disk fault has affected `count` replicas, or their logs no longer grow.
         Return the number of affected ones; without any, the fault does not count."""
-        deadline, ends = Deadline(DISK_FULL_SECONDS * self.group.factor, POLL_SECONDS), 0
-        give_up_at = monotonic() + EFFECT_ROUNDS_MAX * deadline.timeout
+        timeout, ends = DISK_FULL_SECONDS * self.group.factor, 0
+        deadline = Deadline(timeout, POLL_SECONDS)
+        give_up_at = monotonic() + EFFECT_ROUNDS_MAX * timeout
         while True:
             statuses = self.group.statuses(names)
             affected = sum(is_affected(*item) for item in statuses.items())

@@ -16,7 +16,7 @@ from raft_group import RETRY_SECONDS, RaftGroup
 from raft_partitions import LABS_TIMING, SNAPSHOTS, await_catch_up, isolate, under_load
 from support import WATCHDOG, eventually
 
-from engine.errors import ConnectionFailed, OutcomeUnknown
+from engine.errors import ConnectionFailed, NoSpaceError, OutcomeUnknown
 from engine.replica.client import CommandClient
 
 __all__ = ["running_cases"]
@@ -80,6 +80,23 @@ def test_full_disks_of_all(folder: Path) -> None:
             power.heal()
         load.await_more(50)
         eventually(lambda: not any(group.await_status(name).full for name in group.names), "space")
+
+
+@parallel_case
+def test_entry_that_only_the_leader_has_space_for_does_not_hold_up_refusals(folder: Path) -> None:
+    with RaftGroup(folder, 3, seed=8, flags=(*FIXED_TIMING, *SNAPSHOTS), power=True) as group:
+        leader = group.fix_leader()
+        for name in group.others(leader):
+            group.powers[name].fail_writes()
+        with CommandClient([group.client_address(leader)], timeout=WATCHDOG) as client:
+            with pytest.raises(OutcomeUnknown, match="it may have been done"):
+                client.submit(bytes(100_000))
+            with pytest.raises(NoSpaceError, match="disks of too many members are full"):
+                client.submit(b"refused")
+            assert client.count_commands().commands == 0
+            for power in group.powers.values():
+                power.heal()
+            eventually(lambda: client.count_commands().commands == 1, "the first command")
 
 
 # --- failing and slow syncs ----------------------------------------------------------------------
