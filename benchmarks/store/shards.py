@@ -193,7 +193,10 @@ def groups(options: Options, work: Path) -> Iterator[Target]:
             rates: dict[tuple[str, int], list[float]] = {key: [] for key in generators}
             for turn in range(options.rounds):
                 for key in rotated([*generators], turn):
-                    rates[key].append(generators[key].measure(requests, options.seconds).per_second)
+                    result = generators[key].measure(requests, options.seconds)
+                    rates[key].append(result.per_second)
+                    if result.retried:
+                        print(f"A turn of {kind}s is too slow because of retries.", file=sys.stderr)
             rate = {key: median(taken) for key, taken in rates.items()}
             text = f"{kind}s on {connections} connections: two groups ({rate[OURS, 2]:,.0f}) ÷ one"
             text += f" ({rate[OURS, 1]:,.0f} per second)"

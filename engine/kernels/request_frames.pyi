@@ -21,7 +21,7 @@ def split_requests(
     Returns all other bodies: those with another mode, longer than `frame_max` bytes, malformed, or
     not in the shortest msgpack form; also those that name a shard, unless the store is `sharded`,
     and those that may have an op code of the other mode, or one without its bit in `operations`
-    (0: no check).
+    (0: no check). After such a write, the later writes of its link follow it, to keep their order.
     Such a frame of a well-formed `ClientRequests` is returned as the body of a `ClientRequest`.
     """
 

@@ -83,12 +83,18 @@ cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
 
 
 cdef bint _may_queue(
-    bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded, uint64_t operations
-) noexcept:
-    """Return whether a frame needs no further look before it joins the writes or the reads."""
+    link, bytes frame, uint64_t mode, Py_ssize_t frame_max, bint sharded, uint64_t operations,
+    set delayed
+) except -1:
+    """Return whether a frame needs no further look before it joins the writes or the reads.
+    `delayed` collects the links with a write that needs one, which later writes must not pass."""
     if mode > READ or PyBytes_GET_SIZE(frame) > frame_max:
         return False
     if operations and not _has_only(frame, <int> mode, operations):
+        if mode == WRITE:
+            delayed.add(link)
+        return False
+    if mode == WRITE and delayed and link in delayed:
         return False
     return sharded or frame_shard(frame) < 0
 
@@ -104,7 +110,7 @@ cdef bytes _single_request(uint64_t mode, bytes frame):
 
 cdef bint _split_frames(
     link, bytes body, list writes, list reads, list rest, Py_ssize_t frame_max, bint sharded,
-    uint64_t operations
+    uint64_t operations, set delayed
 ) except -1:
     """Split the body of a `ClientRequests`; return False, without any effect, if it is not one."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(body)
@@ -125,7 +131,7 @@ cdef bint _split_frames(
     for _ in range(count):
         at = binary(at, end, &found, &size)
         frame = PyBytes_FromStringAndSize(<const char *> found, size)
-        if _may_queue(frame, mode, frame_max, sharded, operations):
+        if _may_queue(link, frame, mode, frame_max, sharded, operations, delayed):
             (writes if mode == WRITE else reads).append((link, frame))
         else:
             rest.append((link, _single_request(mode, frame)))
@@ -137,6 +143,7 @@ def split_requests(
     uint64_t operations=0
 ):
     cdef list rest = []
+    cdef set delayed = set()
     cdef const uint8_t *at
     cdef Py_ssize_t size, head
     cdef bytes body
@@ -150,10 +157,12 @@ def split_requests(
             head = 3 + wide
             if size >= head and <uint64_t> (size - head) == big(at + 3, wide):
                 frame = PyBytes_FromStringAndSize(<const char *> at + head, size - head)
-                if _may_queue(frame, at[1], frame_max, sharded, operations):
+                if _may_queue(link, frame, at[1], frame_max, sharded, operations, delayed):
                     (writes if at[1] == WRITE else reads).append((link, frame))
                     continue
-        if not _split_frames(link, body, writes, reads, rest, frame_max, sharded, operations):
+        if not _split_frames(
+            link, body, writes, reads, rest, frame_max, sharded, operations, delayed
+        ):
             rest.append(pair)
     return rest
 

@@ -20,7 +20,7 @@ from engine.kernels.request_frames import (
     shard_of_frame,
     split_requests,
 )
-from engine.kv.commands import TIME_MAX, pack_entry, unpack_entry
+from engine.kv.commands import DELETE, PUT, TIME_MAX, pack_entry, unpack_entry
 from engine.kv.messages import LOCAL, READ, WRITE, ClientRequest, ClientRequests, ClientResponse
 from engine.kv.sharding import UNSHARDED, number_for, shard_in
 from engine.wire.codec import DecodeError, decode_as, encode
@@ -76,6 +76,15 @@ def test_requests_are_split_into_writes_and_reads(seed: int) -> None:
     assert (*found, [body for _, body in rest]) == right
     assert all(bodies[n].endswith(frame) for n, frame in (*writes, *reads))
     assert all(bodies[n] == body for n, body in rest)
+
+
+def test_writes_of_a_link_stay_behind_one_that_needs_a_check() -> None:
+    put, delete = [msgpack.packb((1, (b"", 1, op, b"key"))) for op in (PUT, DELETE)]
+    sent = [("a", put), ("a", delete), ("b", put), ("a", put)]
+    batch = [(link, msgpack.packb((WRITE, frame))) for link, frame in sent]
+    writes: list[tuple[str, bytes]] = []
+    assert split_requests(batch, writes, [], FRAME_MAX, operations=1 << PUT) == batch[1::2]
+    assert writes == sent[::2]
 
 
 def test_split_appends_to_existing_lists() -> None:
