@@ -18,7 +18,7 @@ routing ID, identifies the sender: a dialer that reconnects (with another routin
 and keeps its link.
 
 ZeroMQ reports little and keeps stale messages. So nothing is queued without a connection (IMMEDIATE
-and ROUTER_MANDATORY; a `Dialer` waits for one itself), queues and frames are bounded, TCP
+and ROUTER_MANDATORY; a `Dialer` waits for one itself), a listener's queues are bounded, TCP
 detects lost hosts, and a monitor reports when a connection ends. ROUTER_HANDOVER stays off: our
 peers set no routing ID, so one that collides comes from a foreign client and is ignored.
 """

@@ -19,7 +19,8 @@ KEEPALIVE_SECONDS, HOST_TIMEOUT_MS = 2, 15_000
 """Interval of TCP's probes, and the silence of a host after which its connections are closed.
 
 ZeroMQ's own heartbeats must stay off: libzmq 4.3.5 aborts the process if it sends or answers one on
-a connection that was closed while its receive queue was full."""
+a connection that was closed while its receive queue was full. Releases up to 0.3 send them, and the
+answer cannot be turned off, so receive queues must not fill either: see `RECEIVE_MESSAGES`."""
 
 MONITOR_EVENTS_MAX = 1 << 16
 STATUS_FULL = 500
@@ -32,7 +33,11 @@ _FULL_EVENTS = {
     (zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, zmq.PROTOCOL_ERROR_ZMTP_UNEXPECTED_COMMAND),
 }
 QUEUE_MESSAGES = 4096
-"""High-water mark of each direction of each connection."""
+"""High-water mark of the send queue of each connection."""
+RECEIVE_MESSAGES = {zmq.DEALER: 0, zmq.ROUTER: 1 << 17}
+"""High-water mark of the receive queue of each connection. A dialer has none, since it only gets
+what it has requested or given credit for. That of a listener limits a flood, and exceeds the number
+of watches that a client may start at once."""
 
 
 def retry_interrupted(call: Callable[[*Args], T], *arguments: *Args) -> T:
@@ -56,7 +61,7 @@ class MonitoredSocket:
 
     def __init__(
         self,
-        kind: int,
+        kind: zmq.SocketType,
         options: Sequence[tuple[int, int]],
         context: zmq.Context[zmq.Socket[bytes]] | None = None,
         *,
@@ -72,7 +77,7 @@ class MonitoredSocket:
         common = (
             (zmq.LINGER, 0),
             (zmq.SNDHWM, QUEUE_MESSAGES),
-            (zmq.RCVHWM, QUEUE_MESSAGES),
+            (zmq.RCVHWM, RECEIVE_MESSAGES[kind]),
             (zmq.MAXMSGSIZE, envelope.FRAME_MAX),
             (zmq.TCP_KEEPALIVE, 1),
             (zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_SECONDS),

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import socket
 import sys
+from contextlib import closing
 from pathlib import Path
 from threading import Event, Thread
 
+import pytest
 import zmq
 from support import WATCHDOG, run
 
+from engine.kv.server.watchers import WATCHES_MAX
 from engine.wire.monitored_socket import MonitoredSocket
 
 
@@ -41,27 +44,43 @@ def test_unread_monitor_can_be_closed(tmp_path: Path) -> None:
         assert not closing.is_alive()
 
 
-FULL_QUEUE = """
+HEARTBEATS = r"""
 import socket, sys, zmq
-from engine.wire.monitored_socket import QUEUE_MESSAGES, MonitoredSocket
-path = sys.argv[1]
-slow, sender = MonitoredSocket(zmq.ROUTER, ()), MonitoredSocket(zmq.DEALER, ())
+from engine.wire.monitored_socket import MonitoredSocket
+
+path, kind, count = sys.argv[1], zmq.SocketType[sys.argv[2]], int(sys.argv[3])
+slow, peer = MonitoredSocket(kind, ()), socket.socket(socket.AF_UNIX)
 slow.socket.bind(f"ipc://{path}")
-sender.socket.connect(f"ipc://{path}")
-for _ in range(QUEUE_MESSAGES + 100):
-    sender.socket.send(b"x")
-sender.close(linger_ms=-1)
-# When this handshake has timed out, the library's thread has run all its earlier timers.
-slow.socket.handshake_ivl = 2500
+peer.connect(path)
+peer.sendall(b"\xff" + bytes(8) + b"\x7f\3\1" + b"NULL".ljust(52, b"\0"))
+ready = b"\5READY\x0bSocket-Type\0\0\0\6DEALER"
+peer.sendall(bytes([4, len(ready)]) + ready)
+slow.monitor.recv_multipart()
+message, ping = b"\0\1x", b"\4\7\4PING\0\0"
+peer.sendall((message * 100 + ping) * (count // 100))
+peer.close()
+# When this handshake has timed out, the library's thread has seen the end of the connection.
+slow.socket.handshake_ivl = 300
 slow.socket.bind(f"ipc://{path}2")
 silent = socket.socket(socket.AF_UNIX)
 silent.connect(f"{path}2")
 silent.makefile("rb").read()
-for _ in range(QUEUE_MESSAGES):
+for _ in range(count):
     assert slow.socket.recv_multipart()[-1] == b"x"
 """
+"""A peer that sends heartbeats, as releases up to 0.3 do, leaves before its messages are read."""
 
 
-def test_peer_that_fills_the_queue_and_leaves_does_not_abort_the_process(tmp_path):
-    ran = run([sys.executable, "-c", FULL_QUEUE, str(tmp_path / "s")])
+@pytest.mark.parametrize(
+    "kind", ["DEALER", "ROUTER"], ids=["clients, workers, gateways", "replicas, coordinators"]
+)
+def test_unread_messages_of_a_peer_with_heartbeats_do_not_abort_the_process(tmp_path, kind):
+    ran = run([sys.executable, "-c", HEARTBEATS, str(tmp_path / "s"), kind, "10000"])
     assert ran.code == 0, ran.err
+
+
+@pytest.mark.parametrize("kind", [zmq.DEALER, zmq.ROUTER])
+def test_sockets_send_no_heartbeats_and_queue_the_messages_of_all_watches(kind):
+    with closing(MonitoredSocket(kind, ())) as made:
+        assert made.socket.heartbeat_ivl == 0
+        assert made.socket.rcvhwm == 0 if kind == zmq.DEALER else made.socket.rcvhwm > WATCHES_MAX
