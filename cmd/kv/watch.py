@@ -29,6 +29,8 @@ If the command fails, the watch ends with its exit code. Signals are passed on t
 """
 CHECK_SECONDS = 0.25
 """Interval in which an idle watch checks for signals and for a closed pipe."""
+OUTAGE_SECONDS = 2.0
+"""Length from which on an outage is reported; a change of the leader is shorter."""
 STDOUT = 1
 
 
@@ -127,10 +129,17 @@ def _events(
     flags: Namespace, stream: WatchStream, check: Callable[[], None]
 ) -> Iterator[tuple[Event, int]]:
     """Yield the events, each with an `after` that would repeat it; call `check` while idle."""
-    count = 0
+    count, is_down = 0, False
     while not flags.limit or count < flags.limit:
         before = stream.after
         event = stream.wait(CHECK_SECONDS)
+        outage = stream.outage_seconds()
+        if outage >= OUTAGE_SECONDS and not is_down:
+            is_down = True
+            print("engine: the store is unreachable; the watch waits for it", file=sys.stderr)
+        elif is_down and not outage:
+            is_down = False
+            print("engine: the store is reachable again; the watch continues", file=sys.stderr)
         if event is None:
             check()
         else:

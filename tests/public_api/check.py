@@ -20,13 +20,14 @@ from generate import instance_attributes
 import engine.testing
 from engine.deprecation import OldMember
 
-NOT_KEPT = {
-    # Only the store can call these constructors: their arguments are private parts of its client.
+OVERLOADED = {
+    # These take the arguments of 0.2 or of 0.3, which no one signature shows.
+    # tests/kv/client_suite/test_watches.py calls them.
     "engine.kv.aio:AsyncWatchStream",
     "engine.kv.client:Watching",
     "engine.kv.client:WatchStream",
 }
-"""Classes that exist, but whose constructors take other arguments."""
+"""Classes whose constructors are not checked by their signatures."""
 
 
 @cache
@@ -91,7 +92,7 @@ def problem(entry: str) -> str:
     path, is_callable, parameters = entry.rstrip(")").partition("(")
     try:
         value = find(*path.split(":"))
-        if is_callable and path not in NOT_KEPT:
+        if is_callable and path not in OVERLOADED:
             check_calls(value, parameters.replace(",", "").split())
     except (ImportError, AttributeError, TypeError) as error:
         return f"{entry}: {error}"

@@ -6,7 +6,9 @@ import random
 
 import pytest
 
+from engine.errors import RefusedError
 from engine.kv.client.core import NO_LEADER_BACKOFF, ClientCore
+from engine.kv.client.watches import watch_registry
 from engine.kv.client.watches.watch import CREDIT
 from engine.kv.client.watches.watch_registry import CHECK_INTERVAL, RETRY_DELAY, STARTS_MAX
 from engine.kv.messages import (
@@ -205,19 +207,22 @@ def test_events_before_status_response_are_counted() -> None:
     assert harness.subscriptions == []
 
 
-def test_watch_started_after_status_request_skips_comparison() -> None:
-    """The response cannot be compared; the next status check can."""
+def test_status_is_compared_without_the_watches_that_were_sent_after_its_request() -> None:
     harness = WatchHarness(4)
     harness.advance(CHECK_INTERVAL)
     ((server, status_request),) = harness.status_requests
     other = harness.core.watch_registry.start(b"l", None, 0)
     harness.poll()
-    harness.receive(server, WatchStatus(1, status_request.number, 0, 0))
+    harness.receive(server, WatchStatus(1, status_request.number, 1, watch_checksum(1, 4, CREDIT)))
     assert harness.subscriptions == []
     harness.advance(CHECK_INTERVAL)
     ((server, status_request),) = harness.status_requests
+    harness.core.watch_registry.start(b"m", None, 0)
+    harness.poll()
     harness.receive(server, WatchStatus(1, status_request.number, 0, 0))
-    assert [message.number for _, message in harness.subscriptions] == [1, other.request.number]
+    assert [one.number for _, one in harness.subscriptions][:2] == [1, other.request.number], (
+        "a client that renews watches all the time still finds the lost ones"
+    )
 
 
 def test_status_check_covers_all_watches_of_a_server() -> None:
@@ -319,6 +324,37 @@ def test_many_watches_are_sent_in_parts() -> None:
     assert len(harness.subscriptions) == STARTS_MAX
     harness.advance(RETRY_DELAY)
     assert len(harness.subscriptions) == 5
+
+
+def test_watch_beyond_the_limit_of_a_server_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_registry, "WATCHES_MAX", 1)
+    registry = (harness := WatchHarness()).core.watch_registry
+    with pytest.raises(RefusedError, match="which is the limit"):
+        registry.start(b"l", None, 0)
+    assert harness.send_events(1, 1)
+
+
+# --- outages --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("fault", ["closed", "silent", "leaderless"])
+def test_outage_lasts_until_a_server_holds_the_watch(fault: str) -> None:
+    registry = (harness := WatchHarness()).core.watch_registry
+    assert registry.outage_since is None
+    if fault == "closed":
+        harness.set_connected(*SERVERS, connected=False)
+    elif fault == "silent":
+        harness.advance(CHECK_INTERVAL)
+        assert registry.outage_since is None
+        harness.advance(CHECK_INTERVAL)
+    else:
+        harness.receive(SERVERS[0], Rejected(1, (1,), "alone", 0, False))
+    began = harness.now
+    harness.set_connected(*SERVERS)
+    harness.receive(harness.watch.server, WatchStatus(1, harness.series[-1], 0, 0))
+    assert registry.outage_since == began
+    harness.receive(harness.watch.server, WatchStatus(1, harness.series[-1], 1, 0))
+    assert registry.outage_since is None
 
 
 # --- progress -------------------------------------------------------------------------------------

@@ -4,12 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from engine.errors import UsageError
+from engine.arguments import as_integer, as_timeout, invalid_argument
+from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client.routing_core import NOT_SHARDED, RoutingCore
 from engine.kv.client.shard_operations import pack_revisions, unpack_revisions
 from engine.kv.client.watches.watch import Event, WatchState
+from engine.kv.client.watches.watch_registry import WatchRegistry
 from engine.kv.commands import INTEGER_MAX
+from engine.kv.messages import FRAME_BYTES_MAX
 from engine.kv.sharding import shard_of
+from engine.sansio import SECOND, Nanos
+
+
+def checked_outage_timeout(value: float | None) -> float:
+    """Return the `outage_timeout` of a watch in seconds, which for None are infinite."""
+    seconds = as_timeout(value, "outage_timeout")
+    if seconds is not None and seconds <= 0:
+        raise invalid_argument("outage_timeout", "a positive number of seconds", value)
+    return float("inf") if seconds is None else seconds
+
+
+def outage_error(seconds: float) -> ConnectionFailed:
+    """Return the error that ends a watch after its `outage_timeout`."""
+    return ConnectionFailed(
+        f"No replica has served this watch for {seconds:g} s: check that a majority is running, "
+        "then continue with store.watch(..., after=watch.after)."
+    )
+
+
+def _check_range(start: bytes, end: bytes | None) -> None:
+    """Raise UsageError for a range whose message could not be sent, which would end the step."""
+    for name, key in (("start", start), ("end", b"" if end is None else end)):
+        if not isinstance(key, bytes) or len(key) > FRAME_BYTES_MAX // 2:
+            raise invalid_argument(name, "a key", key)
 
 
 class StoreWatch:
@@ -28,7 +55,12 @@ class StoreWatch:
         after: int,
         on_ready: Callable[[], None] | None = None,
     ) -> None:
+        _check_range(start, end)
+        after = as_integer(after, "after", maximum=None)
         self._range, self._after, self._on_ready = (start, end), after, on_ready
+        self._registries: list[WatchRegistry] = []
+        """Registries that serve the watch; none while it waits to learn whether the store is
+        sharded."""
         self._plain: WatchState | None = None
         """Watch of a store that is not sharded. It is kept until its events are read."""
         self._parts: dict[int, WatchState] = {}
@@ -37,13 +69,14 @@ class StoreWatch:
         """Watch that has an event."""
         self._order: list[int] = []
         """Shards in the order in which their events are delivered."""
-        self._error: UsageError | None = None
+        self._error: EngineError | None = None
         if core.configuration is not None:
             self._start_parts(core, after)
             return
         if after <= INTEGER_MAX:
             # Without waiting for a leader: every replica of a store that is not sharded has events.
             self._plain = core.plain.watch_registry.start(start, end, after, on_ready)
+            self._registries = [core.plain.watch_registry]
         elif core.knows_store:
             raise UsageError(NOT_SHARDED)
         else:
@@ -60,7 +93,7 @@ class StoreWatch:
             elif core.configuration is not None and self._plain.error is None:
                 core.plain.watch_registry.cancel(self._plain)
                 self._start_parts(core, self._plain.position)
-        except UsageError as error:
+        except EngineError as error:
             self._error = error
             if self._on_ready is not None:
                 self._on_ready()
@@ -71,15 +104,19 @@ class StoreWatch:
         assert core.configuration is not None
         shard_count = len(core.configuration.owners)
         start, end = self._range
-        self._order = [shard_of(start, shard_count)] if end is None else [*range(shard_count)]
+        order = [shard_of(start, shard_count)] if end is None else [*range(shard_count)]
         was_served = core.plain.responded_at > 0 or core.plain.serves_watches
         has_grown = self._plain is not None and was_served
         if has_grown or (end is None and after <= INTEGER_MAX):
             revisions = [after] * shard_count
         else:
             revisions = unpack_revisions(after, shard_count)
-        for shard in self._order:
-            registry = core.shard_core(shard).watch_registry
+        registries = [core.shard_core(shard).watch_registry for shard in order]
+        for registry in registries:
+            registry.check_room()
+        self._order, self._registries = order, registries
+        for shard, registry in zip(order, registries, strict=True):
+            registry.budget = core.plain.watch_registry.budget
             self._parts[shard] = registry.start(start, end, revisions[shard], self._on_ready)
             core.touch(shard)
 
@@ -93,6 +130,13 @@ class StoreWatch:
             return self._after
         revisions = [part.delivered_revision for part in self._parts.values()]
         return revisions[0] if self._range[1] is None else pack_revisions(revisions)
+
+    def outage_seconds(self, created_at: Nanos, now: Nanos) -> float:
+        """Return for how long no replica has served the watch, or one of its shards; otherwise 0.
+        Any thread may call this."""
+        times = [registry.outage_since for registry in self._registries] or [created_at]
+        since = min([now, *[time for time in times if time is not None]])
+        return (now - max(since, created_at)) / SECOND
 
     def next_event(self) -> Event:
         """Return the next received event."""

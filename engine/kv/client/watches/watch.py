@@ -12,7 +12,7 @@ from engine.kv.state.event_history import Compacted
 from engine.record import Record
 
 CREDIT = 16
-"""Number of messages that the server may send before the client renews the credit."""
+"""Number of messages that a watch accepts before the program has to read their events."""
 
 
 class Event(Record):
@@ -55,6 +55,7 @@ class WatchState:
         self.server = ""
         """Server that holds the watch, or ""."""
         self.credit = request.credit
+        """Number of further messages that it accepts; its server may have been granted fewer."""
         self.error: Compacted | None = None
         """Error that follows the received events."""
         self.progress: Progress | None = None

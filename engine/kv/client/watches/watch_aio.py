@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable
+from math import inf
+from time import monotonic_ns
 from typing import Any, Self
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client import operations
 from engine.kv.client.connection_aio import LoopConnection, LoopConnections, wake
-from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.old_streams import OldAsyncWatchStream, keep_old_constructor
+from engine.kv.client.watches.store_watch import StoreWatch, checked_outage_timeout, outage_error
 from engine.kv.client.watches.watch import Event
+from engine.runtime.blocking_client import with_connection_error
 from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, Nanos, to_nanos
 
@@ -28,6 +32,7 @@ class _Callback:
         self._function()
 
 
+@keep_old_constructor(OldAsyncWatchStream)
 class AsyncWatchStream(AsyncGenerator[Event, None]):
     """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. Each event goes to
     one of the tasks that wait, and a task that is cancelled loses none.
@@ -43,12 +48,16 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         watched: tuple[bytes, bytes | None],
         after: int | None,
         timeout: Nanos | None,
+        *,
+        outage_timeout: float | None = None,
     ) -> None:
+        self._outage_timeout = checked_outage_timeout(outage_timeout)
+        self._created_at = monotonic_ns()
         self._connections, self._range = connections, watched
         self._connection = _connection_for_watch(connections)
         self._waiters: list[asyncio.Future[None]] = []
         self._error: EngineError | None = None
-        """Why the watch could not start."""
+        """Why the watch could not start, or has ended."""
         self._is_closed = False
         if after is not None:
             self._start(after)
@@ -69,16 +78,24 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         """Wait until the watch has its first revision. It then has the later writes of all clients,
         not only those of its own store."""
         while self._check_open() and self._state is None:
+            self._check_outage()
             await self._wait(None)
 
     async def wait(self, seconds: float) -> Event | None:
         """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
         once the watch or its store is closed."""
-        deadline = asyncio.get_running_loop().time() + to_nanos(seconds) / SECOND
+        deadline = asyncio.get_running_loop().time() + to_nanos(seconds, "seconds") / SECOND
         event = await self._next_event(deadline)
         if event is None and self._is_closed:
             raise ConnectionFailed("The watch was closed.")
         return event
+
+    def outage_seconds(self) -> float:
+        """Return for how long no replica has served the watch: see `WatchStream.outage_seconds`."""
+        now, state = monotonic_ns(), self._state
+        if state is None:
+            return (now - self._created_at) / SECOND
+        return state.outage_seconds(self._created_at, now)
 
     async def asend(self, value: None) -> Event:
         event = await self._next_event(None)
@@ -125,10 +142,10 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         try:
             if request.error is not None:
                 raise request.error
-            if not self._is_closed:
+            if not self._is_closed and self._error is None:
                 self._start(self._read.decode(request.answer, request.send_count).revision)
         except EngineError as error:
-            self._error = error
+            self._error = self._error or error
         wake(*self._waiters)
 
     async def _next_event(self, deadline: float | None) -> Event | None:
@@ -138,14 +155,29 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
                 return self._state.next_event()
             if connection.core.pending:
                 connection.schedule_step()
+            self._check_outage()
             if is_late:
                 break
             await self._wait(deadline)
             is_late = deadline is not None and connection.loop.time() >= deadline
         return None
 
+    def _check_outage(self) -> None:
+        """End the watch with ConnectionFailed if an outage has lasted for its timeout."""
+        if self._outage_timeout == inf or self.outage_seconds() < self._outage_timeout:
+            return
+        connection, error = self._connection, outage_error(self._outage_timeout)
+        core = connection.core
+        self._error = with_connection_error(connection.environment, core.contacted, error)
+        if self._state is not None:
+            self._state.cancel(core)
+        raise self._error
+
     async def _wait(self, deadline: float | None) -> None:
         connection = self._connection
+        if self._outage_timeout < inf:
+            check_at = connection.loop.time() + self._outage_timeout - self.outage_seconds()
+            deadline = check_at if deadline is None else min(deadline, check_at)
         future = connection.loop.create_future()
         timer = None if deadline is None else connection.loop.call_at(deadline, wake, future)
         self._waiters.append(future)

@@ -8,6 +8,11 @@ differs from ours, all watches of that server are started again.
 Each server also reports how far our watches are complete (`WatchProgress`), so that one without
 events does not resume from a revision that was compacted long ago. Neither the check nor a report
 costs anything for a watch that has not changed.
+
+Two limits keep unread events from piling up. A watch accepts `CREDIT` messages until the program
+reads them. Its server is granted only a share of these at a time, from the `CreditBudget` of the
+connection, and the next share when they have left the socket. So an unread watch holds no credit
+that others need.
 """
 
 from __future__ import annotations
@@ -16,6 +21,8 @@ from collections.abc import Callable, Iterable, Set
 from itertools import islice
 from typing import Any
 
+from engine.errors import RefusedError
+from engine.kv.client.watches.server_watches import CreditBudget, ServerWatches
 from engine.kv.client.watches.watch import CREDIT, Progress, WatchState
 from engine.kv.messages import (
     WANTS_PROGRESS,
@@ -24,42 +31,21 @@ from engine.kv.messages import (
     WatchEvents,
     WatchProgress,
     WatchStatus,
-    watch_checksum,
 )
 from engine.sansio import NEVER, SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND
-"""Interval of the status checks. A server that has not responded by the next one is considered
+"""Interval of the status checks. A server that has sent nothing by the next one is considered
 failed."""
 RETRY_DELAY: Nanos = SECOND // 50
 """Delay of watches that were refused, that find no server, or that exceed `STARTS_MAX`."""
 STARTS_MAX = 1024
-"""Maximum number of watches that are sent at once: a full queue would drop them."""
+"""Maximum number of watches that are sent at once. Twice as many may be on their way to a server: a
+full queue would drop them."""
+WATCHES_MAX = 100_000
+"""Maximum number of watches of one client on a replica, or in a shard."""
 WATCH_MESSAGES = WatchEvents, WatchStatus, WatchProgress
 """Classes of the messages for `WatchRegistry.on_message`."""
-
-
-class ServerWatches:
-    """Our watches on one server, as that server should have them."""
-
-    def __init__(self) -> None:
-        self.rows: dict[int, tuple[int, int]] = {}
-        """Last received revision and remaining credit, by the number of the watch."""
-        self.checksum = 0
-        self.unanswered: int | None = None
-        """Number of the status request without a response."""
-        self.has_changed = False
-        """Set if watches were sent after the status request; its response cannot be compared."""
-        self.progress: Progress | None = None
-        """Reports that were requested; None if they have to be requested again."""
-
-    def set_row(self, number: int, row: tuple[int, int] | None) -> None:
-        """Add or replace the row of a watch; None removes it."""
-        if (old := self.rows.pop(number, None)) is not None:
-            self.checksum -= watch_checksum(number, *old)
-        if row is not None:
-            self.rows[number] = row
-            self.checksum += watch_checksum(number, *row)
 
 
 class WatchRegistry:
@@ -72,6 +58,10 @@ class WatchRegistry:
         """Time at which there is something to send."""
         self.is_unserved = False
         """Set while watches wait for a connection to any server."""
+        self.outage_since: Nanos | None = None
+        """Time since which no server serves the watches, as far as is known."""
+        self.budget = CreditBudget()
+        """Credit of the connection. `StoreWatch` gives all shards the same one."""
         self._watches: dict[int, WatchState] = {}
         self._servers: dict[str, ServerWatches] = {}
         self._unsent: dict[int, WatchState] = {}
@@ -85,6 +75,14 @@ class WatchRegistry:
     def has_watches(self) -> bool:
         return bool(self._watches)
 
+    def check_room(self) -> None:
+        """Raise RefusedError if a server would ignore a further watch."""
+        if len(self._watches) >= WATCHES_MAX:
+            raise RefusedError(
+                f"This client has {WATCHES_MAX:,} watches, which is the limit: close some, or "
+                "watch a prefix instead of single keys."
+            )
+
     def start(
         self,
         start: bytes,
@@ -92,10 +90,12 @@ class WatchRegistry:
         after: int,
         on_ready: Callable[[], None] | None = None,
     ) -> WatchState:
-        """Start a watch with the next step."""
+        """Start a watch with the next step. Raises RefusedError: see `check_room`."""
+        self.check_room()
         number = self._new_number()
         watch = WatchState(Watch(number, start, end, after, CREDIT), on_ready)
         self._watches[number] = watch
+        self.budget.watch_count += 1
         self._restart([number])
         return watch
 
@@ -111,6 +111,7 @@ class WatchRegistry:
 
     def cancel(self, watch: WatchState) -> None:
         """End a watch, also on its server."""
+        self.budget.watch_count -= watch.request.number in self._watches
         for table in (self._watches, self._unsent, self._paused):
             table.pop(watch.request.number, None)
         self._cancel_on_server(watch)
@@ -118,6 +119,11 @@ class WatchRegistry:
     def _restart(self, numbers: Iterable[int]) -> None:
         self._unsent.update({number: self._watches[number] for number in numbers})
         self.due_at = min(self.due_at, self._send_at)
+
+    def _restart_all(self, held: ServerWatches) -> None:
+        held.await_status(None)
+        held.stale, held.is_silent = set(held.rows), False
+        self._restart(held.rows)
 
     def _cancel_on_server(self, watch: WatchState) -> None:
         if watch.server:
@@ -127,7 +133,6 @@ class WatchRegistry:
     def _remove_from_server(self, watch: WatchState) -> None:
         held = self._servers[watch.server]
         held.set_row(watch.request.number, None)
-        held.has_changed = True
         if not held.rows:
             del self._servers[watch.server]
         watch.server = ""
@@ -142,6 +147,8 @@ class WatchRegistry:
     def on_message(self, server: str, message: Any) -> None:
         """Handle one of `WATCH_MESSAGES`."""
         held = self._servers.get(server)
+        if held is not None:
+            held.is_silent = False
         if type(message) is WatchEvents:
             self._on_events(held, message)
         elif held is not None and type(message) is WatchStatus:
@@ -151,27 +158,35 @@ class WatchRegistry:
 
     def _on_events(self, held: ServerWatches | None, message: WatchEvents) -> None:
         number = message.number
+        needs_credit = False
+        if held is not None:
+            needs_credit, self.outage_since = held.count_message(number, message.after), None
         watch = self._watches.get(number)
         if watch is None:
             return
-        if held is not None and (row := held.rows.get(number)) is not None:
-            held.set_row(number, (message.after, row[1] - 1))
         if not watch.handle(message):
             self._restart([number])
         elif watch.error is not None:
             self.cancel(watch)
         elif watch.credit <= 0:
             self._paused[number] = watch
+        elif needs_credit:
+            self._restart([number])
 
     def _on_status(self, held: ServerWatches, status: WatchStatus) -> None:
         """Start the watches of a server again if its status differs from ours."""
+        if status.watch_count:  # a server without a leader responds too, but holds no watches
+            self.outage_since = None
+        if held.receipt is not None and held.receipt[0] == status.number:
+            held.unconfirmed, held.receipt = held.unconfirmed - held.receipt[1], None
+            self.due_at = 0
         if held.unanswered != status.number:
             return
-        held.unanswered = None
-        is_equal = (len(held.rows), held.checksum) == (status.watch_count, status.checksum)
-        if not is_equal and not held.has_changed:
+        is_equal = held.expected_status() == (status.watch_count, status.checksum)
+        held.await_status(None)
+        if not is_equal:
             held.progress = None
-            self._restart(held.rows)
+            self._restart_all(held)
 
     def _on_progress(self, server: str, held: ServerWatches, report: WatchProgress) -> None:
         progress = held.progress
@@ -196,6 +211,7 @@ class WatchRegistry:
             return False
         held.progress, self._send_at = None, now + RETRY_DELAY
         self._on_lost(refused)
+        self._note_outage(now)
         return True
 
     def on_link_change(self, server: str, connected: bool) -> None:
@@ -210,6 +226,10 @@ class WatchRegistry:
             self._remove_from_server(self._watches[number])
         self._restart(numbers)
 
+    def _note_outage(self, now: Nanos) -> None:
+        if self.outage_since is None:
+            self.outage_since = now
+
     # --- output -----------------------------------------------------------------------------------
 
     def check(self, now: Nanos, preferred: str, connected: Set[str]) -> list[str]:
@@ -217,23 +237,31 @@ class WatchRegistry:
         to the last request.
 
         Their watches are started again, and so are those that are not on the preferred server while
-        that one is connected.
+        that one is connected, and those that hold credit which newer watches need.
         """
         if now < self._check_at:
             return []
         self._check_at = now + CHECK_INTERVAL
         for watch in [*self._paused.values()]:
             self.poll(watch)
-        unresponsive = [name for name, held in self._servers.items() if held.unanswered is not None]
+        unresponsive = [name for name, held in self._servers.items() if held.is_silent]
+        if unresponsive:
+            self._note_outage(now)
         for server, held in self._servers.items():
             if held.progress is not None and not held.progress.sequence:
                 held.progress = None
+            if held.receipt is not None:  # it may have been lost
+                self._send(server, GetWatchStatus(held.receipt[0]))
             if server in unresponsive or (server != preferred and preferred in connected):
-                held.unanswered = None
-                self._restart(held.rows)
-            else:
-                held.unanswered, held.has_changed = self._new_number(), False
-                self._send(server, GetWatchStatus(held.unanswered))
+                self._restart_all(held)
+                continue
+            number = held.unanswered or self._new_number()  # the response may be behind events
+            held.await_status(None if held.stale else number)
+            held.is_silent = True
+            self._send(server, GetWatchStatus(number))
+            if self.budget.is_overdrawn:
+                share = self.budget.share
+                self._restart([one for one, (_, credit) in held.rows.items() if credit > share])
         return unresponsive
 
     def send_watches(self, now: Nanos, choose_server: Callable[[], str]) -> None:
@@ -243,7 +271,11 @@ class WatchRegistry:
             return
         server = choose_server()
         self.is_unserved = not server
-        for number in [*islice(self._unsent, STARTS_MAX if server else 0)]:
+        if not server:
+            self._note_outage(now)
+        held = self._servers.get(server)
+        room = STARTS_MAX if held is None else min(STARTS_MAX, 2 * STARTS_MAX - held.unconfirmed)
+        for number in [*islice(self._unsent, room if server else 0)]:
             self._send_watch(server, self._unsent.pop(number))
         if self._unsent:
             self._send_at = now + RETRY_DELAY
@@ -259,11 +291,13 @@ class WatchRegistry:
         if watch.credit <= 0:
             return
         if server not in self._servers:
-            self._servers[server] = ServerWatches()
+            self._servers[server] = ServerWatches(self.budget)
         watch.server, held = server, self._servers[server]
-        held.set_row(number, (watch.request.after, watch.credit))
-        held.has_changed = True
-        self._send(server, watch.request._replace(credit=watch.credit))
+        held.set_row(number, None)
+        credit = self.budget.available(watch.credit)
+        held.set_row(number, (watch.request.after, credit))
+        held.unconfirmed += 1
+        self._send(server, watch.request._replace(credit=credit))
 
     def take_sends(self, now: Nanos) -> list[tuple[str, Any]]:
         """Return the messages to send, each with its server, and set `due_at`."""
@@ -271,8 +305,13 @@ class WatchRegistry:
             if held.progress is None:
                 held.progress = Progress(self._new_number() | WANTS_PROGRESS)
                 self._send(server, GetWatchStatus(held.progress.number))
+            if held.unconfirmed >= STARTS_MAX and held.receipt is None:
+                held.receipt = self._new_number(), held.unconfirmed
+                self._send(server, GetWatchStatus(held.receipt[0]))
         self._check_at = min(self._check_at, now + CHECK_INTERVAL) if self._watches else NEVER
         self.is_unserved = self.is_unserved and bool(self._unsent)
+        if not self._servers and not self._unsent:
+            self.outage_since = None
         self.due_at = min(self._check_at, self._send_at if self._unsent else NEVER)
         sends, self._sends = self._sends, []
         return sends

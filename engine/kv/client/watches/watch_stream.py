@@ -12,11 +12,14 @@ from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.kv.client.connection import Task
 from engine.kv.client.process_connections import ProcessConnections
-from engine.kv.client.watches.store_watch import StoreWatch
+from engine.kv.client.watches.old_streams import OldWatchStream, keep_old_constructor
+from engine.kv.client.watches.store_watch import StoreWatch, checked_outage_timeout, outage_error
 from engine.kv.client.watches.watch import Event
+from engine.runtime.blocking_client import with_connection_error
 from engine.sansio import NEVER, Nanos, to_nanos
 
 
+@keep_old_constructor(OldWatchStream)
 class WatchStream(Iterator[Event], Closeable):
     """Iterator over the events of a watch, see `Store.watch`. Any thread of the process that made
     it may use it; each event goes to one of the threads that wait.
@@ -25,8 +28,16 @@ class WatchStream(Iterator[Event], Closeable):
     """
 
     def __init__(
-        self, connections: ProcessConnections, start: bytes, end: bytes | None, after: int
+        self,
+        connections: ProcessConnections,
+        start: bytes,
+        end: bytes | None,
+        after: int,
+        *,
+        outage_timeout: float | None = None,
     ) -> None:
+        self._outage_timeout = checked_outage_timeout(outage_timeout)
+        self._created_at = monotonic_ns()
         self._connections, self._thread = connections, connections.thread()
         self._connection = self._thread.connection
         self._received: tuple[deque[tuple[int, Event]], int] = deque(), after
@@ -49,10 +60,15 @@ class WatchStream(Iterator[Event], Closeable):
     def wait(self, seconds: float) -> Event | None:
         """Return the next event, or None if none arrives within `seconds`. Raises ConnectionFailed
         once the watch or its store is closed."""
-        event = self._next_event(monotonic_ns() + to_nanos(seconds))
+        event = self._next_event(monotonic_ns() + to_nanos(seconds, "seconds"))
         if event is None and self._is_closed:
             raise ConnectionFailed("The watch was closed.")
         return event
+
+    def outage_seconds(self) -> float:
+        """Return for how long no replica has served the watch, or 0 while one does. A closed
+        connection shows at once, a silent replica or a lost majority after about two seconds."""
+        return self._state.outage_seconds(self._created_at, monotonic_ns())
 
     def close(self) -> None:
         """Cancel the watch, which ends the iteration in every thread. In a forked child, the
@@ -110,9 +126,15 @@ class WatchStream(Iterator[Event], Closeable):
                 raise ConnectionFailed(self._connection.failure)
             if self._take_events():
                 break
-            if monotonic_ns() >= deadline:
+            now, connection = monotonic_ns(), self._connection
+            if (left := self._outage_timeout - self.outage_seconds()) <= 0:
+                error, core = outage_error(self._outage_timeout), connection.core
+                self._error = with_connection_error(connection.environment, core.contacted, error)
+                self._state.cancel(core)
+                break
+            if now >= deadline:
                 return True
-            yield deadline
+            yield min(deadline, now + to_nanos(left))
         return False
 
     def _take_events(self) -> bool:
