@@ -102,10 +102,11 @@ class _OldModuleLoader:
 
     def exec_module(self, module: ModuleType) -> None:
         home = (MODULES | MOVED)[module.__name__]
+        if module.__name__ not in MOVED and hasattr(module, "__path__"):
+            return  # its modules warn, since they may have moved to different packages
         warn_renamed(module.__name__, home)
         if module.__name__ in MOVED:
             sys.modules[module.__name__] = import_module(home)
-        if module.__name__ in MOVED or hasattr(module, "__path__"):
             return
         # Objects of the fault tools lead to those of many other modules. Programs that do not use
         # the old paths do not pay for their old names.

@@ -7,8 +7,12 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
+from engine.arguments import as_seconds
 from engine.deprecation import keep_old_names
 from engine.errors import EngineError
 from engine.kv.client.store import KeyValue, Store
@@ -23,8 +27,9 @@ from engine.kv.locks.fenced_protocol import (
     Run,
     Steps,
     T,
-    tagged_prefix,
 )
+from engine.kv.locks.lock_keys import tagged_prefix
+from engine.runtime.forks import process_identity
 
 __all__ = [
     "ABANDON_SECONDS",
@@ -41,13 +46,19 @@ __all__ = [
 class FencedLock(LockProtocol[Store]):
     """A named lock with a fencing token. A context manager, whose value is the token.
 
-    `ttl` in seconds is how long a dead holder blocks others, until lease expiry. A holder that
-    needs the lock for longer calls `keep_alive` in between. `value` describes the holder to
-    others, which read it with `holder`.
+    `ttl` in seconds is how long a dead holder blocks others, until lease expiry. `value` describes
+    the holder to others, which read it with `holder`.
+
+    A thread renews the lease during a `with` block, unless `auto_renew` is False. If it finds the
+    lock lost, or fails until a sixth of the lease is left, it calls `on_lost` with the error, and
+    `check_held` raises that. After `acquire`, use `renewing` or call `keep_alive` in time.
 
     Any thread may renew or release it, but each contender needs an object of its own. A forked
     child does not hold the lock of its parent, and leaves it alone at the end of a `with` block.
     """
+
+    __renewal: tuple[int, threading.Event] | None = None
+    """Process whose thread renews the lease, and the event that stops it."""
 
     def acquire(self, timeout: float | None = None) -> int:
         """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds."""
@@ -68,7 +79,20 @@ class FencedLock(LockProtocol[Store]):
         Raises LockLost if the lease has ended. Raises ConnectionFailed or OutcomeUnknown if the
         store did not respond: the lock is held until the lease ends, and the call can be repeated.
         """
-        self._run(self._renew(self._held_claim(), seconds))
+        self._run(self._renew(self._held_claim(), as_seconds(seconds, "seconds")))
+
+    @contextmanager
+    def renewing(self) -> Iterator[None]:
+        """Keep the held lock alive during a block. If that fails, `check_held` and the end of the
+        block raise LockLost."""
+        claim, has_started = self._held_claim(), self.__start_renewal()
+        try:
+            yield
+        finally:
+            if has_started:
+                self.__stop_renewal()
+        if claim.loss is not None and claim.process == process_identity():
+            raise claim.loss
 
     def release(self) -> None:
         """Release the lock. Raises LockLost if the lease had ended, so that others may have held
@@ -86,10 +110,39 @@ class FencedLock(LockProtocol[Store]):
         return self._run(self._holder(timeout))
 
     def __enter__(self) -> int:
-        return self.acquire()
+        token = self.acquire()
+        try:
+            if self._renews_in_block():
+                self.__start_renewal()
+        except BaseException:
+            self.__stop_renewal()
+            self._run(self._abandon())
+            raise
+        return token
 
     def __exit__(self, kind: Any, error: Any, trace: Any) -> None:
+        self.__stop_renewal()
         self._run(self._leave_block(error is not None))
+
+    def __start_renewal(self) -> bool:
+        """Start the thread that renews the lease; return False if there is one already."""
+        if self.__renewal is not None and self.__renewal[0] == process_identity():
+            return False
+        stopped = threading.Event()
+        self.__renewal = process_identity(), stopped
+        threading.Thread(None, self.__renew_until, "lock", (stopped,), daemon=True).start()
+        return True
+
+    def __stop_renewal(self) -> None:
+        """Let the thread end, without waiting: it may be in a request, or in `on_lost`."""
+        renewal, self.__renewal = self.__renewal, None
+        if renewal is not None and renewal[0] == process_identity():
+            renewal[1].set()
+
+    def __renew_until(self, stopped: threading.Event) -> None:
+        seconds = 0.0
+        while not stopped.wait(seconds):
+            seconds = self._run(self._renew_in_block())
 
     def _run(self, steps: Steps[T]) -> T:
         try:
@@ -107,8 +160,7 @@ class FencedLock(LockProtocol[Store]):
 
     def _await(self, step: AwaitDeletion) -> int | None:
         with self.store.watch(step.key, after=step.after) as watch:
-            event = watch.wait(step.seconds)
-            return None if event is not None and event.deleted else watch.after
+            return watch.after if watch.wait(step.seconds) is None else None
 
 
 class Election(FencedLock):

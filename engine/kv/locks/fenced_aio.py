@@ -11,16 +11,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from time import monotonic
 from typing import Any
 
+from engine.arguments import as_seconds
 from engine.errors import EngineError
 from engine.kv.aio import AsyncStore
+from engine.kv.client.connection_aio import wake
 from engine.kv.client.operations import KeyValue
 from engine.kv.locks.fenced_protocol import (
-    RENEW_BELOW_SHARE,
     AwaitDeletion,
-    Claim,
     LockLost,
     LockProtocol,
     NotAcquired,
@@ -28,17 +27,20 @@ from engine.kv.locks.fenced_protocol import (
     Steps,
     T,
 )
+from engine.runtime.forks import process_identity
 
 __all__ = ["AsyncElection", "AsyncFencedLock", "LockLost", "NotAcquired"]
 
 CANCEL_SECONDS = 1.0
 """Maximum time that a cancelled `acquire` waits until it has left the queue."""
-CANCEL_SHARE = 1 / 6
-"""`renewing` cancels its block when only this share of the lease is left."""
 
 
 class AsyncFencedLock(LockProtocol[AsyncStore]):
-    """Asynchronous `FencedLock`. An asynchronous context manager, whose value is the token."""
+    """Asynchronous `FencedLock`. An asynchronous context manager, whose value is the token.
+    A task renews the lease during its block, so the loop must not be blocked for long."""
+
+    __renewal: tuple[int, asyncio.Future[None], asyncio.Task[None]] | None = None
+    """Process whose task renews the lease, the future that stops the task, and the task."""
 
     async def acquire(self, timeout: float | None = None) -> int:
         """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds. A
@@ -64,26 +66,29 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
 
     async def renew(self, seconds: float) -> None:
         """Hold the lock for another `ttl`: see `FencedLock.renew`."""
-        await self._run(self._renew(self._held_claim(), seconds))
+        await self._run(self._renew(self._held_claim(), as_seconds(seconds, "seconds")))
 
     @asynccontextmanager
     async def renewing(self) -> AsyncIterator[None]:
         """Keep the held lock alive during a block. If that fails, the block is cancelled before the
         lease ends, and LockLost is raised."""
-        claim, ended = self._held_claim(), asyncio.get_running_loop().create_future()
+        claim = self._held_claim()
+        if claim.loss is not None:
+            raise claim.loss
         try:
             async with asyncio.timeout(None) as block:
-                renewer = asyncio.create_task(self._renew_until(ended, claim, block))
+                has_started = self.__start_renewal()
+                claim.on_loss.append(cancel := lambda: block.reschedule(0))
                 try:
                     yield
                 finally:
-                    ended.set_result(None)
+                    claim.on_loss.remove(cancel)
+                    if has_started:
+                        self.__stop_renewal()
         except TimeoutError:
-            if not block.expired():
+            if not block.expired() or claim.loss is None:
                 raise
-            error = renewer.result()
-            why = f"The lock {self.name} could not be kept: {error}"
-            raise (error if isinstance(error, LockLost) else LockLost(why)) from None
+            raise claim.loss from None
 
     async def release(self) -> None:
         """Release the lock, even if the task is cancelled meanwhile. Raises LockLost if the lease
@@ -99,27 +104,32 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
         return await self._run(self._holder(timeout))
 
     async def __aenter__(self) -> int:
-        return await self.acquire()
+        token = await self.acquire()
+        if self._renews_in_block():
+            self.__start_renewal()
+        return token
 
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
+        self.__stop_renewal()
         await self._run(self._leave_block(error is not None))
 
-    async def _renew_until(
-        self, ended: asyncio.Future[None], claim: Claim, block: asyncio.Timeout
-    ) -> EngineError | None:
-        """Renew the lease until the block has ended or has released the lock. After a failure,
-        cancel the block and return the error."""
-        while True:
-            seconds = claim.expires_at - self.ttl * RENEW_BELOW_SHARE - monotonic()
-            await asyncio.wait([ended], timeout=seconds)
-            if ended.done() or self._own_claim() is not claim:
-                return None
-            try:
-                await self._run(self._keep_alive(claim, self.ttl * CANCEL_SHARE))
-            except EngineError as error:
-                if not ended.done() and self._own_claim() is claim:
-                    block.reschedule(0)
-                return error
+    def __start_renewal(self) -> bool:
+        """Start the task that renews the lease; return False if there is one already."""
+        if self.__renewal is not None and self.__renewal[0] == process_identity():
+            return False
+        stopped = asyncio.get_running_loop().create_future()
+        task = asyncio.create_task(self.__renew_until(stopped))
+        self.__renewal = process_identity(), stopped, task
+        return True
+
+    def __stop_renewal(self) -> None:
+        renewal, self.__renewal = self.__renewal, None
+        if renewal is not None:
+            wake(renewal[1])
+
+    async def __renew_until(self, stopped: asyncio.Future[None]) -> None:
+        while not stopped.done():
+            await asyncio.wait([stopped], timeout=await self._run(self._renew_in_block()))
 
     async def _run(self, steps: Steps[T]) -> T:
         try:
@@ -138,8 +148,7 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
 
     async def _await(self, step: AwaitDeletion) -> int | None:
         async with self.store.watch(step.key, after=step.after) as watch:
-            event = await watch.wait(step.seconds)
-            return None if event is not None and event.deleted else watch.after
+            return watch.after if await watch.wait(step.seconds) is None else None
 
 
 class AsyncElection(AsyncFencedLock):

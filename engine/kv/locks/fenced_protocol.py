@@ -1,11 +1,12 @@
 """Protocol of the locks on the replicated store, without I/O: `fenced` and `fenced_aio` run it.
 
-A client that wants the lock creates its own key under the lock's name, with a lease. The oldest key
-holds the lock, and each other client watches the key before its own, so that no client is woken in
-vain. The *token* is the revision at which the key was created: it grows from holder to holder. The
-lease limits how long a dead holder blocks others; it cannot stop a slow holder from continuing. So
-the resource that the lock protects must refuse a token smaller than one it has seen (Gray and
-Cheriton, "Leases", 1989; Burrows, "The Chubby lock service", 2006, section 2.4).
+A client that wants the lock creates its own key under the lock's name, with a lease (`lock_keys`).
+The oldest key holds the lock, and each other client watches the key before its own, so that no
+client is woken in vain. The *token* is the revision at which the key was created: it grows from
+holder to holder. The lease limits how long a dead holder blocks others; it cannot stop a slow
+holder from continuing. So the resource that the lock protects must refuse a token smaller than one
+it has seen (Gray and Cheriton, "Leases", 1989; Burrows, "The Chubby lock service", 2006, section
+2.4).
 
 In a sharded store all keys of a lock are in one shard, so that their revisions can be compared: the
 name is their hash tag. Where the store was sharded while locks were held, their *old keys* are
@@ -15,15 +16,18 @@ the lock's shard lists them (`engine.shards.group.old_locks`); if it cannot, all
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import suppress
+from inspect import iscoroutinefunction
 from time import monotonic
 from typing import Any, Generic, Protocol, TypeVar
 
+from engine.arguments import as_flag, as_seconds, invalid_argument
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, OutcomeUnknown, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.operations import KeyValue, Page, PreparedRequest, Text, in_shard_of
+from engine.kv.locks.lock_keys import is_lock_key, lock_key, lowest_lease_after, tagged_prefix
 from engine.kv.state.event_history import Compacted
 from engine.record import Record
 from engine.runtime.forks import process_identity
@@ -31,23 +35,21 @@ from engine.sansio import SECOND, to_nanos
 
 RENEW_BELOW_SHARE = 2 / 3
 """A lease is renewed when less than this share of it is left."""
+LOST_BELOW_SHARE = 1 / 6
+"""The loss of a lock is reported when renewals have failed until only this share is left."""
+RETRY_SECONDS = 0.05
+"""Pause after a renewal that has failed."""
+PAGE_KEYS = 1000
+"""Number of keys that one request reads in search of the lock's own."""
 ABANDON_SECONDS = 10.0
 """Maximum time that `abandon` waits for the store."""
 HOLDER_SECONDS = 5.0
 """Maximum time that the error of a timeout waits for the holder's value."""
 
 
-def tagged_prefix(name: str) -> bytes:
-    """Return the prefix of a lock's keys in a sharded store: the name is the hash tag, unless it
-    contains one."""
-    begin = name.find("{")
-    has_tag = begin >= 0 and name.find("}", begin) > begin + 1
-    tag = f"/{name}" if name[:1] in ("", "}") else name  # an empty tag would not count
-    return (f"{name}/" if has_tag else f"{{{tag}}}/").encode()
-
-
 class LockLost(EngineError):
-    """The lease ended before the lock was released: another client may hold the lock."""
+    """The lease ended, or the key was removed, before the lock was released: another client may
+    hold the lock."""
 
 
 class NotAcquired(RefusedError):
@@ -65,7 +67,7 @@ class Run(Record):
 
 class AwaitDeletion(Record):
     """Step that watches a key after a revision for at most `seconds`. Its result is None if the key
-    was deleted, and otherwise the revision after which to go on."""
+    has changed, and otherwise the revision after which to go on."""
 
     key: bytes
     after: int
@@ -76,7 +78,7 @@ class AnyStore(Protocol):
     """Part of `Store` and `AsyncStore` that needs no I/O."""
 
     @property
-    def is_sharded(self) -> bool: ...
+    def is_sharded(self) -> object: ...
 
 
 T = TypeVar("T")
@@ -94,26 +96,83 @@ class Claim:
         self.key = b""
         self.expires_at = 0.0
         """Earliest end of the lease by the local clock."""
+        self.loss: LockLost | None = None
+        """Why a renewal has found that the lock is lost, or may soon be."""
+        self.has_ended = False
+        """Set once the store has confirmed the loss."""
+        self.on_loss: list[Callable[[], object]] = []
+
+
+class Queue(Record):
+    """Keys of a lock without their values, oldest first, and the revision of the first read."""
+
+    keys: list[KeyValue]
+    revision: int
+
+
+def _name_text(name: object) -> str:
+    """Return the name of a lock as text; it may be a number or a path too."""
+    if name is not None and not isinstance(name, bytes | bytearray):
+        with suppress(UnicodeEncodeError):
+            return f"{name}".encode().decode()
+    raise invalid_argument("name", "text", name)
 
 
 class LockProtocol(Generic[S]):
     """State of a lock, and its operations as steps. Threads or tasks may share it, but only one of
     them can hold or await it. A forked child does not inherit the hold of its parent."""
 
-    def __init__(self, store: S, name: str, *, ttl: float = 10.0, value: Text = b"") -> None:
-        self.store, self.name, self.ttl = store, name, ttl
+    __token_process = 0
+
+    def __init__(
+        self,
+        store: S,
+        name: str,
+        *,
+        ttl: float = 10.0,
+        value: Text = b"",
+        auto_renew: bool = True,
+        on_lost: Callable[[LockLost], object] | None = None,
+    ) -> None:
+        if on_lost is not None and (not callable(on_lost) or iscoroutinefunction(on_lost)):
+            raise invalid_argument("on_lost", "a plain function", on_lost)
+        self.store, self.name, self.ttl = store, name, as_seconds(ttl, "ttl")
         self.value = operations.as_bytes(value)
-        self._plain_prefix = f"{name}/".encode()
+        # Two underscores keep these names free for subclasses of programs.
+        self.__auto_renew, self.__on_lost = as_flag(auto_renew, "auto_renew"), on_lost
+        self._plain_prefix = f"{_name_text(name)}/".encode()
         """Prefix of the lock's keys in a store that is not sharded."""
-        self._tagged_prefix = tagged_prefix(name)
+        self._tagged_prefix = tagged_prefix(name if isinstance(name, str) else _name_text(name))
         self._claims: dict[int, Claim] = {}
         """Claims of this process and of its ancestors."""
 
     @property
     def token(self) -> int:
-        """The fencing token; 0 while the lock is not held."""
+        """The fencing token; 0 while the lock is not held, and in a forked child."""
+        token: int = vars(self)["token"] if self.__token_process == process_identity() else 0
+        return token
+
+    @token.setter
+    def token(self, token: int) -> None:
+        self.__set_token(token)
+
+    @token.deleter
+    def token(self) -> None:
         claim = self._own_claim()
-        return 0 if claim is None else claim.token
+        self.__set_token(0 if claim is None else claim.token)
+
+    def __set_token(self, token: int) -> None:
+        # Under its own name, in case a subclass has replaced the property by a default.
+        vars(self)["token"], self.__token_process = token, process_identity()
+
+    def check_held(self) -> None:
+        """Raise LockLost if the lock is lost, or may be: a renewal has failed, or the lease has run
+        out by the local clock. It sends no request. Raises RefusedError if not held."""
+        claim = self._held_claim()
+        if claim.loss is not None:
+            raise claim.loss.with_traceback(None)
+        if monotonic() >= claim.expires_at:
+            raise LockLost(f"The lease of the lock {self.name} was not renewed in time.")
 
     @property
     def until(self) -> float:
@@ -151,8 +210,10 @@ class LockProtocol(Generic[S]):
 
     def _take_claim(self, only: Claim | None = None) -> Claim | None:
         """Remove and return the claim of this process, unless it is another one than `only`."""
-        is_other = only is not None and self._own_claim() is not only
-        return None if is_other else self._claims.pop(process_identity(), None)
+        if only is not None and self._own_claim() is not only:
+            return None
+        self.__set_token(0)
+        return self._claims.pop(process_identity(), None)
 
     # --- acquiring --------------------------------------------------------------------------------
 
@@ -165,7 +226,7 @@ class LockProtocol(Generic[S]):
             lease, seconds = yield Run(grant)
             sharded = self.store.is_sharded
             prefix = self._tagged_prefix if sharded else self._plain_prefix
-            claim.key, claim.expires_at = prefix + b"%016x" % lease, began + seconds
+            claim.key, claim.expires_at = lock_key(prefix, lease), began + seconds
             claim.lease = lease
             try:
                 yield from self._join_queue(claim)
@@ -182,6 +243,7 @@ class LockProtocol(Generic[S]):
         if self._own_claim() is not claim:
             raise LockLost(f"The lock {self.name} was released during the wait for it.")
         claim.token = token
+        self.__set_token(token)
         return token
 
     def _join_queue(self, claim: Claim) -> Steps[None]:
@@ -194,40 +256,66 @@ class LockProtocol(Generic[S]):
                 f"more than {self.ttl:g} s."
             ) from None
 
-    def _read_prefix(self, prefix: bytes, flags: int, seconds: float | None) -> Steps[Page]:
-        """Read the strings with a prefix that are in the lock's shard."""
-        request = operations.page(prefix, commands.prefix_end(prefix), flags=flags)
-        page: Page = yield Run(in_shard_of(self._tagged_prefix, request), seconds)
-        return page._replace(found=tuple([row for row in page.found if row.kind == "string"]))
+    def _read_queue(
+        self, prefix: bytes, shard: bytes | None, seconds: float | None
+    ) -> Steps[Queue]:
+        """Read the lock's keys with a prefix, in the shard of a key or in all.
+
+        The pages are of different moments, but miss no key that exists all the time.
+        """
+        start: bytes | None = lock_key(prefix, 1)
+        end, found, revisions = lock_key(prefix, commands.INTEGER_MAX + 1), [], []
+        while start is not None:
+            request = operations.page(start, end, PAGE_KEYS, commands.KEYS_ONLY)
+            page: Page = yield Run(in_shard_of(shard, request), seconds)
+            found += [row for row in page.found if is_lock_key(prefix, row)]
+            revisions.append(page.revision)
+            if not page.more:
+                break
+            start = yield from self._next_possible_key(prefix, page.found[-1].key, shard, seconds)
+        return Queue(sorted(found, key=lambda row: row.created), revisions[0])
+
+    def _next_possible_key(
+        self, prefix: bytes, last: bytes, shard: bytes | None, seconds: float | None
+    ) -> Steps[bytes | None]:
+        """Skip the keys after `last` that belong to no lease: the program may have millions."""
+        lowest = min(lowest_lease_after(prefix, last), commands.INTEGER_MAX - commands.AFTER_ID)
+        request = operations.leases_after(max(0, lowest - 1))
+        try:
+            leases, more = yield Run(in_shard_of(shard, request), seconds)
+        except RefusedError:  # a replica of 0.2 cannot list that many leases
+            return commands.next_key(last)
+        if not leases and more is None:
+            return None
+        return max(commands.next_key(last), lock_key(prefix, leases[0].id if leases else more))
 
     def _wait_for_turn(self, prefix: bytes, claim: Claim, deadline: float | None) -> Steps[int]:
         """Wait until this client's key is the oldest one, and return its token."""
         while True:
-            # Without values, all keys fit into the page.
-            page = yield from self._read_prefix(prefix, commands.KEYS_ONLY, None)
-            queue = sorted(page.found, key=lambda entry: entry.created)
-            keys = [entry.key for entry in queue]
+            queue = yield from self._read_queue(prefix, self._tagged_prefix, None)
+            keys = [entry.key for entry in queue.keys]
             if claim.key not in keys:
                 raise LockLost(f"The lease of {self.name} ended during the wait for the lock.")
             if claim.key == keys[0]:
-                return queue[0].created
+                return queue.keys[0].created
             predecessor = keys[keys.index(claim.key) - 1]
-            yield from self._wait_for_deletion(predecessor, page.revision, claim, deadline)
+            yield from self._wait_for_deletion(predecessor, queue.revision, claim, deadline)
 
     def _find_old_key(self, seconds: float | None) -> Steps[tuple[KeyValue, int] | None]:
-        """Return the first key from before the store was sharded and the revision at which it was
-        read, or None if none is left."""
+        """Return the first key from before the store was sharded, without its value, and the
+        revision at which it was read; None if none is left."""
         prefix = self._plain_prefix
         if prefix == self._tagged_prefix:
             return None
         listed = yield Run(in_shard_of(self._tagged_prefix, operations.old_lock_keys()), seconds)
-        ranges: list[tuple[bytes, bytes | None]] = [(prefix, commands.prefix_end(prefix))]
-        if listed is not None:
-            ranges = [(key, None) for key in listed if key.startswith(prefix)]
+        if listed is None:
+            queue = yield from self._read_queue(prefix, None, seconds)
+            return (queue.keys[0], queue.revision) if queue.keys else None
         found = []
-        for start, end in ranges:
-            page: Page = yield Run(operations.page(start, end), seconds)
-            found += [(entry, page.revision) for entry in page.found if entry.kind == "string"]
+        for key in listed:
+            if key[:-16] == prefix:
+                page: Page = yield Run(operations.page(key, None, 0, commands.KEYS_ONLY), seconds)
+                found += [(row, page.revision) for row in page.found if is_lock_key(prefix, row)]
         return min(found, key=lambda row: row[0].created, default=None)
 
     def _wait_for_deletion(
@@ -256,13 +344,24 @@ class LockProtocol(Generic[S]):
         return "others"
 
     def _holder(self, seconds: float | None) -> Steps[KeyValue | None]:
+        while (first := (yield from self._first_key(seconds))) is not None:
+            if (found := (yield from self._read_key(first.key, first.lease, seconds))) is not None:
+                return found
+        return None
+
+    def _first_key(self, seconds: float | None) -> Steps[KeyValue | None]:
         if not self.store.is_sharded:  # as far as is known before a response
-            page = yield from self._read_prefix(self._plain_prefix, 0, seconds)
+            queue = yield from self._read_queue(self._plain_prefix, self._tagged_prefix, seconds)
         if self.store.is_sharded:
             if old := (yield from self._find_old_key(seconds)):
                 return old[0]
-            page = yield from self._read_prefix(self._tagged_prefix, 0, seconds)
-        return min(page.found, key=lambda entry: entry.created, default=None)
+            queue = yield from self._read_queue(self._tagged_prefix, self._tagged_prefix, seconds)
+        return queue.keys[0] if queue.keys else None
+
+    def _read_key(self, key: bytes, lease: int, seconds: float | None) -> Steps[KeyValue | None]:
+        """Return a key of the lock with its value, or None if it has left the queue."""
+        page: Page = yield Run(operations.page(key, None), seconds)
+        return next((row for row in page.found if row.lease == lease), None)
 
     # --- the lease --------------------------------------------------------------------------------
 
@@ -270,11 +369,11 @@ class LockProtocol(Generic[S]):
         if claim.expires_at - monotonic() <= self.ttl * RENEW_BELOW_SHARE:
             yield from self._keep_alive(claim)
 
-    def _keep_alive(self, claim: Claim, margin: float = 0.0) -> Steps[None]:
-        """Renew the lease at least `margin` seconds before it ends, or raise LockLost."""
+    def _keep_alive(self, claim: Claim) -> Steps[None]:
+        """Renew the lease before it ends, or raise LockLost."""
         left = max(claim.expires_at - monotonic(), self.ttl * (1 - RENEW_BELOW_SHARE))
         try:
-            yield from self._renew(claim, left - margin)
+            yield from self._renew(claim, left)
         except (ConnectionFailed, OutcomeUnknown) as error:
             raise LockLost(f"The lock {self.name} could not be kept: {error}") from None
 
@@ -286,7 +385,54 @@ class LockProtocol(Generic[S]):
             left = yield Run(request, seconds)
         except NotFoundError:
             raise LockLost(f"The lease of the lock {self.name} has ended.") from None
+        left_to_wait = max(began + seconds - monotonic(), RETRY_SECONDS)
+        if claim.token and not (yield from self._read_key(claim.key, claim.lease, left_to_wait)):
+            raise self._key_removed_error(claim)
         claim.expires_at = began + left
+
+    def _key_removed_error(self, claim: Claim) -> LockLost:
+        return LockLost(
+            f"The lock {self.name} was lost, because its key {claim.key.decode()} was deleted or "
+            "overwritten: give the lock a name that is no prefix of the keys that you delete."
+        )
+
+    # --- renewals during a block ------------------------------------------------------------------
+
+    def _renews_in_block(self) -> bool:
+        return self.__auto_renew
+
+    def _renew_in_block(self) -> Steps[float]:
+        """Renew the lease if that is due, and return the seconds until the next call.
+
+        Renewals continue after a failure, since a lease does not expire while there is no leader.
+        """
+        claim = self._own_claim()  # the block may have released the lock, or taken it again
+        if claim is None or not claim.token or claim.has_ended:
+            return self.ttl * (1 - RENEW_BELOW_SHARE)
+        if (seconds := claim.expires_at - self.ttl * RENEW_BELOW_SHARE - monotonic()) > 0:
+            return seconds
+        margin = self.ttl * LOST_BELOW_SHARE
+        try:
+            yield from self._renew(claim, max(claim.expires_at - margin - monotonic(), margin))
+        except LockLost as error:
+            claim.has_ended = True
+            self._report_loss(claim, error)
+        except EngineError as error:
+            if claim.expires_at - monotonic() <= margin + RETRY_SECONDS:
+                why = f"The lock {self.name} could not be kept: {error}"
+                self._report_loss(claim, LockLost(why))
+            return RETRY_SECONDS
+        return 0.0
+
+    def _report_loss(self, claim: Claim, error: LockLost) -> None:
+        if claim.loss is None and self._own_claim() is claim:
+            claim.loss = error
+            for notify in claim.on_loss:
+                notify()
+            if self.__on_lost is not None:
+                self.__on_lost(error)
+
+    # --- releasing --------------------------------------------------------------------------------
 
     def _release(self) -> Steps[None]:
         claim = self._take_claim()
@@ -294,10 +440,12 @@ class LockProtocol(Generic[S]):
             self._refuse_inherited()
         elif claim.lease:
             try:
-                yield Run(in_shard_of(claim.key, operations.lease_revoke(claim.lease)))
+                deleted = yield Run(in_shard_of(claim.key, operations.lease_revoke(claim.lease)))
             except NotFoundError:
                 why = f"The lease of the lock {self.name} had ended before it was released."
                 raise LockLost(why) from None
+            if claim.token and not deleted:
+                raise self._key_removed_error(claim)
 
     def _leave_block(self, has_failed: bool) -> Steps[None]:
         """Release the lock at the end of a `with` block, whose own exception takes precedence."""

@@ -13,14 +13,12 @@ from engine.errors import EngineError, NotFoundError
 from engine.kv.client import operations
 from engine.kv.client.store import Store
 from engine.kv.locks.fenced import RENEW_BELOW_SHARE, FencedLock, LockLost
+from engine.kv.locks.fenced_protocol import RETRY_SECONDS
 from engine.kv.locks.signals import SignalQueue
 from engine.runtime.forks import process_identity
 
 REQUEST_SECONDS = 1.0
 """Timeout of one renewal request; it limits how long `LeaseRenewer` takes to stop."""
-
-RETRY_SECONDS = 0.05
-"""Pause between two attempts."""
 
 INTERVAL_SECONDS_MAX = 5.0
 """Longest pause of `renewals`; it limits how long the end of a lease goes unnoticed."""

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from types import FrameType
 from typing import Any, Self
 
+from engine.errors import reduce_exception
+
 FORWARDED_SIGNALS = (
     signal.SIGTERM,
     signal.SIGINT,
@@ -23,6 +25,8 @@ _WAIT_SECONDS_MAX = 3600.0
 
 class StoppedBySignal(KeyboardInterrupt):
     """A signal ended the verb that was running."""
+
+    __reduce__ = reduce_exception
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)

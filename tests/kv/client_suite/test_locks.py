@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from queue import SimpleQueue
 from time import monotonic
+from typing import Any
 
 import pytest
-from kv.client_suite.deployments import Deployment
+from kv.client_suite.adapter import Blocking
+from kv.client_suite.deployments import Deployment, only
 from kv.client_suite.test_forks import run_program
-from support import WATCHDOG, engine
+from support import WATCHDOG, engine, eventually
 
 from engine.errors import RefusedError
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store, operations
-from engine.kv.locks import fenced_aio
+from engine.kv.locks import fenced_protocol
 from engine.kv.locks.fenced import FencedLock, LockLost, NotAcquired
 from engine.kv.locks.fenced_aio import AsyncElection, AsyncFencedLock
 
@@ -107,7 +112,7 @@ def test_acquire_that_is_cancelled_at_any_step_leaves_nothing(
 def test_block_is_cancelled_when_its_lock_is_lost(
     deployment: Deployment, tag: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fenced_aio, "RENEW_BELOW_SHARE", 1 - 0.05 / LONG)
+    monkeypatch.setattr(fenced_protocol, "RENEW_BELOW_SHARE", 1 - 0.05 / LONG)
 
     async def hold(store: AsyncStore, lock: AsyncFencedLock) -> None:
         async with lock, lock.renewing():
@@ -168,3 +173,128 @@ asyncio.run(main(*sys.argv[1:]))
 def test_child_that_exits_leaves_holder_and_waiter_alone(deployment: Deployment, tag: str) -> None:
     """The child leaves the parent's blocks, and `asyncio.run` cancels its copies of the tasks."""
     assert run_program(EXITING_CHILD, deployment.cluster, tag) == "2\n"
+
+
+# --- the keys of a lock ---------------------------------------------------------------------------
+
+
+def new_lock(store: Any, name: str, **options: Any) -> Any:
+    """Return a lock of either client, with blocking methods."""
+    if isinstance(store, Blocking):
+        return store.loop.call(AsyncFencedLock, store, name, ttl=LONG, **options)
+    return FencedLock(store, name, ttl=LONG, **options)
+
+
+@pytest.mark.parametrize("has_tag", [False, True])
+def test_lock_counts_only_its_own_keys(store: Any, prefix: str, has_tag: bool) -> None:
+    name = f"{{{prefix}}}" if has_tag else prefix[:-1]
+    for start in (f"{name}/", f"{{{name}}}/"):
+        store.put(f"{start}1", "Ada")
+        store.put(f"{start}{0:016x}", "has no lease")
+        store.put(f"{start}{1 << 40:016x}", "has another lease", ttl=LONG)
+    lock = new_lock(store, name, value="me")
+    with new_lock(store, f"{name}/0") as nested:
+        assert lock.holder() is None
+        with lock as token:
+            assert (lock.holder().value, lock.holder().created) == (b"me", token)
+            with pytest.raises(NotAcquired, match="held by 'me'"):
+                new_lock(store, name).acquire(0)
+        assert new_lock(store, f"{name}/0").holder().created == nested
+
+
+# --- renewals -------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fenced_protocol, "RENEW_BELOW_SHARE", 1 - 0.02 / LONG)
+
+
+def await_renewal(lock: Any) -> None:
+    end = lock.until
+    eventually(lambda: lock.until > end)
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+def test_lock_is_renewed_in_its_block_and_nowhere_else(store: Any, tag: str) -> None:
+    plain, manual = new_lock(store, f"{tag}a"), new_lock(store, f"{tag}b", auto_renew=False)
+    with plain:
+        pass
+    plain.acquire()
+    with manual, (lock := new_lock(store, f"{tag}d")):
+        ends = plain.until, manual.until
+        for _ in range(3):
+            await_renewal(lock)
+        lock.release()
+        lock.acquire()
+        await_renewal(lock)
+        lock.check_held()
+        assert (plain.until, manual.until) == ends
+    plain.release()
+    eventually(lambda: "lock" not in [thread.name for thread in threading.enumerate()])
+
+
+@pytest.mark.usefixtures("frequent_renewals")
+@pytest.mark.parametrize("why", ["has ended", "was deleted"])
+def test_loss_is_reported_during_the_block(store: Any, tag: str, why: str) -> None:
+    losses: SimpleQueue[LockLost] = SimpleQueue()
+    lock = new_lock(store, tag, on_lost=losses.put)
+    lock.__enter__()
+    if why == "was deleted":
+        store.delete_prefix(f"{tag}/")
+    else:
+        store.run(operations.in_shard_of(tag, operations.lease_revoke(lock.holder().lease)))
+    assert isinstance(losses.get(timeout=WATCHDOG), LockLost)
+    with pytest.raises(LockLost, match=f"{why}|was deleted"):
+        lock.check_held()
+    with pytest.raises(LockLost):
+        lock.__exit__(None, None, None)
+    assert losses.empty()
+
+
+@only("plain_folder")
+def test_blocking_lock_reports_a_silent_store_and_goes_on_renewing(
+    deployment: Deployment, blocking_store: Store, tag: str
+) -> None:
+    lost = threading.Event()
+    lock = FencedLock(blocking_store, tag, ttl=LONG, on_lost=lambda _: lost.set())
+    lock.acquire()
+    lock.ttl, lock._held_claim().expires_at = 0.3, monotonic() + 0.3  # time has passed
+    with ExitStack() as block:
+        with deployment.stopped():
+            block.enter_context(lock.renewing())
+            assert lost.wait(WATCHDOG)
+        await_renewal(lock)
+        with pytest.raises(LockLost, match="could not be kept"):
+            block.close()
+    lock.release()
+
+
+FORK_IN_BLOCK = """
+import os, sys
+from engine.kv.client import Store
+from engine.kv.locks import fenced_protocol
+from engine.kv.locks.fenced import FencedLock
+from engine.waiting import wait_until
+
+fenced_protocol.RENEW_BELOW_SHARE = 1 - 0.02 / 3600
+lock = FencedLock(Store(sys.argv[1], timeout=None), sys.argv[2], ttl=3600)
+
+def await_renewal():
+    end = lock.until
+    assert wait_until(lambda: lock.until > end, 3600)
+
+with lock:
+    if child := os.fork():
+        await_renewal()
+    else:
+        assert lock.token == 0
+        with lock:
+            await_renewal()
+print(os.waitpid(child, 0)[1] if child else "", end="")
+"""
+
+
+@only("plain_folder")
+def test_forked_child_renews_only_its_own_hold(deployment: Deployment, tag: str) -> None:
+    assert run_program(FORK_IN_BLOCK, deployment.cluster, tag) == "0"

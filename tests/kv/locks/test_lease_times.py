@@ -101,3 +101,26 @@ def test_renewals_outlast_the_ttl_and_an_outage_until_the_lease_is_revoked(store
     store.run(operations.lease_revoke(lease))
     with pytest.raises(NotFoundError, match="has ended"):
         next(outcomes)
+
+
+def test_lock_without_renewals_knows_when_its_lease_may_have_ended(store):
+    lock = FencedLock(store, "a", ttl=TTL)
+    lock.acquire()
+    store.sleep(TTL - STEP)
+    lock.check_held()
+    store.sleep(STEP)
+    with pytest.raises(LockLost, match="not renewed in time"):
+        lock.check_held()
+
+
+def test_renewals_of_a_block_keep_the_lock_and_report_an_outage_before_it_ends(store):
+    reported = []
+    lock = FencedLock(store, "a", ttl=TTL, on_lost=lambda _: reported.append(store.now))
+    token = lock.acquire()
+    while store.now < 10 * TTL:
+        store.sleep(lock._run(lock._renew_in_block()))
+        assert lock.holder().created == token
+    store.is_down = True
+    while store.now < lock.until:
+        store.sleep(lock._run(lock._renew_in_block()))
+    assert reported == [pytest.approx(lock.until - TTL / 6, abs=STEP)]
