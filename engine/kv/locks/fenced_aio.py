@@ -51,10 +51,10 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
         except asyncio.CancelledError:
             with suppress(TimeoutError):  # the store goes on sending the request
                 async with asyncio.timeout(CANCEL_SECONDS):
-                    await self._run(self._abandon(claim))
+                    await self._run(self._abandon(claim), shielded=True)
             raise
         except Exception:
-            await self._run(self._abandon(claim))
+            await self._run(self._abandon(claim), shielded=True)
             raise
         except BaseException:  # the loop or the program ends, so the lease has to expire
             self._take_claim(claim)
@@ -93,11 +93,11 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
     async def release(self) -> None:
         """Release the lock, even if the task is cancelled meanwhile. Raises LockLost if the lease
         had ended, so that others may have held it."""
-        await self._run(self._release())
+        await self._run(self._release(), shielded=True)
 
     async def abandon(self) -> None:
         """Release the lock if the store responds soon: see `FencedLock.abandon`."""
-        await self._run(self._abandon())
+        await self._run(self._abandon(), shielded=True)
 
     async def holder(self, timeout: float | None = None) -> KeyValue | None:
         """Return the holder's key, or None if the lock is free: see `FencedLock.holder`."""
@@ -111,7 +111,7 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
 
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
         self.__stop_renewal()
-        await self._run(self._leave_block(error is not None))
+        await self._run(self._leave_block(error is not None), shielded=True)
 
     def __start_renewal(self) -> bool:
         """Start the task that renews the lease; return False if there is one already."""
@@ -131,13 +131,14 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
         while not stopped.done():
             await asyncio.wait([stopped], timeout=await self._run(self._renew_in_block()))
 
-    async def _run(self, steps: Steps[T]) -> T:
+    async def _run(self, steps: Steps[T], *, shielded: bool = False) -> T:
+        """Run the steps. With `shielded`, a request is sent even if the task is cancelled."""
         try:
             step = next(steps)
             while True:
                 try:
                     waiting = self.store.run(*step) if isinstance(step, Run) else self._await(step)
-                    result = await waiting
+                    result = await (asyncio.shield(waiting) if shielded else waiting)
                 except EngineError as error:
                     step = steps.throw(error)
                 else:

@@ -152,14 +152,14 @@ class LockProtocol(Generic[S]):
         token: int = vars(self)["token"] if self.__token_process == process_identity() else 0
         return token
 
-    @token.setter
-    def token(self, token: int) -> None:
-        self.__set_token(token)
-
     @token.deleter
     def token(self) -> None:
         claim = self._own_claim()
         self.__set_token(0 if claim is None else claim.token)
+
+    @token.setter
+    def token(self, token: int) -> None:
+        self.__set_token(token)
 
     def __set_token(self, token: int) -> None:
         # Under its own name, in case a subclass has replaced the property by a default.

@@ -116,7 +116,7 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         self._check_loop()
         self._is_closed = True
         wake(*self._waiters)
-        if self._state is not None:
+        if self._state is not None and not connection.failure:
             self._state.cancel(connection.core)
             connection.schedule_step()
 
@@ -202,8 +202,10 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         return True
 
     def _check_loop(self) -> None:
+        is_inherited = self._connection.process != process_identity()
+        if self._connection.failure and not is_inherited:
+            return  # the store may have replaced the connection
         if self._connections.current() is not self._connection:
-            is_inherited = self._connection.process != process_identity()
             owner = "the parent process" if is_inherited else "another event loop"
             raise UsageError(
                 f"This watch belongs to {owner}: call store.watch(..., after=watch.after) here."
