@@ -13,8 +13,8 @@ all kernels import.
 * n-grams: `ngrams` counts them exactly, in bounded memory
 * `engine count`: `tokens` finds words by Unicode's boundaries and joins n-grams, `frequencies`
   sorts the counted words and writes their table
-* write-ahead log: `wal_records` encodes and verifies records, `checksum` computes CRC32C,
-  `fsync_thread` syncs files without the GIL
+* write-ahead log: `wal_records` encodes and verifies records, `checksum` computes CRC32C and
+  BLAKE2b, `fsync_thread` syncs files without the GIL
 * store: `key_table` indexes keys and records, `request_frames`, `kv_get` and `kv_put` execute
   batches of requests, `resp` parses the Redis protocol
 * sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and

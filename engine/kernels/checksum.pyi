@@ -1,4 +1,14 @@
-"""CRC32C (Castagnoli), with the processor's instruction where available (`ext/io/checksum.pyx`)."""
+"""CRC32C and BLAKE2b, with the processor's instructions where available (`ext/io/checksum.pyx`)."""
+
+from typing import Protocol, type_check_only
 
 def crc32c(data: bytes | bytearray | memoryview, crc: int = 0) -> int:
     """Return the CRC32C of `data`, continued from `crc`. RFC 3720, section 12.1."""
+
+@type_check_only
+class Digest(Protocol):
+    def update(self, data: bytes | bytearray | memoryview) -> None: ...
+    def digest(self) -> bytes: ...
+
+def new_digest() -> Digest:
+    """Return a new BLAKE2b-256 (RFC 7693); without AVX2, that of `hashlib`."""

@@ -21,7 +21,7 @@ Worked example: the header of group 1 up to entry 5 of term 3, with an empty con
 A snapshot is written, or received, under a temporary name (`.taking`, `.receiving` after its own),
 verified, synced, and only then renamed: the one before stays until that has happened.
 
-The CRCs and the length cover every byte but the digest, which takes twenty times as long to check.
+The CRCs and the length cover every byte but the digest, which takes many times as long to check.
 So a member checks it only for a file that it receives or sends, and not when it loads its own.
 """
 
@@ -30,16 +30,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from engine.errors import DamagedData, RefusedError
-from engine.kernels.checksum import crc32c
+from engine.kernels.checksum import crc32c, new_digest
 from engine.record import Record
 from engine.storage.filesystem import Directory, File
 from engine.storage.segments import full_disk_error
-
-if TYPE_CHECKING:
-    import hashlib
 
 MAGIC = b"ENSNAPSH"
 VERSION = 1
@@ -282,12 +279,6 @@ class SnapshotReceiver:
 
 
 # --- the format ----------------------------------------------------------------------------------
-
-
-def new_digest() -> hashlib.blake2b:
-    import hashlib  # 2 ms
-
-    return hashlib.blake2b(digest_size=DIGEST_BYTES)
 
 
 def pack_header(group: int, last: int, term: int, config: bytes) -> bytes:

@@ -1,13 +1,15 @@
 """CRC32C, compared with its definition, one bit at a time."""
 
+import hashlib
 import mmap
+import random
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from engine.kernels.checksum import crc32c
+from engine.kernels.checksum import crc32c, new_digest
 
 
 def slow(data: bytes, crc: int = 0) -> int:
@@ -69,3 +71,16 @@ def test_non_bytes_are_refused() -> None:
 def test_lengths_around_those_of_three_lanes(size: int) -> None:
     data = Random(size).randbytes(size)
     assert crc32c(data, 7) == slow(data, 7)
+
+
+def test_digest_equals_that_of_hashlib_however_the_bytes_are_divided() -> None:
+    rng = random.Random(1)
+    for size in [*range(400), 100_000]:
+        data, digest, at = rng.randbytes(size), new_digest(), 0
+        while True:
+            assert digest.digest() == hashlib.blake2b(data[:at], digest_size=32).digest()
+            if at >= size:
+                break
+            step = rng.choice((0, 1, 127, 128, 129, 256, 40_000))
+            digest.update(memoryview(data)[at : at + step])
+            at += step
