@@ -50,6 +50,14 @@ class OrderedHashTable:
         ValueError, TypeError, MemoryError, OverflowError; records before the invalid one are kept.
         """
 
+    def load_packed(self, packed: bytes, offset: int, flag_at: int) -> list[bytes]:
+        """Write the records of a large table from the msgpack of [[key, …], [record, …]] at this
+        offset. Return the keys whose record has the highest bit set in byte `flag_at`, if that is
+        not negative.
+
+        ValueError, without a change, also if a record lacks that byte; MemoryError.
+        """
+
     def split(self, count: int) -> list[OrderedHashTable]:
         """Return the keys and records in `count` tables, by shard (`engine.kv.sharding`).
 

@@ -11,12 +11,12 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from key_table_api cimport (
     TABLE_KEY_MAX, TABLE_RECORD_MAX, key_table, table_begin, table_compare, table_distance,
     table_end, table_entry, table_find, table_get, table_hash, table_hashed, table_key, table_next,
-    table_position, table_prefetch_ahead, table_previous, table_put, table_record, table_remove,
-    table_seek, table_skip, table_spot, table_spot_at
+    table_position, table_prefetch_ahead, table_prefetch_slots, table_previous, table_put,
+    table_record, table_remove, table_seek, table_skip, table_spot, table_spot_at
 )
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
-from msgpack_buffer cimport put_array, put_bytes
+from msgpack_buffer cimport array, binary, put_array, put_bytes
 
 cdef extern from "key_slots.h":
     uint64_t key_slot(const uint8_t *key, size_t size) noexcept
@@ -63,6 +63,13 @@ cdef struct Row:
     size_t record_size
 
 
+cdef struct PackedRow:
+    const uint8_t *key
+    const uint8_t *record
+    size_t key_size, record_size
+    uint64_t hash
+
+
 cdef inline size_t _packed_size(size_t size) noexcept:
     return size + (2 if size < 1 << 8 else 3 if size < 1 << 16 else 5)
 
@@ -84,6 +91,21 @@ cdef bytes _pack_rows(bytes head, Row *rows, size_t count):
     for n in range(count):
         at = put_bytes(at, table_record(rows[n].entry), rows[n].record_size)
     return packed
+
+
+cdef bint _parse_rows(const uint8_t *at, const uint8_t *end, PackedRow *rows, size_t count):
+    """Parse `count` keys and an array of as many records; return whether they are valid."""
+    cdef uint64_t n, records = 0
+    for n in range(count):
+        at = binary(at, end, &rows[n].key, &rows[n].key_size)
+        if at == NULL or rows[n].key_size > TABLE_KEY_MAX:
+            return False
+    at = array(at, end, &records)
+    for n in range(count):
+        at = binary(at, end, &rows[n].record, &rows[n].record_size)
+        if at == NULL or rows[n].record_size > TABLE_RECORD_MAX:
+            return False
+    return at == end and records == count
 
 
 def siphash(bytes secret not None, bytes key not None):
@@ -156,6 +178,44 @@ cdef class OrderedHashTable:
             if not isinstance(key, bytes) or not isinstance(record, bytes):
                 raise TypeError("keys and records are bytes")
             _put(self, <bytes> key, <bytes> record)
+
+    def load_packed(self, bytes packed not None, size_t offset, Py_ssize_t flag_at):
+        cdef const uint8_t *end = _at(packed) + PyBytes_GET_SIZE(packed)
+        cdef uint64_t n, lists = 0, count = 0
+        cdef const uint8_t *at = _at(packed) + min(offset, <size_t> PyBytes_GET_SIZE(packed))
+        cdef key_table *impl = &self.impl
+        cdef list flagged = []
+        cdef PackedRow *row
+        at = array(array(at, end, &lists), end, &count)
+        if at == NULL or lists != 2 or count > <size_t> (end - at):
+            raise ValueError("it is not a list of keys and a list of records")
+        cdef PackedRow *rows = <PackedRow *> PyMem_Malloc(count * sizeof(PackedRow))
+        if rows == NULL:
+            raise MemoryError
+        try:
+            if not _parse_rows(at, end, rows, count):
+                raise ValueError("its keys and records are not pairs of byte strings")
+            for n in range(count):
+                row = &rows[n]
+                if <Py_ssize_t> row.record_size <= flag_at:
+                    raise ValueError("a record is too short")
+                if flag_at >= 0 and row.record[flag_at] & 0x80:
+                    flagged.append(PyBytes_FromStringAndSize(<const char *> row.key, row.key_size))
+                row.hash = table_hashed(impl, row.key, row.key_size)
+            impl.places.is_loading = True
+            for n in range(count):
+                if n + 16 < count:
+                    table_prefetch_slots(&impl.places, rows[n + 16].hash, rows[n + 8].hash)
+                row = &rows[n]
+                if table_put(
+                    impl, row.hash, table_find(&impl.places, row.hash, row.key, row.key_size),
+                    row.key, row.key_size, row.record, row.record_size,
+                ):
+                    raise MemoryError
+        finally:
+            impl.places.is_loading = False
+            PyMem_Free(rows)
+        return flagged
 
     def split(self, size_t count):
         cdef list parts = [OrderedHashTable() for _ in range(count)]

@@ -7,7 +7,7 @@ cdef extern from "key_table.h":
         uint32_t record_size, key_size
 
     ctypedef struct table_places:
-        pass
+        bint is_loading
 
     ctypedef struct table_order:
         pass
@@ -27,6 +27,7 @@ cdef extern from "key_table.h":
     uint8_t *table_record(table_entry *entry) noexcept
     table_entry *table_slot_entry(uint64_t slot) noexcept
     void table_prefetch(const table_places *places, uint64_t hash, size_t size)
+    void table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) noexcept
     uint64_t *table_find(
         const table_places *places, uint64_t hash, const uint8_t *key, size_t size
     ) noexcept

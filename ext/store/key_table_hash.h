@@ -22,6 +22,7 @@ typedef struct {
     size_t deepest;           /* number of segments with the depth of the directory */
     uint32_t depth;
     uint64_t secret[2];
+    int is_loading; /* many keys follow, so segments get their maximum size at once and keep it */
 } table_places;
 
 enum {
@@ -111,6 +112,13 @@ static inline void table_prefetch(const table_places *places, uint64_t hash, siz
         }
 }
 
+/* Begin to fetch the head of the segment of one hash, and the home slot of an earlier one. */
+static inline void table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) {
+    const table_segment *segment = places->segments[table_segment_at(places, hash)];
+    __builtin_prefetch(places->segments[table_segment_at(places, later)]);
+    __builtin_prefetch(&segment->slots[table_home(segment, hash)]);
+}
+
 /* Return the slot of a key, or NULL. */
 static inline uint64_t *
 table_find(const table_places *places, uint64_t hash, const uint8_t *key, size_t size) {
@@ -179,7 +187,7 @@ static inline int table_split(table_places *places, uint64_t hash) {
     PyMem_Free(old);
     for (int half = 0; half < 2; half++) { /* shrink; if that fails, the segment keeps its size */
         uint32_t capacity = halves[half]->used + halves[half]->used / 4 + TABLE_SEGMENT_MIN;
-        if (capacity < halves[half]->capacity)
+        if (capacity < halves[half]->capacity && !places->is_loading)
             table_resize(places, half ? hash | bit : hash & ~bit, capacity);
     }
     return 0;
@@ -192,6 +200,8 @@ static inline int table_reserve(table_places *places, uint64_t hash) {
         uint32_t capacity = segment->capacity + segment->capacity / 4 + TABLE_SEGMENT_MIN;
         if (!table_full(segment->capacity, segment->used)) return 0;
         int large = capacity > TABLE_SEGMENT_MAX && segment->depth < TABLE_DEPTH_MAX;
+        if (places->is_loading && places->depth && capacity < TABLE_SEGMENT_MAX)
+            capacity = TABLE_SEGMENT_MAX;
         if (large ? table_split(places, hash) : table_resize(places, hash, capacity)) return -1;
     }
 }

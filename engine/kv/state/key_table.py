@@ -19,7 +19,7 @@ iterator has reached it is preserved, so unchanged keys are never copied and eve
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -86,6 +86,8 @@ def visible_fields(record: bytes) -> tuple[bytes, int, int, int, int]:
 class KeyTable:
     """Table of keys and records. Read `records` directly, but change it with `write` and `remove`.
     The kernel behind `KvStateMachine.apply` does the same as `write`."""
+
+    lease_flag_at = HEAD_BYTES - 1
 
     def __init__(self) -> None:
         self.records = OrderedHashTable()
@@ -164,12 +166,13 @@ class KeyTable:
         self.end_snapshots()
         self.records = OrderedHashTable()
 
-    def extend(self, keys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        """Add new keys with their records, which is fast if they follow all others in order."""
+    def load_packed(self, chunk: bytes, offset: int) -> list[bytes]:
+        """Add the new keys that `SnapshotIterator.read_packed` has encoded, and return those that
+        have a lease. Raises ValueError."""
         if self.snapshots:
-            for key in keys:
+            for key in msgpack.unpackb(chunk[offset:])[0]:
                 self.preserve(key, None)
-        self.records.extend(keys, records)
+        return self.records.load_packed(chunk, offset, self.lease_flag_at)
 
     # --- snapshots --------------------------------------------------------------------------------
 

@@ -27,6 +27,8 @@ _ANY_SIZE = 1 << 62
 class RowTable(KeyTable):
     """Table of rows, which are stored as they are instead of as records."""
 
+    lease_flag_at = -1  # rows have no head
+
     def __init__(self) -> None:
         super().__init__()
         self.has_garbage = False

@@ -31,7 +31,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import DamagedData
 from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
-from engine.kv.state.key_table import SnapshotIterator, unpack_head
+from engine.kv.state.key_table import SnapshotIterator
 from engine.kv.state.leases import LeaseEntry, unpack_lease
 from engine.kv.state.limits import Limits
 from engine.kv.state.old_revisions import rebuild_replaced
@@ -152,7 +152,13 @@ class SnapshotLoader:
             if not may_follow or (kind == HEAD) == bool(self.last_kind):
                 raise self._damage(f"a chunk of kind {kind} follows one of kind {self.last_kind}")
             self.last_kind = kind
-            self._load(kind, unpack_chunk(chunk))
+            if kind == KEYS:
+                self._load_keys(chunk)
+            elif kind == ROWS:
+                self._state.row_table.load_packed(chunk, 1)
+                self._state.row_table.find_garbage()
+            else:
+                self._load(kind, unpack_chunk(chunk))
         except CHUNK_ERRORS as error:
             # The checksums are correct, so a faulty program wrote this, or an attacker.
             raise self._damage(f"a chunk is invalid: {error}") from None
@@ -174,11 +180,6 @@ class SnapshotLoader:
             state.sessions.extend(zip(*content, strict=True))
         elif kind == HISTORY:
             state.history.extend(content)
-        elif kind == KEYS:
-            self._load_keys(*content)
-        elif kind == ROWS:
-            state.row_table.extend(*content)
-            state.row_table.find_garbage()
         else:
             sessions, keys = len(state.sessions.rows), len(state.key_table.records)
             rows = len(state.row_table.records)
@@ -205,11 +206,10 @@ class SnapshotLoader:
         state.row_table.clear()
         state.row_table.find_garbage()
 
-    def _load_keys(self, keys: tuple[bytes, ...], records: tuple[bytes, ...]) -> None:
-        for key, record in zip(keys, records, strict=True):
-            if record[23] & 0x80:
-                self._state.leases.attach(unpack_head(record).lease, key)
-        self._state.key_table.extend(keys, records)
+    def _load_keys(self, chunk: bytes) -> None:
+        key_table, leases = self._state.key_table, self._state.leases
+        for key in key_table.load_packed(chunk, 1):
+            leases.attach(key_table.head(key).lease, key)
 
 
 def restore_snapshot(state: StoreState, chunks: Iterable[bytes]) -> None:

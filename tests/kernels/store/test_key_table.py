@@ -11,6 +11,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -80,7 +81,10 @@ class RandomOperations:
         if self.rng.random() < 0.3:
             self.rng.shuffle(keys)
         records = [self.record() for _ in keys]
-        self.table.extend(keys, tuple(records))
+        if self.rng.random() < 0.5:
+            self.table.extend(keys, tuple(records))
+        else:
+            assert self.table.load_packed(b"x" + msgpack.packb([keys, records]), 1, -1) == []
         self.slow.rows.update(zip(keys, records, strict=True))
 
     def check_key(self) -> None:
@@ -126,6 +130,56 @@ def shapes(rng: random.Random) -> list[Callable[[], bytes]]:
         lambda: deep + b"%d" % rng.randrange(3000),
         lambda: bytes(rng.choice((0, 1, 7, 8, 9, 15, 16, 17, 300))) + rng.randbytes(1),
     ]
+
+
+def test_large_table_is_loaded_and_can_shrink_again() -> None:
+    rng, table, slow = random.Random(1), OrderedHashTable(), ReferenceTable()
+    for part in range(20):
+        keys = [b"%02d-%04d" % (part, number) for number in range(1000)]
+        records = [rng.randbytes(3) for _ in keys]
+        flagged = [key for key, record in zip(keys, records, strict=True) if record[2] >= 0x80]
+        assert table.load_packed(msgpack.packb([keys, records]), 0, 2) == flagged
+        slow.rows.update(zip(keys, records, strict=True))
+    check_equal(table, slow)
+    for key in rng.sample(slow.keys(), 19_990):
+        del table[key], slow.rows[key]
+    check_equal(table, slow)
+
+
+def test_invalid_packed_rows_change_nothing() -> None:
+    table, valid = OrderedHashTable(), msgpack.packb([[b"a", b"b"], [b"12", b"34"]])
+    shapes = [[[b"a"], []], [[], [b"12"]], [["a"], [b"12"]], [[b"a"], [b"1"]], [[], [], []], 7]
+    invalid = [*map(msgpack.packb, shapes), valid + b"\0", b"\x92\xdd\xff\xff\xff\xff"]
+    for packed in invalid + [valid[:cut] for cut in range(len(valid))]:
+        with pytest.raises(ValueError, match="record"):
+            table.load_packed(packed, 0, 1)
+    with pytest.raises(ValueError, match="record"):
+        table.load_packed(valid, 99, 1)
+    assert len(table) == 0
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_packed_steps_prefer_preserved_records(seed: int) -> None:
+    rng, table, preserved = random.Random(seed), OrderedHashTable(), OrderedHashTable()
+    expected = {}
+    for number in range(rng.choice((0, 3, 300))):
+        key, sizes = b"%d" % number * rng.choice((1, 200)), (0, 1, 255, 256, 65_535, 65_536)
+        if rng.random() < 0.7:
+            table[key] = expected[key] = rng.randbytes(rng.choice(sizes))
+        if rng.random() < 0.2:
+            expected[key] = rng.randbytes(rng.choice(sizes))
+            preserved[key] = expected[key] + b"\0"
+        elif rng.random() < 0.2:
+            preserved[key] = b""
+            expected.pop(key, None)
+    found, start, limits = [], b"", (rng.choice((1, 15, 16, 999)), rng.choice((1, 1 << 20)))
+    while step := table.pack_step(b"head", start, *limits, preserved):
+        keys, records = msgpack.unpackb(step[0][4:])
+        assert step[:2] == (b"head" + msgpack.packb([keys, records]), len(keys))
+        assert len(keys) <= limits[0]
+        assert sum(map(len, keys[:-1] + records[:-1])) < limits[1]
+        found, start = found + list(zip(keys, records, strict=True)), step[2] + b"\0"
+    assert (found, len(preserved)) == (sorted(expected.items()), 0)
 
 
 SIZES = ((0, 1, 2), (24, 25, 40, 41, 57), (0, 200, 280, 300, 310, 600), (30, 5000, 300_000))
