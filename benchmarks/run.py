@@ -27,6 +27,7 @@ MODULES = {
     "coordinator": "jobs.coordinator_cpu",
     "store": "store.throughput",
     "requests": "store.request_targets",
+    "release": "store.against_release",
     "crowds": "store.crowds",
     "gateway": "store.gateway",
     "queues": "store.queues",

@@ -65,6 +65,12 @@ def test_one_command_prints_the_targets_of_shards(results_of):
     assert all(goal["value"] > 0 for goal in goals)
 
 
+def test_restart_is_measured_beside_a_release(results_of):
+    flags = "--parts", "recovery", "--keys", "800", "--release", sys.executable
+    goals = results_of("release", *SHORT, *flags)["goals"]
+    assert [goal["value"] > 0 for goal in goals] == [True, True]
+
+
 def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
     require_program("redis-server")
     import_or_skip("lupa", "lua")

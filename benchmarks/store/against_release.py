@@ -1,0 +1,216 @@
+"""The store beside that of an earlier release, in turns: requests, and a large state.
+
+`--release PYTHON` names the interpreter of an environment with release 0.3. Both stores are started
+by their own `engine kv up`, with default flags, and get the same load generator. Keys have 16 bytes
+and values 256. A ratio is the median of the ratios within the rounds.
+
+* *requests*: the puts and gets of `run.py store`.
+* *recovery*: the time from the start of a killed replica with a million keys until it answers with
+  the last write: just after a snapshot, and after writes of a further eighth of the keys in each
+  round, so that the rounds meet all distances from a snapshot.
+* *writes*: puts of 256 clients to random keys, 2 million against 10,000. The stores take turns of a
+  second and are stopped in between, so a snapshot counts only for its own store. The turns go on
+  for whole distances between the snapshots of the large store.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count, product
+from pathlib import Path
+from statistics import median
+from subprocess import DEVNULL
+from time import monotonic
+
+import psutil
+from harness.targets import Target
+from harness.workload import add_names, make_parser, progress, run_parts
+
+from engine.bench.stopwatch import rotated
+from engine.bench.store_engine import StoreTarget
+from engine.bench.store_load import LoadGenerator
+from engine.errors import EngineError
+from engine.kv.admin.backup import StoreAdminClient
+from engine.kv.client import Store
+from engine.kv.cluster_config import load_cluster
+from engine.replica.client_messages import Status
+from engine.waiting import wait_until
+from store.installations import started_store
+from store.report import CLIENTS
+from store.servers.base import KEYS, VALUE_BYTES, WAIT_SECONDS
+from store.servers.engine_store import key_generator, run_load
+
+Options = argparse.Namespace
+
+
+def pythons(options: Options) -> dict[str, str]:
+    return {"ours": sys.executable, "release": options.release}
+
+
+@contextmanager
+def filled_store(python: str, folder: Path, keys: int, *flags: str) -> Iterator[LoadGenerator]:
+    with (
+        started_store(python, folder, *flags) as cluster,
+        StoreTarget(cluster, timeout=WAIT_SECONDS) as target,
+    ):
+        generator = key_generator(target, keys)
+        generator.fill(VALUE_BYTES)
+        yield generator
+
+
+def statuses(folder: Path) -> list[Status]:
+    found = []
+    for replica in load_cluster(str(folder)):
+        with StoreAdminClient(replica.admin, timeout=WAIT_SECONDS) as admin:
+            found.append(admin.status())
+    return found
+
+
+def paired_ratio(values: list[float], references: list[float]) -> float:
+    return median([value / other for value, other in zip(values, references, strict=True)])
+
+
+def requests(options: Options, work: Path) -> Iterator[Target]:
+    rates: dict[tuple[str, str, int], list[float]] = {}
+    loads = list(product(("put", "get"), CLIENTS))
+    for turn in range(options.rounds):  # new processes, whose speed differs by some percent
+        with ExitStack() as stack:
+            stores = {
+                name: stack.enter_context(filled_store(python, work / f"{name}-{turn}", KEYS))
+                for name, python in rotated(list(pythons(options).items()), turn)
+            }
+            for generator in stores.values():
+                run_load(generator, "put", 256, 2 * options.seconds)
+            for load, name in product(loads, [*stores, *reversed(stores)]):
+                rate = run_load(stores[name], *load, options.seconds / 4)["ops"]
+                rates.setdefault((name, *load), []).append(rate)
+    for operation, clients in loads:
+        ours, theirs = rates["ours", operation, clients], rates["release", operation, clients]
+        text = f"{operation}s of {clients} clients ({median(ours):,.0f} per second) ÷ the release's"
+        yield Target(text, paired_ratio(ours, theirs), 0.97, "x", at_least=True)
+
+
+@contextmanager
+def restarts(folder: Path) -> Iterator[Callable[[], float]]:
+    """Return a function that writes a value, kills the only replica, and returns the time from its
+    start until the value is read. The supervisor is stopped, since it delays repeated restarts."""
+    first = psutil.Process(statuses(folder)[0].pid)
+    supervisor, command, started = first.parent(), first.cmdline(), []
+    command[command.index("--parent") + 1] = str(os.getpid())
+
+    def has_value(value: bytes) -> bool:
+        try:  # a new client each time, since one that waits reconnects ever later
+            with Store(str(folder), timeout=0.02) as store:
+                return getattr(store.get("last"), "value", None) == value
+        except EngineError:
+            return False
+
+    def restart() -> float:
+        with Store(str(folder), timeout=WAIT_SECONDS) as store:
+            store.put("last", value := os.urandom(8))
+        replica = started[-1] if started else first
+        replica.kill()
+        assert wait_until(lambda: is_zombie(replica), WAIT_SECONDS)
+        begin = monotonic()
+        started.append(psutil.Popen(command, stdout=DEVNULL, stderr=DEVNULL))
+        assert wait_until(lambda: has_value(value), 10 * WAIT_SECONDS, poll=0)
+        return monotonic() - begin
+
+    supervisor.suspend()
+    try:
+        yield restart
+    finally:
+        for replica in started:
+            with suppress(psutil.NoSuchProcess):
+                replica.kill()
+            replica.wait()
+        supervisor.resume()
+
+
+def is_zombie(process: psutil.Process) -> bool:
+    """Return whether all threads of a killed process have ended, which releases its lock."""
+    return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
+
+
+def recovery(options: Options, work: Path) -> Iterator[Target]:
+    keys, seconds, restart = options.keys, {}, {}
+    cases = {"just after a snapshot": 0, "after further writes": keys // 8}
+    with ExitStack() as stack:
+        for name, python in pythons(options).items():
+            stack.enter_context(filled_store(python, work / name, keys, "--replicas", "1"))
+            restart[name] = stack.enter_context(restarts(work / name))
+        for (case, writes), turn in product(cases.items(), range(options.rounds)):
+            for name in rotated(list(pythons(options)), turn):
+                folder = work / name
+                if writes:
+                    with StoreTarget(str(folder), timeout=WAIT_SECONDS) as target:
+                        key_generator(target, writes).fill(VALUE_BYTES)
+                else:
+                    with StoreAdminClient(load_cluster(str(folder))[0].admin, timeout=120) as admin:
+                        admin.take_snapshot()
+                seconds.setdefault((name, case), []).append(restart[name]())
+    for case in cases:
+        ours, theirs = seconds["ours", case], seconds["release", case]
+        times = f"{median(ours):.2f} against {median(theirs):.2f} s"
+        text = f"restart with {keys:,} keys {case} ({times}) ÷ the release's"
+        yield Target(text, paired_ratio(ours, theirs), 0.4, "x")
+
+
+def sustained_rates(python: str, options: Options, work: Path) -> tuple[float, float]:
+    """Return the puts per second of the small and of the large store, over whole distances between
+    the snapshots of the large one."""
+    small, large = work / "small", work / "large"
+    rates: dict[Path, list[float]] = {small: [], large: []}
+    snapshots: list[int] = []
+    with ExitStack() as stack:
+        stores, pids = {}, {}
+
+        def send(folder: Path, number: int) -> None:
+            for pid in pids[folder]:
+                os.kill(pid, number)
+
+        for folder, keys in (large, 2 * options.keys), (small, KEYS):
+            stores[folder] = stack.enter_context(filled_store(python, folder, keys))
+            pids[folder] = [status.pid for status in statuses(folder)]
+            stack.callback(send, folder, signal.SIGCONT)
+            send(folder, signal.SIGSTOP)
+        for turn in count():
+            progress(f"turn {turn}, snapshot {len(set(snapshots))}")
+            for folder, generator in stores.items():
+                send(folder, signal.SIGCONT)
+                rates[folder].append(run_load(generator, "put", 256, options.seconds)["ops"])
+                if folder == large:
+                    snapshots.append(statuses(large)[0].snapshot)
+                send(folder, signal.SIGSTOP)
+            if len(set(snapshots)) == options.snapshots + 2:
+                break
+    first = snapshots.count(snapshots[0]) + 1
+    small_rate, large_rate = [sum(one[first:]) / len(one[first:]) for one in rates.values()]
+    return small_rate, large_rate
+
+
+def writes(options: Options, work: Path) -> Iterator[Target]:
+    for name, python in pythons(options).items():
+        (work / name).mkdir()
+        small, large = sustained_rates(python, options, work / name)
+        text = f"{name}: puts to {2 * options.keys:,} keys ({large:,.0f} per second) ÷ to {KEYS:,}"
+        yield Target(text, large / small, 0.85, "x", at_least=True)
+
+
+PARTS = {"requests": requests, "recovery": recovery, "writes": writes}
+
+
+def main() -> int:
+    parser = make_parser(__doc__, rounds=8)
+    add_names(parser, "--parts", PARTS)
+    add = parser.add_argument
+    add("--release", metavar="PYTHON", required=True, help="interpreter that has release 0.3")
+    add("--seconds", type=float, default=1.0, help="of each turn")
+    add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
+    add("--snapshots", type=int, default=2, help="of the large store, during the measured writes")
+    return run_parts("release", PARTS, parser.parse_args())
