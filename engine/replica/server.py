@@ -173,6 +173,8 @@ class RaftServer(Server):
             self.taker.on_checked(work, is_intact=bool(event.result))
         elif (saved := self.taker.on_job_finished(work, event)) is not None:
             self.space.on_snapshot_saved()
+            # About as much of the log is obsolete now as will be written until the next snapshot.
+            self.log.recycle_up_to(min(saved.size, self.limits.snapshot_bytes_max))
             return [saved]
         return []
 

@@ -162,15 +162,25 @@ class RecordColumns(Record):
     previous: int
 
 
-def scan(data: bytes, start: int, header: SegmentHeader, previous: int) -> RecordColumns:
-    """Return the chained records that verify, from `start` on."""
-    seed, position = crc_seed(header.salt), make_position(header.number, 0)
+def scan(
+    data: bytes, start: int, header: SegmentHeader, previous: int, origin: int = 0
+) -> RecordColumns:
+    """Return the chained records that verify, from `start` on. `data` begins at the offset `origin`
+    of its segment; offsets in the result refer to `data`."""
+    seed, position = crc_seed(header.salt), make_position(header.number, origin)
     return _to_columns(kernel.scan(data, start, seed, position, previous))
 
 
-def scan_for_records(data: bytes, start: int, header: SegmentHeader) -> RecordColumns:
+def claimed_size(data: bytes) -> int:
+    """Return the size of the record that `data` begins with, by its head, which is not verified."""
+    return record_bytes(int.from_bytes(data[12:16], "little"))
+
+
+def scan_for_records(
+    data: bytes, start: int, header: SegmentHeader, origin: int = 0
+) -> RecordColumns:
     """Return all records that verify from `start` on; only valid records have trusted lengths."""
-    seed, position = crc_seed(header.salt), make_position(header.number, 0)
+    seed, position = crc_seed(header.salt), make_position(header.number, origin)
     return _to_columns(kernel.search(data, start, seed, position))
 
 

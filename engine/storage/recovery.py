@@ -24,12 +24,13 @@ from engine.storage.log_format import (
     ENTRY,
     HEAD_BYTES,
     HEADER_BYTES,
+    OFFSET_MAX,
     RESET,
     STATE,
     STATE_BODY,
     RecordColumns,
     SegmentHeader,
-    make_position,
+    claimed_size,
     offset_of,
     record_bytes,
     scan,
@@ -41,6 +42,8 @@ from engine.storage.log_index import EntryColumns, GroupIndex
 from engine.storage.segments import Segment
 
 INDEX_MAX = (1 << 63) - 1
+PART_BYTES = 1 << 20
+"""Bytes of a segment that are read at once. A larger buffer costs a page fault for each page."""
 
 
 class Finding(Record):
@@ -60,12 +63,18 @@ class LiveSegment(Record):
     header: SegmentHeader
     limit: int | None
 
-    def read(self) -> bytes:
-        """Read the live part of the segment."""
-        size = self.segment.size
+    def read(self, offset: int, size: int) -> bytes:
+        """Read from the live part of the segment."""
+        end = min(offset + size, self.segment.size)
         if self.limit is not None and segment_of(self.limit) == self.segment.number:
-            size = min(size, offset_of(self.limit))
-        return self.segment.file.read(0, size)
+            end = min(end, offset_of(self.limit))
+        return self.segment.file.read(offset, max(0, end - offset))
+
+    def read_records(self, offset: int) -> bytes:
+        """Read a part that begins with a record and holds all of it, if it is valid."""
+        data = self.read(offset, PART_BYTES)
+        size = claimed_size(data)
+        return data if size <= PART_BYTES else self.read(offset, size)
 
 
 class Recovery:
@@ -80,6 +89,7 @@ class Recovery:
         self.durable = 0
         """Live records before this position are known to be durable."""
         self._recent: list[tuple[int, RecordColumns]] = []
+        """Parts that may not be durable, each with the position at which it begins."""
         self._unconfirmed: set[int] = set()
         """Groups whose entries after their base are not yet confirmed by a later record."""
         self._begin = (0, 0)
@@ -113,9 +123,9 @@ class Recovery:
         if self.durable >= self.end:
             return self.end, self.chain
         best = self._begin
-        for number, columns in self._recent:
+        for origin, columns in self._recent:
             for offset, size, crc in zip(columns.offsets, columns.sizes, columns.sums, strict=True):
-                position = make_position(number, offset + record_bytes(size))
+                position = origin + offset + record_bytes(size)
                 if position > self.durable:
                     return best
                 best = position, crc
@@ -129,21 +139,28 @@ class Recovery:
                 self.end, self.chain = self._begin = header.continues, header.chain
             if (header.continues, header.chain) != (self.end, self.chain):
                 return
-            data = live[at].read()
-            columns = scan(data, HEADER_BYTES, header, self.chain)
-            _check_records(segment, columns)
-            self._replay(segment.number, columns, data)
-            del data  # before the next segment is read
-            self.end, self.chain = make_position(segment.number, columns.end), columns.previous
-            self._recent.append((segment.number, columns))
+            self.end = segment.start
+            while self._replay_part(live[at]):
+                pass
             if limit is not None and segment_of(limit) == segment.number and self.end != limit:
                 return
 
-    def _replay(self, number: int, columns: RecordColumns, data: bytes) -> None:
+    def _replay_part(self, live: LiveSegment) -> bool:
+        """Replay the next records of a segment; return False if there is no valid one."""
+        origin, offset = self.end, offset_of(self.end)
+        data = live.read_records(offset)
+        columns = scan(data, 0, live.header, self.chain, offset)
         if not columns.runs:
-            return
+            return False
+        _check_records(live.segment, columns, offset)
+        self._replay(origin, columns, data)
+        self.end, self.chain = origin + columns.end, columns.previous
+        self._recent.append((origin, columns))
+        return True
+
+    def _replay(self, origin: int, columns: RecordColumns, data: bytes) -> None:
         self.durable = max(self.durable, max(columns.watermarks))
-        while self._recent and self._recent[0][0] < segment_of(self.durable):
+        while self._recent and segment_of(self._recent[0][0]) < segment_of(self.durable):
             self._recent.pop(0)
         configs = iter([*columns.configs, -1])
         config = next(configs)
@@ -160,7 +177,7 @@ class Recovery:
                         group_configs.append((columns.indexes[config], body))
                     config = next(configs)
                 if begin < end:
-                    entries = _entry_columns(number, columns, begin, end)
+                    entries = _entry_columns(origin, columns, begin, end)
                     group.replace(columns.indexes[begin], entries, group_configs)
             elif kind == STATE:
                 vote, last_term = STATE_BODY.unpack_from(data, columns.offsets[begin] + HEAD_BYTES)
@@ -169,7 +186,7 @@ class Recovery:
             elif kind == BASE:
                 base = SnapshotMarker(group.number, index, term, _body(columns, begin, data))
                 if columns.kinds[2 * begin + 1] == RESET:
-                    group.reset(base, make_position(number, columns.offsets[begin]))
+                    group.reset(base, origin + columns.offsets[begin])
                 else:
                     if group.has_gap and group.known_after == (0, base.last):
                         self._unconfirmed.add(group.number)
@@ -199,9 +216,9 @@ class Recovery:
             begin = HEADER_BYTES
             if live_segment.segment.number == segment_of(self.end):
                 begin = offset_of(self.end)
-            data = live_segment.read()
-            columns = scan_for_records(data, begin, live_segment.header)
-            _check_records(live_segment.segment, columns)
+            data = live_segment.read(begin, OFFSET_MAX)
+            columns = scan_for_records(data, 0, live_segment.header, begin)
+            _check_records(live_segment.segment, columns, begin)
             if not columns.sizes:
                 data = b""  # spare segments would take their size in memory
             tail.append((columns, data))
@@ -253,13 +270,13 @@ def live_segments(segments: list[Segment]) -> list[LiveSegment]:
     return live[::-1]
 
 
-def _check_records(segment: Segment, columns: RecordColumns) -> None:
+def _check_records(segment: Segment, columns: RecordColumns, origin: int) -> None:
     """Raise DamagedData for a record that verifies, but that no log can have written."""
     for at in columns.runs:
         is_state = columns.kinds[2 * at] == STATE
         if columns.indexes[at] > INDEX_MAX or (is_state and columns.sizes[at] != STATE_BODY.size):
             why = "a valid record of another program"
-            raise DamagedData(segment.name, columns.offsets[at], why)
+            raise DamagedData(segment.name, origin + columns.offsets[at], why)
 
 
 def _body(columns: RecordColumns, at: int, data: bytes) -> bytes:
@@ -268,7 +285,6 @@ def _body(columns: RecordColumns, at: int, data: bytes) -> bytes:
     return data[begin : begin + columns.sizes[at]]
 
 
-def _entry_columns(number: int, columns: RecordColumns, begin: int, end: int) -> EntryColumns:
-    base = make_position(number, 0)
-    positions = array("Q", [base + offset for offset in columns.offsets[begin:end]])
+def _entry_columns(origin: int, columns: RecordColumns, begin: int, end: int) -> EntryColumns:
+    positions = array("Q", [origin + offset for offset in columns.offsets[begin:end]])
     return EntryColumns(positions, columns.sizes[begin:end], columns.terms[begin:end])

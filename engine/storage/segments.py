@@ -158,6 +158,8 @@ class SegmentPool:
         self.size = min(FIRST_SPARE, self._size_max)
         """Size of the next spare."""
         self.target, self.step = settings.spare_segments, settings.step_bytes
+        self.recycled_bytes = 0
+        """Size of the obsolete segments that are kept beyond the target."""
         self.ready: list[tuple[str, File, int]] = []
         """(name, file, size), in order of use."""
         self._filling: tuple[str, File, int] | None = None
@@ -186,9 +188,11 @@ class SegmentPool:
 
     @property
     def _accepts_more(self) -> bool:
-        """Return whether a segment can be recycled: one more than the target is kept, which saves
-        writing zeros."""
-        return 0 < self.target >= len(self.ready)
+        """Return whether a segment can be recycled: one more than the target is kept, or up to
+        `recycled_bytes`, which saves writing zeros."""
+        size = len(self.ready) * self.size
+        is_wanted = size < self.recycled_bytes and self._may_take(size)
+        return self.target > 0 and (self.target >= len(self.ready) or is_wanted)
 
     @property
     def missing(self) -> int:

@@ -502,6 +502,10 @@ class WriteAheadLog:
 
     # --- maintenance -----------------------------------------------------------------------------
 
+    def recycle_up_to(self, size: int) -> None:
+        """Keep obsolete segments of this total size for the next entries, if space allows it."""
+        self._pool.recycled_bytes = size
+
     def needs_maintenance(self) -> bool:
         """Return whether `maintain` has anything to do, or waits for something."""
         with self._lock:

@@ -271,6 +271,33 @@ def test_unneeded_segments_are_recycled() -> None:
     assert log_contents(opened(folder)) == writer.reference.snapshot()
 
 
+@pytest.mark.parametrize("recycles", [True, False])
+def test_long_log_between_snapshots_is_written_into_recycled_segments(recycles) -> None:
+    folder = MemoryDirectory()
+    writer = LogWriter(opened(folder))
+    writer.log.recycle_up_to(20 * TINY.segment_bytes if recycles else 0)
+    for index in range(1, 400):
+        writer.append_and_sync(Append(1, index, (entry(1, b"." * 60),)))
+        if index % 40 == 0:
+            writer.append_and_sync(SnapshotMarker(1, index - 40, 1, b""))
+        if index == 160:
+            folder.operations.clear()
+        finish_maintenance(writer.log)
+    created = [operation for operation, _ in folder.operations].count("create")
+    assert created <= 1 if recycles else created > 10
+    assert log_contents(opened(folder)) == writer.reference.snapshot()
+
+
+@pytest.mark.parametrize("part_bytes", [48, 100, 333])
+def test_recovery_reads_segments_in_parts(monkeypatch, part_bytes) -> None:
+    monkeypatch.setattr("engine.storage.recovery.PART_BYTES", part_bytes)
+    for seed in range(10):
+        folder = MemoryDirectory()
+        writer = LogWriter(opened(folder))
+        run_random_writes(writer, random.Random(seed), 60)
+        assert log_contents(opened(folder)) == writer.reference.snapshot()
+
+
 def compacted_log(folder: MemoryDirectory) -> LogWriter:
     """Return a log of many segments, of which only the last ones are needed."""
     writer = LogWriter(opened(folder))
