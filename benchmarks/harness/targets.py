@@ -7,18 +7,19 @@ from typing import Any, NamedTuple
 
 
 class Target(NamedTuple):
-    """A figure with its target. `value` is None if a part of it was not measured."""
+    """A figure with its target. `value` is None if a part of it was not measured, and `bound` if it
+    is only reported."""
 
     text: str
     value: float | None
-    bound: float
+    bound: float | None
     unit: str
     at_least: bool = False
     """The bound is a minimum, not a maximum."""
 
     @property
     def met(self) -> bool | None:
-        if self.value is None:
+        if self.value is None or self.bound is None:
             return None
         return self.value >= self.bound if self.at_least else self.value <= self.bound
 
@@ -28,9 +29,12 @@ def target_lines(goals: Sequence[Target]) -> str:
     lines = ["### Targets", "", "| figure | measured | target | result |", "|---|---|---|---|"]
     for goal in goals:
         value = "-" if goal.value is None else f"{goal.value:.4g} {goal.unit}"
-        bound = f"at {'least' if goal.at_least else 'most'} {goal.bound:g} {goal.unit}"
+        bound = result = "-"
+        if goal.bound is not None:
+            bound = f"at {'least' if goal.at_least else 'most'} {goal.bound:g} {goal.unit}"
+            result = marks[goal.met]
         text = goal.text.replace("|", "\\|")
-        lines.append(f"| {text} | {value} | {bound} | {marks[goal.met]} |")
+        lines.append(f"| {text} | {value} | {bound} | {result} |")
     return "\n".join(lines)
 
 

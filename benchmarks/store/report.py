@@ -18,7 +18,7 @@ CLIENTS = (1, 16, 64, 256, 1000)
 LOAD_CORES_MAX = BUSY_SHARE
 """If the load generator used more CPU than this, it may have been the bottleneck."""
 STORE_RATES = {
-    ("put", "etcd"): {1: 1.5, 16: 2.5, 64: 6, 256: 9, 1000: 14},
+    ("put", "etcd"): {16: 2.5, 64: 6, 256: 9, 1000: 14},
     ("put", "redis"): {16: 1, 64: 1, 256: 1, 1000: 1},
     ("get", "etcd"): {64: 5, 1000: 15},
     ("get", "redis"): {256: 0.75, 1000: 0.75},

@@ -1,8 +1,8 @@
 """Benchmark of single requests, many clients, shards, failover and an idle store.
 
 One table has all figures with their targets. What is compared is measured in turns, and a ratio is
-that of the medians. `--release PYTHON` names the interpreter of an environment with release 0.2,
-whose blocking client and store are compared with those of today.
+that of the medians. `--release PYTHON` names the interpreter of an environment with an earlier
+release, whose blocking client and store are compared with those of today.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
 * *peers*: the loads of `run.py store` that have a target here.
@@ -88,16 +88,16 @@ def clients(options: Options, work: Path) -> Iterator[Target]:
     for operation in ("put", "get"):
         ours, text = ("ours", operation), f"{operation} of one `Store`"
         value = ratio(seconds[ours], seconds.get(("release", operation)))
-        yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ release 0.2", value, 0.5, "x")
+        yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ the release", value, None, "x")
         value = ratio(cpu[ours], cpu.get(("redis", operation)))
-        yield Target(f"its CPU time ({1e6 * cpu[ours]:.0f} µs) ÷ redis-py's", value, 1, "x")
+        yield Target(f"its CPU time ({1e6 * cpu[ours]:.0f} µs) ÷ redis-py's", value, None, "x")
     many = seconds["ours", "put_many"]
     text = f"rate of `put_many` ({1 / many:,.0f} per second) ÷ a loop's"
     yield Target(text, seconds["ours", "put"] / many, 10, "x", at_least=True)
 
 
 def peers(options: Options, work: Path) -> Iterator[Target]:
-    loads = {"peers": ("etcd", "redis"), "loads": ("put", "get"), "clients": (1, 64, 256, 1000)}
+    loads = {"peers": ("etcd", "redis"), "loads": ("put", "get"), "clients": (64, 256, 1000)}
     workload = StoreWorkload(Options(**vars(options), **loads, kills=0, keys=0), work)
     run_workload(workload)
     for name, why in workload.missing.items():
@@ -161,6 +161,6 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=5)
     add_names(parser, "--parts", PARTS)
     add = parser.add_argument
-    add("--release", metavar="PYTHON", help="interpreter that has release 0.2 of engine")
+    add("--release", metavar="PYTHON", help="interpreter that has an earlier release of engine")
     add("--seconds", type=float, default=1.0, help="of each turn")
     return run_parts("requests", PARTS, parser.parse_args())

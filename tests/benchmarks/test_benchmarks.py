@@ -117,7 +117,7 @@ def test_large_corpus_is_compared_with_the_gigabyte_of_its_kind(bench):
 
 def test_store_targets_are_lower_bounds(bench):
     rows = [
-        {"protocol": "put", "store": "etcd", "clients": 1, "ours_over": 1.29},
+        {"protocol": "put", "store": "etcd", "clients": 16, "ours_over": 1.29},
         {"protocol": "get", "store": "redis", "clients": 256, "ours_over": 0.8},
         {"protocol": "get", "store": "redis", "clients": 1, "ours_over": 0.1},
     ]
