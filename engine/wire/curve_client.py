@@ -67,12 +67,13 @@ class CurveClient:
         given another role, is not taken from other lists."""
         allowed = self.keyring.allowed
         servers = {entry.key: entry for entry in allowed.servers_at(self.address, self.role)}
+        listed = [entry for text in self._listed_keys() for entry in _parse_listed(text)]
         place = self.address.removeprefix("tcp://")
-        for text in self._listed_keys():
-            for entry in _parse_listed(text):
-                is_here = not entry.at or place in entry.at or place.rpartition(":")[0] in entry.at
-                if is_here and (allowed.find(entry.key) or entry).role == "replica":
-                    servers.setdefault(entry.key, entry)
+        places = {place, place.rpartition(":")[0]}
+        here = [entry for entry in listed if not entry.at or places.intersection(entry.at)]
+        for entry in here or listed:  # an address that no entry has may be that of a proxy
+            if (allowed.find(entry.key) or entry).role == "replica":
+                servers.setdefault(entry.key, entry)
         return list(servers.values())
 
     def _allowed_servers(self) -> list[Allowed]:

@@ -23,7 +23,7 @@ from engine.errors import RefusedError
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.aio import AsyncStore
 from engine.kv.client import Store
-from engine.kv.cluster_file import read_cluster_file
+from engine.kv.cluster_file import parse_address, read_cluster_file
 from engine.kv.locks.fenced import FencedLock
 from engine.replicated import Replicas, connect
 from engine.testing.chaos.replica_group import ReplicaGroup
@@ -110,6 +110,11 @@ def test_clients_with_an_old_cluster_file_follow_new_hosts_and_keys(tmp_path):
         lease = idle.lease(3600)
         watch = stack.enter_context(watcher.watch("end"))
         waiting, call = stack.enter_context(idle_async_store(old))
+        last = free_address()
+        advertised = parse_address(last).endpoints[1]
+        via = {advertised: advertised.replace("localhost", "127.0.0.1")}
+        mapped = stack.enter_context(Store(old, timeout=WATCHDOG, via=via))
+        mapped.info()
 
         def replace(number, address):
             new = hosts.kv("member", "replace", str(number), address)["id"]
@@ -120,35 +125,39 @@ def test_clients_with_an_old_cluster_file_follow_new_hosts_and_keys(tmp_path):
             eventually(lambda: hosts.voters() == 3)
             make_leader(hosts.folder, new)
             endpoint = read_cluster_file(hosts.folder).replica(new).client
-            wait_until_known(endpoint, idle, watcher, waiting)
+            wait_until_known(endpoint, idle, watcher, waiting, mapped)
 
         with FencedLock(busy, "lock", ttl=3600), appending(busy):
             replace(1, free_address())
             replace(2, addresses[1])  # another key at a known address
             with Store(old, timeout=WATCHDOG) as late:
                 late.put("late", "only replica 3 of its file is left")
-            replace(3, free_address())
+            replace(3, last)
         idle.put("end", "seen", lease=lease.id)
         assert next(watch).value == call("get", "end").value == watcher.get("end").value == b"seen"
+        assert mapped.get("end").value == b"seen"
         current = read_cluster_file(hosts.folder)
         eventually(lambda: known_endpoints(idle) == set(current.client_endpoints))
         for status in resolve_cluster(hosts.folder).statuses(WATCHDOG).values():
             assert redis_set(status) == b"+OK\r\n"
 
 
-def test_listed_key_counts_only_at_its_address_and_unless_it_is_revoked(tmp_path):
+def test_listed_key_counts_at_its_address_and_behind_a_proxy_unless_it_is_revoked(tmp_path):
     assert engine("kv", "init", tmp_path / "cluster", "--hosts", "db1,db2").code == 0
-    first, second = read_cluster_file(str(tmp_path / "cluster")).replicas
+    first, revoked = read_cluster_file(str(tmp_path / "cluster")).replicas
     keys, address = f"{tmp_path}/cluster/client/keys", first.client.replace("db1", "db3")
     assert engine("keys", "revoke", keys, "replica-2").code == 0
 
-    def trust(replica, at):
-        return CurveClient(keys, address, "client", lambda: [f"replica {replica.key} r at={at}"])
+    def trusted(**hosts):
+        listed = [f"replica {key} name at={host}" for host, key in hosts.items()]
+        client = CurveClient(keys, address, "client", lambda: listed)
+        client.on_socket_event(zmq.EVENT_HANDSHAKE_SUCCEEDED)
+        return client.server.key
 
-    trust(first, "db3")
-    for replica, at in ((first, "db4"), (second, "db3")):
-        with pytest.raises(RefusedError, match="has no key for a server"):
-            trust(replica, at)
+    new_key = new_key_pair()[0]
+    assert trusted(db1=first.key, db3=new_key) == trusted(db4=new_key) == new_key
+    with pytest.raises(RefusedError, match="has no key for a server"):
+        trusted(db3=revoked.key)
 
 
 def test_key_that_is_listed_after_failed_handshakes_is_tried(tmp_path):
