@@ -69,7 +69,7 @@ def run_method(
     no number or text is also appended to `results`, whether or not it can be encoded."""
     codec, part = definition.codec, "An argument"
     try:
-        keywords, *arguments = codec.unpack_arguments(data)
+        keywords, *arguments = codec.unpack(data, True)
         result = getattr(instance, method)(*arguments, **keywords)
         part = "The result"
         if type(result) in ATOMS:

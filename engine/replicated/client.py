@@ -11,7 +11,7 @@ from typing import Any, Self
 from engine.arguments import as_path
 from engine.errors import NotFoundError, RefusedError, UsageError
 from engine.kv import commands
-from engine.kv.client.operations import PreparedRequest
+from engine.kv.client.operations import CheckedRequest, PreparedRequest
 from engine.kv.client.response_errors import unwrap
 from engine.kv.client.store import Store
 from engine.kv.format_level import refusal
@@ -54,7 +54,7 @@ def wire_name(definition: ReplicatedClass, method: str) -> bytes:
 def prepare_commands(names: Sequence[bytes], arguments: Sequence[bytes]) -> PreparedRequest:
     """Return the request of commands. Its result is the revision, and the outcomes of the first
     commands; the others were not run."""
-    return PreparedRequest(WRITE, (CALL, names, arguments), True, _decode, None)
+    return CheckedRequest(WRITE, (CALL, names, arguments), True, _decode, None)
 
 
 def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
@@ -63,7 +63,7 @@ def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> 
     if definition.methods[method] == COMMAND:
         return prepare_commands([name], [arguments])
     key = b"".join((QUERY_PREFIX, name, b"\0", arguments))
-    return PreparedRequest(READ, commands.get(key), False, _decode, None)
+    return CheckedRequest(READ, commands.get(key), False, _decode, None)
 
 
 def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Sequence[Outcome]]:

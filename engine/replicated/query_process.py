@@ -46,6 +46,8 @@ UNCHECKED_AGE_MAX: Nanos = SECOND
 """Lifetime of a copy that a query may have changed without being noticed."""
 AGE_MAX: Nanos = 30 * SECOND
 """Lifetime of any copy, whose memory grows as its pages are written."""
+IDLE_EXITS_MAX = 3
+"""Number of children in a row that may end outside of a query, as for lack of memory."""
 _CONTAINERS = (list, dict, set, deque)
 
 
@@ -78,6 +80,7 @@ class QueryRunner:
         """Hash of the query that runs, shared with the child."""
         self._fatal: set[bytes] = set()
         """Hashes of the queries of this round that have ended their process."""
+        self._idle_exits = 0
         self._slow: list[bytes] = []
 
     @property
@@ -121,6 +124,9 @@ class QueryRunner:
 
     def start(self, machine: ClassStateMachine, frames: list[bytes]) -> None:
         """Start a round. Raises OSError if there is no process for it."""
+        if self._idle_exits >= IDLE_EXITS_MAX:
+            self._idle_exits = 0
+            raise ChildProcessError
         self.end_if_outdated()
         connection = self._socket or self._fork(machine)
         missed, self._missed, self._missed_bytes, self._missed_time = self._missed, [], 0, 0
@@ -142,13 +148,16 @@ class QueryRunner:
         assert self._socket is not None
         reply = _receive(self._socket)
         if type(reply) is not list:
-            if reply is None:
+            if reply is None and not any(self._current[:]):
+                self._idle_exits += 1
+            elif reply is None:
                 self._fatal.add(self._current[:])
             elif reply:
                 self._suspects.add(reply)
             self.end_copy()
             return [], []
         answers, slow, self._is_checked, self._checks.debt, self._checks.counts = reply
+        self._idle_exits = 0
         if self._fatal:
             self._fatal.clear()
             self.end_copy()

@@ -33,8 +33,8 @@ class QueryRequestHandler(KvRequestHandler):
         super().__init__(machine, quarantine)
         self._queries = queries
         self._output = redirect_stdout(LogOutput())
-        self._rounds: deque[tuple[InFlight, Frames]] = deque()
-        """Unanswered frames with queries, by their rounds of reads."""
+        self._rounds: deque[tuple[tuple[InFlight, Nanos], Frames]] = deque()
+        """Unanswered frames with queries, with their round of reads and the time of its end."""
         self._is_running = False
         """Set while the first of them runs."""
         self._held_until: Nanos = NEVER
@@ -47,7 +47,7 @@ class QueryRequestHandler(KvRequestHandler):
     def _answer_reads(self) -> None:
         reads = self._confirmed_reads
         if queries := [one for one in reads if QUERY_PREFIX in one[1]]:
-            self._rounds.append((self.slowlog.read_round, queries))
+            self._rounds.append(((self.slowlog.read_round, self.slowlog.now), queries))
             self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
         if self._confirmed_reads or not queries:
             super()._answer_reads()
@@ -90,9 +90,9 @@ class QueryRequestHandler(KvRequestHandler):
         batch, frames[:] = frames[: len(answers)], frames[len(answers) :]
         self.outcomes["reads"] += len(batch)
         count, now = self._answer("read_requests", batch, answers), self.replica.environment.now()
-        current, slowlog.read_round = slowlog.read_round, read_round
+        current, (slowlog.read_round, slowlog.now) = (slowlog.read_round, slowlog.now), read_round
         slowlog.on_reads_ended(batch, answers, now, count)
-        slowlog.read_round = current
+        slowlog.read_round, slowlog.now = current
         self.read_batching.on_replies_sent(len(batch), len(self._pending_reads), now)
         return batch
 

@@ -72,6 +72,7 @@ UNSUPPORTED_DEBT = 1 << 16
 """Size that a check counts as if the object cannot be encoded."""
 DEBT_MAX = 1 << 32
 """Limit of that size, which counts a shared object for each path to it."""
+_EXTENDED_START = EXTENDED[0]
 _FAILED = MethodFailed.__name__.encode()
 RESPONSE_FULL = msgpack.packb((commands.TOO_LARGE, "answer"))
 """Answer for which a frame has no space left. The client asks again, and a command's session has
@@ -185,10 +186,13 @@ class ClassStateMachine(KvStateMachine):
         before = self._check_object() if is_singled_out and not self._is_checked else UNCHECKED
         was_checked, self._is_checked = self._is_checked, False
         results: list[Any] = []
-        if arguments.startswith(EXTENDED) and self.binding.version < VERSION:
+        if _EXTENDED_START in arguments and self._lacks_version_for(arguments):
             outcome = failure(self.definition, f"Nothing was done: {NEEDS_UPGRADE}.")
         else:
-            outcome = self._run(method, arguments, results)
+            limit = self.limits.value_bytes
+            outcome = run_method(self.definition, self.instance, method, arguments, results, limit)
+            if len(outcome[1]) > limit:
+                outcome = self._too_large(method, outcome)
         # The text of an exception may have an address in it, and differs between Pythons.
         digest = crc32c(outcome[0].encode() or outcome[1], self.digest)
         if results and (outcome[0] or outcome[1].startswith(EXTENDED) or ZONE_BYTES in outcome[1]):
@@ -205,6 +209,9 @@ class ClassStateMachine(KvStateMachine):
             outcome = failure(self.definition, text)
         self._record(method, before, digest, after)
         return outcome
+
+    def _lacks_version_for(self, arguments: bytes) -> bool:
+        return arguments.startswith(EXTENDED) and self.binding.version < VERSION
 
     def _digest_with(self, result: Any) -> int:
         """Return the digest with the plain encoding of a result, or with the failure to send it."""
@@ -226,12 +233,13 @@ class ClassStateMachine(KvStateMachine):
             f"state in an attribute of self, or name it in {CACHES} of its module if it may be lost"
         )
 
-    def _run(self, method: str, arguments: bytes, results: list[Any] | None = None) -> Outcome:
+    def _run(self, method: str, arguments: bytes) -> Outcome:
         limit = self.limits.value_bytes
-        outcome = run_method(self.definition, self.instance, method, arguments, results, limit)
-        if len(outcome[1]) <= limit:
-            return outcome
-        figures = over_limit("it", len(outcome[1]), limit)
+        outcome = run_method(self.definition, self.instance, method, arguments, None, limit)
+        return outcome if len(outcome[1]) <= limit else self._too_large(method, outcome)
+
+    def _too_large(self, method: str, outcome: Outcome) -> Outcome:
+        figures = over_limit("it", len(outcome[1]), self.limits.value_bytes)
         text = f"The result of {self.definition.name}.{method} is too large ({figures})."
         return failure(self.definition, text)
 

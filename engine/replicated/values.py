@@ -81,12 +81,15 @@ _LIBRARY_TAG, _OBJECT, _MEMBER, _NAMED, _TUPLE, _NUMBERED, _SAME, _KEPT = [
     msgpack.ExtType(tag, b"") for tag in _ArrayTag
 ]
 _TAGS = {tag.value: tag for tag in _ArrayTag}
+_TAG_START = 0xC7
 _KEPT_BUFFER_BYTES = 1 << 16
 _SCALARS = frozenset({type(None), bool, int, float, msgpack.ExtType})
 _TEXTS = frozenset({str, bytes})
 ATOMS = _SCALARS | _TEXTS
 _TREE_LEVELS_MAX = 16
 """Depth up to which msgpack gets a value directly: it encodes the items of a set twice."""
+_REPEATS_MAX = 8
+_SIZED = ("builtins", "collections")
 _LEAF, _BRANCH, _OTHER = range(3)
 _CONTAINERS = {
     *[f"builtins.{name}" for name in ("list", "tuple", "dict", "set", "frozenset")],
@@ -296,6 +299,11 @@ def _post_order(
             raise UnsupportedValue("a value that contains itself")
 
 
+def _memory_of(values: Iterable[Any]) -> int:
+    """Return the memory of objects without those in them. It calls no code of the user."""
+    return sum([one.__sizeof__() if type(one).__module__ in _SIZED else 64 for one in values])
+
+
 def _flat_depth(form: Any) -> int:
     return 2 if type(form) is list and form else 1
 
@@ -346,7 +354,7 @@ class ValueCodec:
     def plain(self, value: Any, *, any_depth: bool = False) -> Piece:
         """Return the plain encoding, at the cost of the saved one. Without `any_depth`, a value is
         unsupported if msgpack alone cannot encode it, as in release 0.3."""
-        if self._is_tree(value):
+        if self._is_tree(value, may_repeat=True):
             return self.pack_tree(value)
         return self._expand(value, {}, inf if any_depth else depth_limit())
 
@@ -372,18 +380,22 @@ class ValueCodec:
     def capture(self, attributes: dict[str, Any], kept: dict[int, Any]) -> bytes:
         """Encode attributes as `save` does, but put what is unsupported into `kept`, and refer to
         it there. An attribute that contains itself is kept as a whole."""
-        with suppress(UnsupportedValue):
+        try:
             return self._save_rows(attributes, kept) if kept else self.save(attributes)
-        for value in attributes.values():
-            try:
-                self._save_rows([value], kept)
-            except UnsupportedValue:
-                kept[id(value)] = value
+        except UnsupportedValue:
+            for value in attributes.values():
+                try:
+                    self._save_rows([value], kept)
+                except UnsupportedValue:
+                    kept[id(value)] = value
         return self._save_rows(attributes, kept)
 
-    def _is_tree(self, value: Any) -> bool:
-        """Return whether a value is shallow, and no container or long text occurs twice in it."""
-        roles, level, seen, count = self._roles, [value], set[int](), 0
+    def _is_tree(self, value: Any, *, may_repeat: bool = False) -> bool:
+        """Return whether a value is shallow, and no container or long text occurs twice in it; with
+        `may_repeat`, whether those that do multiply its size by at most `_REPEATS_MAX`."""
+        if type(value) is dict and _SCALARS.issuperset(map(type, value.values())):
+            return ATOMS.issuperset(map(type, value)) or self._is_tree([*value])
+        roles, level, visited, distinct = self._roles, [value], [], {}
         for _ in range(_TREE_LEVELS_MAX):
             branches = []
             for one in _shareable(level):
@@ -395,8 +407,11 @@ class ValueCodec:
                     return False
             if not branches:
                 return True
-            seen.update(map(id, branches))
-            if len(seen) < (count := count + len(branches)):
+            visited += branches
+            distinct.update(zip(map(id, branches), branches, strict=True))
+            if len(distinct) < len(visited) and not (
+                may_repeat and _memory_of(visited) <= _REPEATS_MAX * _memory_of(distinct.values())
+            ):
                 return False
             level = get_referents(*branches)
         return False
@@ -561,13 +576,17 @@ class ValueCodec:
             found = getattr(found, part, None)
         return found
 
-    def unpack(self, data: bytes) -> Any:
-        """Decode the result of `pack`."""
-        return self._decode(data, self._from_array)
+    def unpack(self, data: bytes, is_from_client: bool = False) -> Any:
+        """Decode the result of `pack`. A client's value must not name a function to call."""
+        if _TAG_START not in data:
+            try:  # most values have no tag, and then need no call for each array
+                return msgpack.unpackb(data, ext_hook=_from_untagged)
+            except Exception:  # such as for a number as a key
+                return self._decode(data, self._array_decoder(is_from_client))
+        return self._decode(data, self._array_decoder(is_from_client))
 
-    def unpack_arguments(self, data: bytes) -> Any:
-        """Decode the result of `pack` in a client, which must not name a function to call."""
-        return self._decode(data, self._from_client_array)
+    def _array_decoder(self, is_from_client: bool) -> Callable[[list[Any]], Any]:
+        return self._from_client_array if is_from_client else self._from_array
 
     def load(self, data: bytes, kept: dict[int, Any] | None = None, *, is_old: bool = False) -> Any:
         """Decode the result of `save`, or of `capture`. Objects get the fields that they lack only
@@ -640,6 +659,12 @@ def _from_numbered(
         numbered.append(items[1])
         return items[1]
     return numbered[items[1]] if tag is _ArrayTag.SAME else from_array(items)
+
+
+def _from_untagged(code: int, data: bytes) -> Any:
+    if code not in _EXTENSIONS:
+        raise KeyError(code)
+    return shuffle_values.from_extension(code, data)
 
 
 def _from_extension(code: int, data: bytes) -> Any:

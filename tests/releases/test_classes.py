@@ -8,10 +8,9 @@ import sys
 from datetime import datetime
 
 import pytest
-import pytz
 from releases.installation import CURRENT
 from store_checks import statuses_of, stores_checked  # noqa: F401
-from support import WATCHDOG, engine, eventually
+from support import WATCHDOG, engine, eventually, import_or_skip
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError
 from engine.kv.admin.cluster_control import current_leader
@@ -20,6 +19,7 @@ from engine.replica.client import AdminClient
 from engine.replicated import MethodFailed, connect
 from engine.replicated.definition import load_class
 
+pytz = import_or_skip("pytz", "test-extras")
 SOURCE = """
 from collections import defaultdict
 from datetime import datetime

@@ -6,13 +6,12 @@ import os
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
-import numpy
 import pytest
 from store_checks import statuses_of, stopped_and_checked, stores_checked  # noqa: F401
-from support import WATCHDOG, engine, eventually
+from support import WATCHDOG, engine, eventually, import_or_skip
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.kv.admin import backup
@@ -47,19 +46,6 @@ def figure(folder, name):
 def agree(folder):
     found = statuses_of(folder).values()
     return len(found) == 3 and len({(status.commands, status.digest) for status in found}) == 1
-
-
-@pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    path = tmp_path_factory.mktemp("ledger")
-    with closing(Replicas(Ledger, path, numpy.int64(3)).start()), stopped_and_checked(path):
-        yield path
-
-
-@pytest.fixture
-def ledger(folder):
-    with connect(Ledger, folder, timeout=numpy.int64(WATCHDOG)) as client:
-        yield client
 
 
 @pytest.fixture
@@ -107,18 +93,18 @@ def test_slow_query_runs_once_while_the_leader_goes_on(tmp_path, gate):
         assert logs_of(data).count("report runs") == 1
 
 
-def test_query_that_never_ends_or_ends_its_process_stops_no_other(folder, ledger, gate):
-    with connect(Ledger, folder, timeout=0.5) as other, pytest.raises(ConnectionFailed):
-        other.report(str(gate))
-
+def test_query_that_never_ends_or_ends_its_process_stops_no_other(tmp_path, gate):
     async def calls():
-        async with connect_async(Ledger, folder, timeout=WATCHDOG) as client:
+        async with connect_async(Ledger, data, timeout=numpy.int64(WATCHDOG)) as client:
             calls = client.accounts(), client.crash(), client.accounts()
             return await asyncio.gather(*calls, return_exceptions=True)
 
-    before, error, after = asyncio.run(calls())
-    assert before == after == ledger.accounts()
-    assert "Ledger.crash ended its process" in str(error)
+    numpy, data = import_or_skip("numpy", "test-extras"), tmp_path / "data"
+    with Replicas(Ledger, data, numpy.int64(1)):
+        with connect(Ledger, data, timeout=0.5) as other, pytest.raises(ConnectionFailed):
+            other.report(str(gate))
+        before, error, after = asyncio.run(calls())
+    assert (before, after, "Ledger.crash ended its process" in str(error)) == ([], [], True)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

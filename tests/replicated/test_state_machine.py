@@ -2,13 +2,11 @@
 
 import copy
 import pickle
-from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
 from zlib import crc32
 
 import pytest
-from dateutil import tz
 from kv.machine_requests import apply, read
 
 from engine.errors import RefusedError
@@ -150,13 +148,13 @@ def test_shared_objects_and_deep_chains_cost_their_size(width, stages):
 
 
 def test_argument_that_release_0_3_cannot_read_needs_version_2_of_the_binding():
-    replica, moment = Replica("Box"), datetime(2030, 1, 1, tzinfo=tz.gettz("Asia/Tokyo"))
+    replica, shared = Replica("Box"), [[bytes(10_000)]] * 1000
     with pytest.raises(MethodFailed, match=r"Nothing was done: .* after 0\.3"):
-        replica.call("put", "a", moment)
+        replica.call("put", "a", shared)
     replica.machine.apply(CLASS_ENTRY + replica.machine.binding._replace(version=2).encode())
     replica.machine.apply(replica.binding)
     replica.restart()
-    assert replica.call("put", "a", moment).tzinfo is moment.tzinfo
+    assert replica.call("put", "a", shared) == shared
 
 
 HEAD = """

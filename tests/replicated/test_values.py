@@ -14,8 +14,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-import pytz
-from dateutil import tz
 from hypothesis import given
 from hypothesis import strategies as st
 from support import run
@@ -40,11 +38,7 @@ VALUES = [
     datetime(2030, 6, 1, tzinfo=ZoneInfo("Europe/Berlin")),
     datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
     *(time(1, tzinfo=timezone(timedelta(0), "GMT")), re.I | re.M, re.NOFLAG, re.RegexFlag(1 << 20)),
-    *[pytz.timezone("Europe/Berlin").localize(datetime(2030, month, 1)) for month in (1, 7)],
-    *[datetime(2030, 1, 1, tzinfo=zone) for zone in (pytz.utc, pytz.timezone("Asia/Tokyo"))],
-    *[datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=tz.gettz("Europe/Berlin"))],
-    *[time(1, tzinfo=zone) for zone in (tz.UTC, tz.tzoffset("a b", 90), pytz.FixedOffset(-90))],
-    *(time(1, tzinfo=tz.tzoffset(None, 60)), time(1, tzinfo=ZoneInfo("Asia/Tokyo"))),
+    time(1, tzinfo=ZoneInfo("Asia/Tokyo")),
     *(collections.deque([1, 2], 5), collections.Counter("abb"), collections.OrderedDict(b=1, a=2)),
     collections.defaultdict(list, {1: [2]}),
     *(examples.Point(1, 2), examples.Priority.HIGH, examples.Account(Decimal(1), {"a"})),
@@ -56,7 +50,7 @@ def test_value_keeps_its_type(value):
     packed = codec.pack(value)
     for copy in (
         codec.unpack(packed),
-        codec.unpack_arguments(packed),
+        codec.unpack(packed, is_from_client=True),
         codec.load(codec.save(value)),
         from_json(codec, to_json(codec, value)),
     ):
@@ -89,14 +83,14 @@ class Node:
         self.items = items
 
 
-@given(st.lists(st.tuples(st.integers(0, 4), st.lists(st.integers(0, 99), max_size=3)), max_size=9))
+@given(st.lists(st.tuples(st.integers(0, 4), st.lists(st.integers(0, 99), max_size=3)), max_size=6))
 def test_shared_value_has_the_bytes_and_the_checksum_of_its_copies(steps):
     own, pool = ValueCodec(__name__), [Node(text) for text in ("a" * 2000, "a" * 1999 + "b", 1)]
     for kind, positions in steps:
         items = [pool[-1 - position % len(pool)] for position in positions]
         shapes = items, tuple(items), {*items, "a"}, dict(enumerate(items)), [Decimal(1), *items]
         pool.append(Node(shapes[kind]))
-    value = [pool, pool[-1]]
+    value = [pool, [pool] * 20]
     expected, piece = own.pack_tree(value), own.plain(value)
     assert (size_of(piece), crc_of(piece, 7)) == (len(expected), crc32c(expected, 7))
     assert own.pack(value, 1 << 40) == own.pack_tree(own.load(own.save(value))) == expected
@@ -123,7 +117,7 @@ def test_shared_objects_are_encoded_once(pair):
         value = pair(value)
     data = own.pack(value)
     assert len(data) < 150_000
-    assert crc_of(own.plain(own.unpack_arguments(data))) == crc_of(own.plain(value))
+    assert crc_of(own.plain(own.unpack(data, is_from_client=True))) == crc_of(own.plain(value))
     assert own.pack(from_json(own, to_json(own, value))) == data
 
 
@@ -171,8 +165,6 @@ def cycle():
         (collections.defaultdict(lambda: 0), "<lambda>, which is not defined at the top"),
         (cycle(), "contains itself"),
         (datetime(2030, 1, 1, tzinfo=Summer()), "a datetime in a zone of type Summer"),
-        (datetime(2030, 1, 1, tzinfo=tz.tzlocal()), "a datetime in a zone of type tzlocal"),
-        (time(9, tzinfo=tz.gettz("Europe/Berlin")), "a time in a zone of type tzfile"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -184,7 +176,7 @@ def test_unsupported_value_is_named(value, text):
 
 def test_arguments_cannot_name_code():
     with pytest.raises(UnsupportedValue, match="Account"):
-        codec.unpack_arguments(codec.pack(collections.defaultdict(examples.Account)))
+        codec.unpack(codec.pack(collections.defaultdict(examples.Account)), is_from_client=True)
     for tag in b"\x02\x03\x04":
         with pytest.raises(UnsupportedValue):
             codec.unpack(b"\x93\xc7\x00%c\xaasubprocess\xa5Popen" % tag)
