@@ -8,11 +8,14 @@ from collections.abc import Callable
 from contextlib import redirect_stdout
 from typing import TYPE_CHECKING, Any, cast
 
+import msgpack  # type: ignore[import-untyped]
+
 from engine.kv.server.request_handler import Frames, KvRequestHandler
+from engine.kv.validation import unpack_frame, well_formed_read
 from engine.raft.node import NO_NODE
 from engine.replicated.calls import QUERY_PREFIX
 from engine.replicated.query_process import SLOW_QUERY, LogOutput, QueryRunner
-from engine.sansio import NEVER, Link, Nanos, earliest
+from engine.sansio import NEVER, SECOND, Link, Nanos, earliest
 
 if TYPE_CHECKING:
     from engine.kv.server.slowlog import InFlight
@@ -20,6 +23,10 @@ if TYPE_CHECKING:
     from engine.replicated.state_machine import ClassStateMachine
 
 REPEATED_QUERY = "the query was answered meanwhile"
+UNWANTED_QUERY = "a query was ended, since its client no longer waited"
+UNWANTED_AFTER: Nanos = 8 * SECOND
+"""Time without a repetition after which a running query is ended. A client that waits repeats it
+at least every 3.2 s."""
 
 
 class QueryRequestHandler(KvRequestHandler):
@@ -39,6 +46,8 @@ class QueryRequestHandler(KvRequestHandler):
         """Set while the first of them runs."""
         self._held_until: Nanos = NEVER
         """Time until which further reads are collected while it runs."""
+        self._wanted_at: Nanos = 0
+        """Time at which it was started, or a client last repeated one of its queries."""
 
     def reason_to_wait(self) -> str:
         """Return why no call may be carried out now, or ""."""
@@ -49,6 +58,8 @@ class QueryRequestHandler(KvRequestHandler):
         if queries := [one for one in reads if QUERY_PREFIX in one[1]]:
             self._rounds.append(((self.slowlog.read_round, self.slowlog.now), queries))
             self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
+            if self._is_running and _requests_in(queries) & _requests_in(self._rounds[0][1]):
+                self._wanted_at = self.replica.environment.now()
         if self._confirmed_reads or not queries:
             super()._answer_reads()
         elif self._is_running:
@@ -73,6 +84,7 @@ class QueryRequestHandler(KvRequestHandler):
                     self._answer_queries([self.state_machine.read(frames[0])])
             else:
                 self._set_running(True)
+                self._wanted_at = self.replica.environment.now()
         if not self._is_running:
             self._release_reads()
 
@@ -108,6 +120,14 @@ class QueryRequestHandler(KvRequestHandler):
             self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
         self._run_next()
 
+    def _end_all(self) -> None:
+        """End the running query, and let clients send those again that they still need."""
+        self._set_running(False)
+        self._queries.end_copy()
+        waiting = self._remove(lambda *_: True)
+        self.reply_rejected(waiting, UNWANTED_QUERY, self.replica.raft.leader, unknown=False)
+        self._run_next()
+
     def _remove(self, is_meant: Callable[[Link, bytes], bool]) -> Frames:
         """Remove frames from the rounds, and return them."""
         removed = []
@@ -119,10 +139,7 @@ class QueryRequestHandler(KvRequestHandler):
     def on_disconnect(self, link: Link) -> None:
         super().on_disconnect(link)
         if self._is_running and any(one == link for one, _ in self._rounds[0][1]):
-            self._set_running(False)  # its query may never end
-            self._queries.end_copy()
-        self._remove(lambda one, _: one == link)
-        self._run_next()
+            self._end_all()
 
     @property
     def has_responses(self) -> bool:
@@ -137,9 +154,22 @@ class QueryRequestHandler(KvRequestHandler):
         if self._is_running:
             if self._queries.is_ready():
                 self._finish_round()
+            elif now - self._wanted_at > UNWANTED_AFTER:
+                self._end_all()
             if now >= self._held_until:
                 self._release_reads()
         return super().periodic_events(now)
+
+
+def _requests_in(frames: Frames) -> set[tuple[Link, bytes]]:
+    """Return the encoded requests in frames, with their clients."""
+    messages = [(link, unpack_frame(frame)) for link, frame in frames]
+    return {
+        (link, msgpack.packb(request))
+        for link, message in messages
+        if well_formed_read(message)
+        for request in message[1:]
+    }
 
 
 def _has_any(frame: bytes, queries: list[bytes]) -> bool:

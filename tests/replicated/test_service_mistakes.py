@@ -100,8 +100,8 @@ def test_query_that_never_ends_or_ends_its_process_stops_no_other(tmp_path, gate
             return await asyncio.gather(*calls, return_exceptions=True)
 
     numpy, data = import_or_skip("numpy", "test-extras"), tmp_path / "data"
-    with Replicas(Ledger, data, numpy.int64(1)):
-        with connect(Ledger, data, timeout=0.5) as other, pytest.raises(ConnectionFailed):
+    with Replicas(Ledger, data, numpy.int64(1)), connect(Ledger, data, timeout=0.5) as other:
+        with pytest.raises(ConnectionFailed):
             other.report(str(gate))
         before, error, after = asyncio.run(calls())
     assert (before, after, "Ledger.crash ended its process" in str(error)) == ([], [], True)
