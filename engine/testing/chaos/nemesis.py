@@ -380,6 +380,9 @@ class Nemesis:
             self.group.powers[name].fail_writes()
             if logs:
                 self.group.powers[name].fail_stderr()
+            # A failed snapshot releases the spare segments, which could last for minutes.
+            self.group.take_snapshot(name, self.notes)
+            self.group.close_admin_connections(name)
         blocking = (len(self.members) + 1) // 2  # then writes end, and no further log fills
         full = self._await_effect(names, min(len(names), blocking), lambda _, status: status.full)
         self.disk_effects["full_replicas"] += full
