@@ -259,6 +259,7 @@ class AsyncStore:
         *,
         prefix: bool = False,
         after: int | None = None,
+        outage_timeout: float | None = None,
     ) -> AsyncWatchStream:
         """Watch a key, a range or a `prefix` for events after a revision: see `Store.watch`.
 
@@ -267,7 +268,8 @@ class AsyncStore:
         """
         watched = operations.watched_range(start, end, prefix)
         after = None if after is None else commands.as_revision(after, "after")
-        return AsyncWatchStream(self._engine_connections, watched, after, self._engine_timeout_ns)
+        connections, timeout = self._engine_connections, self._engine_timeout_ns
+        return AsyncWatchStream(connections, watched, after, timeout, outage_timeout=outage_timeout)
 
     # --- store ------------------------------------------------------------------------------------
 

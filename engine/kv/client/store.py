@@ -329,18 +329,21 @@ class Store(Closeable):
         *,
         prefix: bool = False,
         after: int | None = None,
+        outage_timeout: float | None = None,
     ) -> WatchStream:
         """Watch a key, a range or a `prefix` for events after a revision (None: from now on).
 
         The iterator yields every event once and in order, and blocks while there is none. It
         continues on another replica if one fails. Raises `Compacted` if events that it has not seen
-        were discarded.
+        were discarded. It waits through an outage, unless that lasts for `outage_timeout` seconds:
+        then it ends with ConnectionFailed.
         """
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
             after = self.run(operations.watch_start(begin, last)).revision
         after = commands.as_revision(after, "after")
-        return WatchStream(self._engine_connections.current(), begin, last, after)
+        connections = self._engine_connections.current()
+        return WatchStream(connections, begin, last, after, outage_timeout=outage_timeout)
 
     # --- store ------------------------------------------------------------------------------------
 

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, closing
+from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
+from harness import programs
+from kv.client_suite.deployments import Deployment, only
 from support import WATCHDOG, eventually
 
-from engine.errors import ConnectionFailed
-from engine.kv.client import Store
+from engine.errors import ConnectionFailed, UsageError
+from engine.kv.aio import AsyncWatchStream
+from engine.kv.client import Event, Store, WatchStream
+from engine.kv.client.routing_core import RoutingCore
+from engine.kv.client.store import resolve_store
+from engine.kv.client.watches import server_watches
+from engine.kv.client.watches.store_watch import StoreWatch
+from engine.runtime.blocking_client import CallRunner
 
 
 @pytest.mark.parametrize("is_prefix", [False, True])
@@ -40,3 +53,90 @@ def test_quiet_watch_advances_with_the_store(store: Any, tag: str, is_prefix: bo
         after = watch.after
     revision = store.put(f"{tag}quiet", "new")
     assert next(store.watch(f"{tag}quiet", prefix=is_prefix, after=after)).revision == revision
+
+
+def test_watch_gets_its_events_beside_more_unread_ones_than_the_budget(
+    store: Store, tag: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_watches, "CREDIT_BUDGET", 16)
+    after = store.put(tag, "")
+    unread = [store.watch(tag, after=after) for _ in range(20)]
+    with store.watch(tag, after=after) as last:
+        for _ in range(2):
+            revision = store.put(tag, "")
+            assert next(last).revision == revision
+    for watch in unread:
+        assert [next(watch).revision for _ in range(2)][-1] == revision
+
+
+def test_watch_that_cannot_be_sent_ends_no_other(store: Store, tag: str) -> None:
+    with store.watch(tag) as other:
+        with pytest.raises(UsageError):
+            store.watch(b"k" * (17 << 20), after=0)
+        assert store.put(tag, "") == next(other).revision
+
+
+def test_watch_shows_an_outage_and_waits_through_it_unless_it_has_a_timeout(
+    deployment: Deployment, store: Any, tag: str
+) -> None:
+    patient, limited = store.watch(tag), store.watch(tag, outage_timeout=WATCHDOG)
+    first = store.put(tag, "")
+    assert next(patient).revision == next(limited).revision == first
+    with deployment.stopped():
+        hasty = store.watch(tag, after=first, outage_timeout=0.1)
+        for _ in range(2):
+            with pytest.raises(ConnectionFailed, match="No replica has served this watch for"):
+                next(hasty)
+        assert (patient.wait(0), patient.outage_seconds() >= 0.1) == (None, True)
+    second = store.put(tag, "")
+    assert next(patient).revision == next(limited).revision == second
+    eventually(lambda: patient.outage_seconds() == 0)
+    assert next(store.watch(tag, after=hasty.after)).revision == second
+    with pytest.raises(UsageError, match="`outage_timeout` must be a positive"):
+        store.watch(tag, outage_timeout=0)
+
+
+@only("plain_folder")
+def test_command_reports_an_outage_on_stderr(
+    deployment: Deployment, blocking_store: Store, tag: str, tmp_path: Path
+) -> None:
+    with programs(tmp_path) as start:
+        command = start("kv", "watch", tag, "--limit", "1", "--cluster", deployment.cluster)
+        eventually(lambda: "watching" in command.stderr())
+        with deployment.stopped():
+            eventually(lambda: "the store is unreachable" in command.stderr())
+        revision = blocking_store.put(tag, "v")
+        assert (command.wait(), command.stdout()) == (0, f"{revision}\tPUT\t{tag}\tv\n")
+        assert command.stderr().endswith("reachable again; the watch continues\n")
+
+
+@only("plain_folder")
+def test_blocking_watch_is_built_from_the_arguments_of_0_2(
+    deployment: Deployment, blocking_store: Store, tag: str
+) -> None:
+    class Values(WatchStream):
+        def __next__(self) -> Any:
+            return super().__next__().value
+
+    revision = blocking_store.put(tag, "v")
+    core = RoutingCore(resolve_store(deployment.cluster, None)[0], Random(1))
+    with closing(CallRunner()) as caller:
+        states = [StoreWatch(core, tag.encode(), None, revision - 1) for _ in range(2)]
+        with WatchStream(core=core, caller=caller, state=states[0]) as watch:
+            assert (watch.wait(WATCHDOG).value, watch.after >= revision) == (b"v", True)
+        with Values(core, caller, states[1]) as values:
+            assert (next(values), isinstance(values, Values)) == (b"v", True)
+
+
+def test_asynchronous_watch_is_built_from_the_arguments_of_0_2() -> None:
+    event = Event(5, b"k", False, b"v", 5, 1)
+
+    async def events() -> AsyncGenerator[Event, None]:
+        yield event
+
+    async def read() -> list[Event]:
+        async with aclosing(AsyncWatchStream(events(), 4, [])) as watch:
+            assert (watch.after, isinstance(watch, AsyncWatchStream)) == (4, True)
+            return [one async for one in watch]
+
+    assert asyncio.run(read()) == [event]
