@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import redirect_stdout
+from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack  # type: ignore[import-untyped]
@@ -48,6 +49,8 @@ class QueryRequestHandler(KvRequestHandler):
         """Time until which further reads are collected while it runs."""
         self._wanted_at: Nanos = 0
         """Time at which it was started, or a client last repeated one of its queries."""
+        self._answered: tuple[set[Link], list[bytes]] = set(), []
+        """Clients and slow queries of the last round with any: a repetition may be on its way."""
 
     def reason_to_wait(self) -> str:
         """Return why no call may be carried out now, or ""."""
@@ -55,12 +58,17 @@ class QueryRequestHandler(KvRequestHandler):
 
     def _answer_reads(self) -> None:
         reads = self._confirmed_reads
-        if queries := [one for one in reads if QUERY_PREFIX in one[1]]:
+        queries = [one for one in reads if QUERY_PREFIX in one[1]]
+        if has_queries := bool(queries):
+            links = {link for link, _ in queries}
             self._rounds.append(((self.slowlog.read_round, self.slowlog.now), queries))
             self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
             if self._is_running and _requests_in(queries) & _requests_in(self._rounds[0][1]):
                 self._wanted_at = self.replica.environment.now()
-        if self._confirmed_reads or not queries:
+            elif links & self._answered[0]:
+                self._reject_repeated()
+                self._answered[0].difference_update(links)
+        if self._confirmed_reads or not has_queries:
             super()._answer_reads()
         elif self._is_running:
             self._read_round_active = False
@@ -113,12 +121,16 @@ class QueryRequestHandler(KvRequestHandler):
         answers, slow = self._queries.finish()
         answered = self._answer_queries(answers) if answers else []
         if slow:
-            # Clients have repeated these queries meanwhile. One that still needs an answer, since
-            # it has called the query again, repeats it once more.
-            links = {link for link, _ in answered}
-            repeated = self._remove(lambda link, frame: link in links and _has_any(frame, slow))
-            self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
+            self._answered = {link for link, _ in answered}, slow
+            self._reject_repeated()
         self._run_next()
+
+    def _reject_repeated(self) -> None:
+        """Reject the waiting frames that repeat a slow query which was answered. A
+        client that still needs an answer, since it has called the query again, sends it again."""
+        links, slow = self._answered
+        repeated = self._remove(lambda link, frame: link in links and _has_any(frame, slow))
+        self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
 
     def _end_all(self) -> None:
         """End the running query, and let clients send those again that they still need."""
@@ -129,9 +141,9 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _remove(self, is_meant: Callable[[Link, bytes], bool]) -> Frames:
-        """Remove frames from the rounds, and return them."""
+        """Remove frames from the rounds that do not run, and return them."""
         removed = []
-        for _, frames in self._rounds:
+        for _, frames in islice(self._rounds, self._is_running, None):
             removed += [one for one in frames if is_meant(*one)]
             frames[:] = [one for one in frames if not is_meant(*one)]
         return removed

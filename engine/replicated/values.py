@@ -395,7 +395,7 @@ class ValueCodec:
         `may_repeat`, whether those that do multiply its size by at most `_REPEATS_MAX`."""
         if type(value) is dict and _SCALARS.issuperset(map(type, value.values())):
             return ATOMS.issuperset(map(type, value)) or self._is_tree([*value])
-        roles, level, visited, distinct = self._roles, [value], [], {}
+        roles, level, visited, distinct = self._roles, [value], [], dict[int, Any]()
         for _ in range(_TREE_LEVELS_MAX):
             branches = []
             for one in _shareable(level):

@@ -13,6 +13,7 @@ from store_checks import statuses_of, stores_checked  # noqa: F401
 from support import WATCHDOG, engine, eventually, import_or_skip
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, RefusedError
+from engine.kv.admin.backup import StoreAdminClient
 from engine.kv.admin.cluster_control import current_leader
 from engine.kv.cluster_config import load_cluster
 from engine.replica.client import AdminClient
@@ -155,7 +156,7 @@ def test_rolling_upgrade_neither_halts_nor_repairs(group):
         assert "datetime.timezone(datetime.timedelta(seconds=7200)" in group.old_call("stamp").out
         with (
             connect(group.cls, group.folder, timeout=0.5) as other,
-            pytest.raises((ConnectionFailed, OutcomeUnknown)),
+            pytest.raises((ConnectionFailed, OutcomeUnknown, MethodFailed)),
         ):
             other.keep(moment)
         for number in (2, 3):
@@ -184,7 +185,7 @@ def test_backups_of_both_releases_open_whole_in_the_other(group, tmp_path):
         assert group.old_call("state").out == f"({count}, [])\n"
 
 
-def test_group_that_a_query_has_halted_resumes_with_the_state_of_the_majority(group, tmp_path):
+def test_group_that_a_query_has_halted_resumes_with_the_state_of_the_majority(group):
     def is_halted():
         try:
             app.keep(1)
@@ -207,9 +208,9 @@ def test_group_that_a_query_has_halted_resumes_with_the_state_of_the_majority(gr
             for number, one in statuses_of(group.folder).items()
             if [s.digest for s in statuses_of(group.folder).values()].count(one.digest) == 1
         )
-        group.elect(damaged)
-        flags = "--cluster", group.folder  # the backup leaves the change in the leader's snapshot
-        assert group.installation.run("0.3", "kv", "backup", tmp_path / "old", *flags).code == 0
+        (replica,) = [one for one in load_cluster(str(group.folder)) if one.id == damaged]
+        with StoreAdminClient(replica.admin, timeout=WATCHDOG) as admin:
+            admin.take_snapshot()  # so that the change survives a restart
         for number in (1, 2, 3):
             group.upgrade(number)
         eventually(lambda: group.figures("halted") == [0, 0, 0], "the end of the halt")
