@@ -103,7 +103,7 @@ def five_commands(first: str) -> str:
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Site, CommandResult]]:
     need_namespaces()
-    *commands, status = five_commands("engine kv init").splitlines()
+    *commands, status = five_commands("engine kv init cluster --hosts db1").splitlines()
     with Hosts(tmp_path_factory.mktemp("hosts"), SPARE) as hosts, Site(hosts) as site:
         ran = site.shell("\n".join(commands))
         assert (ran.code, ran.err) == (0, ""), ran
