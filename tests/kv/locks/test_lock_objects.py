@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from kv.locks.test_lease_times import VirtualStore
 from support import run
@@ -28,6 +28,7 @@ SUFFIXES = st.builds(
 
 
 @settings(max_examples=40)
+@example({"0004"}, 1 << 50, 1)
 @given(st.sets(SUFFIXES, max_size=20), st.sampled_from([0, 0xFE, 1 << 50]), st.integers(1, 3))
 def test_holder_is_found_among_any_keys(suffixes: set[str], lease: int, page_keys: int) -> None:
     store = VirtualStore()
