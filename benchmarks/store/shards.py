@@ -173,7 +173,7 @@ def measure_async_rate(
 GROUPS_CLIENTS = 4000
 GROUPS_GOALS = {4: 0.8, 100: 0.5}
 """Lowest rate of two groups relative to one, by the number of connections to each leader."""
-WARM_UP_TURNS = 4
+WARM_UP_TURNS = 8
 """New replicas write their first log segments in the background."""
 
 
