@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from engine.kernels.checksum import crc32c
-from engine.storage.snapshots import CHUNK, DIGEST_BYTES, TRAILER, new_digest
+from engine.kernels.checksum import crc32c, new_digest
+from engine.storage.snapshots import CHUNK, DIGEST_BYTES, TRAILER
 
 
 def encode_file(header: bytes, config: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:

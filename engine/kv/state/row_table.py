@@ -42,8 +42,8 @@ class RowTable(KeyTable):
 
     def copy_rows(self, other: RowTable, container: bytes) -> None:
         """Add the rows that a container has in another table."""
-        keys = other.keys_between(container, end_of_rows(container))
-        self.extend(keys, [other.records[key] for key in keys])
+        for key in other.keys_between(container, end_of_rows(container)):
+            self.write(key, other.records[key])
 
     # --- garbage ----------------------------------------------------------------------------------
 
