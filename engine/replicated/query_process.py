@@ -193,8 +193,9 @@ class QueryRunner:
         """Let go of the replica's connections, locks and files, but keep their numbers taken."""
         null = os.open(os.devnull, os.O_RDWR)
         for number in open_descriptors() - self._inherited - {connection, null}:
-            path = os.readlink(f"/proc/self/fd/{number}")
-            if not stat.S_ISREG(os.fstat(number).st_mode) or path.startswith(self._folder + os.sep):
+            path = os.path.realpath(f"/dev/fd/{number}")  # only Linux resolves it
+            is_own = path.startswith((self._folder + os.sep, "/dev/fd/"))
+            if is_own or not stat.S_ISREG(os.fstat(number).st_mode):
                 os.dup2(null, number)
 
     def _serve(self, machine: ClassStateMachine, connection: socket.socket) -> None:
@@ -249,8 +250,8 @@ class _CopyInDoubt(Exception):
 
 def open_descriptors() -> set[int]:
     """Return the file descriptors of this process."""
-    listed = os.listdir("/proc/self/fd")
-    return {int(name) for name in listed if os.path.lexists(f"/proc/self/fd/{name}")}
+    listed = os.listdir("/dev/fd")
+    return {int(name) for name in listed if os.path.lexists(f"/dev/fd/{name}")}
 
 
 def _outline(instance: Any) -> list[Any]:
