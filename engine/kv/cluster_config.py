@@ -43,7 +43,7 @@ from engine.errors import (
     UsageError,
     unreadable_file,
 )
-from engine.kv.socket_directory import SocketDirectory, create_socket_directory
+from engine.kv.socket_directory import SPARE, SocketDirectory, create_socket_directory
 from engine.record import Record
 from engine.storage.files import DirectoryLock, make_directories, write_atomically
 from engine.storage.member_dir import create_member_dir, read_member_id
@@ -236,7 +236,8 @@ def open_or_create(folder: str, replica_count: int) -> tuple[list[ReplicaInfo], 
         )
     wait_for_old_replicas([replica.folder for replica in replicas])
     is_copy = _is_copy(folder, recorded_identity)
-    sockets = None if is_copy else SocketDirectory.acquire(replicas[0].sockets)
+    spare = os.path.join(folder, SPARE)
+    sockets = None if is_copy else SocketDirectory.acquire(replicas[0].sockets, spare)
     has_moved = sockets is None
     if has_moved and is_marked_as_sharded(folder) and os.path.isdir(replicas[0].sockets):
         raise RefusedError(

@@ -12,13 +12,17 @@ import errno
 import fcntl
 import os
 import stat
+from contextlib import suppress
 
 from engine.errors import RefusedError, UsageError
 from engine.runtime.stderr_log import log_warning
+from engine.storage.files import is_disk_full
 from engine.storage.filesystem import LocalDirectory
 from engine.wire.addresses import private_address
 
 FREE_BYTES_MIN = 16 << 20
+SPARE = ".sockets"
+"""Empty folder in that of a store, which becomes the folder for sockets if their disk is full."""
 
 
 class SocketDirectory:
@@ -37,11 +41,13 @@ class SocketDirectory:
         return cls(path, descriptor)
 
     @classmethod
-    def acquire(cls, path: str) -> SocketDirectory | None:
-        """Lock the folder at this path, which is created if missing. Returns None if another
-        cluster uses it, or if it cannot be created. Raises RefusedError if other users can access
-        it."""
+    def acquire(cls, path: str, spare: str = "") -> SocketDirectory | None:
+        """Lock the folder at this path, which is created if missing, on a full disk from `spare`.
+        Returns None if another cluster uses it, or if it cannot be created. Raises RefusedError if
+        other users can access it."""
         try:
+            if spare:
+                _create_with_spare(path, spare)
             descriptor = _create_and_lock(path)
         except OSError:
             return None
@@ -113,6 +119,18 @@ def has_listener(address: str) -> bool:
         probe.setblocking(False)
         path = address.removeprefix("ipc://")
         return probe.connect_ex(path) not in (errno.ENOENT, errno.ECONNREFUSED)
+
+
+def _create_with_spare(path: str, spare: str) -> None:
+    """Create a folder, and a spare one for the next time. Raises OSError."""
+    try:
+        os.mkdir(path, 0o700)
+    except OSError as error:
+        if is_disk_full(error):
+            os.chmod(spare, 0o700)
+            os.rename(spare, path)
+    with suppress(OSError):
+        os.mkdir(spare, 0o700)
 
 
 def _create_and_lock(path: str) -> int | None:

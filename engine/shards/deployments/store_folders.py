@@ -39,6 +39,7 @@ from engine.kv.part_list import (
     read_part_list,
 )
 from engine.kv.sharding import GroupEndpoints
+from engine.kv.socket_directory import SPARE
 from engine.kv.store_parts import CONTROLLER, part_name
 
 CONTROLLERS = "controllers"
@@ -232,7 +233,7 @@ def _data_owner(folder: str, place: int, parts: Mapping[int, Part]) -> int | Non
 def _has_files(path: str) -> bool:
     """Return whether a folder has more than a new volume and a refused start leave in it."""
     try:
-        return bool(set(os.listdir(path)) - {"shards", "lock", "up.log", "lost+found"})
+        return bool(set(os.listdir(path)) - {"shards", "lock", "up.log", "lost+found", SPARE})
     except OSError:
         return True
 

@@ -131,6 +131,20 @@ def test_store_on_a_full_disk_starts_and_serves_reads_and_backups(
     assert saved == {b"config": b"1", b"blob": VALUE}
 
 
+def test_store_starts_although_the_disk_of_its_sockets_filled_while_it_was_down(disk: Path) -> None:
+    folder, environment = disk / "store", os.environ | {"TMPDIR": str(disk)}
+    up = "kv", "up", "--dir", folder, "--detach", "--replicas", 1
+    succeed(*up, env=environment)
+    succeed("kv", "put", "config", "1", "--cluster", folder, *PATIENT)
+    for _ in range(2):
+        succeed("kv", "down", "--dir", folder)
+        take_free_space(disk)
+        succeed(*up, env=environment)
+        with Store(folder, timeout=WATCHDOG) as store:
+            assert store.get("config").value == b"1"
+        assert len(list(disk.glob("engine-*/1"))) == 1
+
+
 def test_redis_port_refuses_writes_with_the_reason(disk: Path) -> None:
     folder = disk / "store"
     up = succeed("kv", "up", "--dir", folder, "--detach", "--replicas", 1, "--redis", 0)
