@@ -88,6 +88,8 @@ class WatchEvents(Record):
     events: tuple[tuple[int, bytes, bool, bytes, int, int], ...]
 
 
+WATCHES_MAX = 100_000
+"""Maximum number of watches of one client on a replica, or in a shard."""
 WANTS_PROGRESS = 1 << 61
 """Flag in the number of a `GetWatchStatus`; releases before 0.3 ignore it."""
 

@@ -12,7 +12,7 @@ import pytest
 import zmq
 from support import WATCHDOG, run
 
-from engine.kv.server.watchers import WATCHES_MAX
+from engine.kv.messages import WATCHES_MAX
 from engine.wire.monitored_socket import MonitoredSocket
 
 

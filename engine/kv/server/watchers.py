@@ -24,6 +24,7 @@ from engine.kv.commands import INTEGER_MAX
 from engine.kv.messages import (
     FRAME_BYTES_MAX,
     WANTS_PROGRESS,
+    WATCHES_MAX,
     Watch,
     WatchEvents,
     WatchProgress,
@@ -50,8 +51,6 @@ REVISION_BYTES_MAX = FRAME_BYTES_MAX
 """Limit of the events of one revision in a message. A transaction may change more, since appends
 make values long; then its watches are cancelled as if the revision were compacted, and clients read
 the keys."""
-WATCHES_MAX = 100_000
-"""Maximum number of watches of one client."""
 PENDING_MAX = 1 << 16
 """Maximum number of undelivered events; while there are more, no further events are dispatched."""
 STEPS_MAX = 8_000

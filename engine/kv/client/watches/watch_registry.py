@@ -26,6 +26,7 @@ from engine.kv.client.watches.server_watches import CreditBudget, ServerWatches
 from engine.kv.client.watches.watch import CREDIT, Progress, WatchState
 from engine.kv.messages import (
     WANTS_PROGRESS,
+    WATCHES_MAX,
     GetWatchStatus,
     Watch,
     WatchEvents,
@@ -42,8 +43,6 @@ RETRY_DELAY: Nanos = SECOND // 50
 STARTS_MAX = 1024
 """Maximum number of watches that are sent at once. Twice as many may be on their way to a server: a
 full queue would drop them."""
-WATCHES_MAX = 100_000
-"""Maximum number of watches of one client on a replica, or in a shard."""
 WATCH_MESSAGES = WatchEvents, WatchStatus, WatchProgress
 """Classes of the messages for `WatchRegistry.on_message`."""
 
