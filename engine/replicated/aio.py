@@ -22,7 +22,7 @@ from engine.replicated.client import (
     prepare_commands,
     wire_name,
 )
-from engine.replicated.definition import COMMAND, definition_of
+from engine.replicated.definition import COMMAND, ReplicatedClass, definition_of
 from engine.sansio import Nanos
 
 BATCH_COMMANDS, BATCH_BYTES = 1024, 1 << 18
@@ -142,23 +142,33 @@ def connect_async(
     of their calls. A cancelled one is not sent; if it was sent before, its outcome is unknown."""
     definition = definition_of(cls)
     store = AsyncStore(checked_cluster(cluster), timeout=timeout, token=token, via=via)
-    methods, queues = definition.methods, Queues()
-    commands = {name: wire_name(definition, name) for name in methods if methods[name] == COMMAND}
+    return Proxy(definition, _Caller(definition, store).call, store.close)
 
-    async def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
+
+class _Caller:
+    """The calls of one client. A copy by `pickle` has none of its queued commands."""
+
+    def __init__(self, definition: ReplicatedClass, store: AsyncStore) -> None:
+        self._definition, self._store, self._queues = definition, store, Queues()
+        commands = [name for name, kind in definition.methods.items() if kind == COMMAND]
+        self._commands = {name: wire_name(definition, name) for name in commands}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _Caller, (self._definition, self._store)
+
+    async def call(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
+        definition, queues = self._definition, self._queues
         data = pack_arguments(definition, method, arguments, keywords)
-        if method in commands:
+        if name := self._commands.get(method):
             loop = asyncio.get_running_loop()
             if (queue := queues.get(loop)) is None:
-                queue = queues[loop] = CommandQueue(store, loop, queues)
+                queue = queues[loop] = CommandQueue(self._store, loop, queues)
             future = loop.create_future()
-            queue.waiting.append((commands[method], data, future, monotonic_ns()))
+            queue.waiting.append((name, data, future, monotonic_ns()))
             outcome = await future
         else:
-            _, (outcome,) = await store.run(prepare_call(definition, method, data))
+            _, (outcome,) = await self._store.run(prepare_call(definition, method, data))
         return result_of(definition, method, outcome)
-
-    return Proxy(definition, call, store.close)
 
 
 async def in_thread(function: Callable[[], object]) -> None:

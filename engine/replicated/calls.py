@@ -51,7 +51,7 @@ def pack_arguments(
     try:
         if not keywords and ATOMS.issuperset(map(type, arguments)):
             return definition.codec.pack_tree([keywords, *arguments])
-        data = definition.codec.pack([keywords, *arguments])
+        data = definition.argument_codec.pack([keywords, *arguments])
         return EXTENDED + data if ZONE_BYTES in data and not data.startswith(EXTENDED) else data
     except UnsupportedValue as error:
         raise UsageError(f"An argument of {definition.name}.{method} has {error}.") from None

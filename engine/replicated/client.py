@@ -78,7 +78,8 @@ def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Sequence[Outco
 
 class Proxy:
     """Object with the commands and queries of a class as its methods. `close` closes it, unless the
-    class has a method of that name; a `with` block always does."""
+    class has a method of that name; a `with` block always does. A copy by `pickle`, also of one
+    method, opens its own connections."""
 
     def __init__(
         self, definition: ReplicatedClass, call: Callable[..., Any], close: Callable[[], None]
@@ -120,10 +121,12 @@ def connect(
     """
     definition = definition_of(cls)
     store = Store(checked_cluster(cluster), timeout=timeout, token=token, via=via)
+    return Proxy(definition, partial(_call, definition, store), store.close)
 
-    def call(method: str, /, *arguments: Any, **keywords: Any) -> Any:
-        data = pack_arguments(definition, method, arguments, keywords)
-        _, (outcome,) = store.run(prepare_call(definition, method, data))
-        return result_of(definition, method, outcome)
 
-    return Proxy(definition, call, store.close)
+def _call(
+    definition: ReplicatedClass, store: Store, method: str, /, *arguments: Any, **keywords: Any
+) -> Any:
+    data = pack_arguments(definition, method, arguments, keywords)
+    _, (outcome,) = store.run(prepare_call(definition, method, data))
+    return result_of(definition, method, outcome)

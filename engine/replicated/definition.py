@@ -66,12 +66,16 @@ class ReplicatedClass:
             raise UsageError(f"{cls!r:.60} is not a class: give the class itself, such as Counter.")
         self.cls, self.name, self.codec = cls, cls.__qualname__, ValueCodec(cls.__module__)
         self.checksum_codec = ValueCodec(cls.__module__, keeps_zones=False)
+        self.argument_codec = ValueCodec(cls.__module__, converts_numpy=True)
         self.methods = marked_methods(cls)
         for name, kind in self.methods.items():
             if not isinstance(getattr(cls, name), FunctionType):
                 raise UsageError(f"The {kind} {self.name}.{name} must be a plain method.")
         if COMMAND not in self.methods.values():
             raise UsageError(f"{self.name} has no command: mark a method with @command.")
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return ReplicatedClass, (self.cls,)
 
     def create(self) -> Any:
         """Return a new object. Raises UsageError."""

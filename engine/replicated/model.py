@@ -16,7 +16,7 @@ from engine.errors import UsageError
 from engine.replicated.calls import Outcome, pack_arguments, run_in_program
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.json_values import from_json, short_repr, to_json
-from engine.replicated.outside_state import OutsideState
+from engine.replicated.outside_state import ADVICE, OutsideState
 from engine.replicated.trail import CheckSchedule
 from engine.replicated.values import UnsupportedValue, attributes_of, set_attributes
 from engine.verify.history import Operation, check_row, is_int, parse_row
@@ -90,7 +90,7 @@ class ClassModel:
         if changes := self._outside.changes():
             raise UsageError(
                 f"{self.definition.name} cannot be a model, since {method} changes {changes[0]}: "
-                "keep that state in an attribute of self."
+                f"{ADVICE}."
             )
         self._checks.debt = self._outside.size
 

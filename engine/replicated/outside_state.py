@@ -1,5 +1,6 @@
 """State of the user's code outside of the object, which no snapshot and no model contains: global
-variables, class attributes, and the defaults, closures and attributes of functions.
+variables, attributes of classes and of members of enums, default factories of dataclasses, and the
+defaults, closures and attributes of functions.
 
 Objects of libraries, such as loggers, locks and the caches of `functools`, count as constants.
 """
@@ -8,19 +9,20 @@ from __future__ import annotations
 
 import re
 import sys
-from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import count
-from types import FunctionType, ModuleType, SimpleNamespace
+from enum import Enum
+from types import FunctionType, ModuleType
 from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.replicated.definition import ReplicatedClass
+from engine.replicated.reachable_state import ReachableState, uncached_attributes
 from engine.replicated.values import ATOMS, is_own_module
 
 CACHES = "__caches__"
 """Variable of a module with the names of variables that may be lost."""
+ADVICE = "keep that state in self, as plain values such as an int for a counter"
 _CACHE_NAME = re.compile(r"cache[sd]?(?![a-z])|(?<![a-z])memo(i[sz]ed?)?(?![a-z])", re.IGNORECASE)
 
 Variable = tuple[str, str, Any]
@@ -32,7 +34,7 @@ class OutsideState:
     the object too. `size` is the size of their encodings."""
 
     def __init__(self, definition: ReplicatedClass, attributes: Iterable[Any] = ()) -> None:
-        self._codec, self._home = definition.codec, definition.cls.__module__
+        self._definition, self._home = definition, definition.cls.__module__
         self._saved = {id(one): one for one in attributes if type(one) not in ATOMS}
         self._initial: dict[str, dict[str, int]] = {}
         """Checksums by module and description, as they were first seen."""
@@ -56,26 +58,26 @@ class OutsideState:
         found: dict[str, int] = {}
         caches = vars(module).get(CACHES, ())
         caches = {caches} if isinstance(caches, str) else {*caches}
-        for kind, name, value in _variables(module, "the global variable", "", set(), self._home):
-            last = name.rpartition(".")[2]
-            if {name, last} & caches or _CACHE_NAME.search(last) or id(value) in self._saved:
-                continue
-            if (data := self._encode(value)) is not None:
-                self.size += len(data)
-                found[f"{kind} {name}"] = crc32c(data, found.get(f"{kind} {name}", 0))
-        return found
 
-    def _encode(self, value: Any) -> bytes | None:
-        """Return the encoding of a value, or None for an object of a library."""
-        if isinstance(value, count):
-            return repr(value).encode()
-        if isinstance(value, dict | SimpleNamespace):  # also with a factory that is unsupported
-            value = dict(value if isinstance(value, dict) else vars(value))
-        elif isinstance(value, list | deque):
-            value = list(value)
-        kept: dict[int, Any] = {}
-        data = self._codec.capture({"": value}, kept)
-        return None if id(value) in kept else data
+        def is_cache(name: str) -> bool:
+            last = name.rpartition(".")[2]
+            return bool({name, last} & caches or _CACHE_NAME.search(last))
+
+        def variables_of(function: FunctionType) -> list[tuple[str, Any]]:
+            prefix = f"{function.__qualname__}."
+            return [one[1:] for one in _variables(function, "", prefix, set(), self._home)]
+
+        variables = [*_variables(module, "the global variable", "", set(), self._home)]
+        ignored = {*self._saved, *[id(value) for _, name, value in variables if is_cache(name)]}
+        state = ReachableState(self._definition, ignored, is_cache, variables_of)
+        for kind, name, value in variables:
+            if is_cache(name) or id(value) in self._saved:
+                continue
+            if (checksum := state.checksum(value)) is not None:
+                key = f"{kind} {name}"
+                found[key] = crc32c(b"%d" % checksum, found.get(key, 0))
+        self.size += state.size
+        return found
 
 
 def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) -> Iterator[Variable]:
@@ -83,6 +85,8 @@ def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) ->
     members = [(kind, name, value) for name, value in [*vars(owner).items()]]
     if isinstance(owner, FunctionType):
         members += _function_variables(owner)
+    elif isinstance(owner, type):
+        members[:0] = _class_variables(owner)
     module = owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
     for what, name, value in members:
         if issubclass(type(value), staticmethod | classmethod | property):
@@ -98,6 +102,16 @@ def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) ->
             yield what, prefix + name, value
 
 
+def _class_variables(cls: type) -> Iterator[Variable]:
+    for name, field in vars(cls).get("__dataclass_fields__", {}).items():
+        yield "the default factory of", name, field.default_factory
+    if issubclass(cls, Enum):
+        for member in cls.__members__.values():
+            for name, value in [("value", member._value_), *uncached_attributes(member)]:
+                if not name[:1] == name[-1:] == "_":
+                    yield "the attribute", f"{member._name_}.{name}", value
+
+
 def _function_variables(function: FunctionType) -> Iterator[Variable]:
     code = function.__code__
     positional = reversed(code.co_varnames[: code.co_argcount])
@@ -107,6 +121,8 @@ def _function_variables(function: FunctionType) -> Iterator[Variable]:
     # The closure of a library's decorator is no state of the user.
     is_own = function.__globals__.get("__name__") == function.__module__
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        if name.startswith("_dflt_"):  # a default factory, in the `__init__` of a dataclass
+            continue
         with suppress(ValueError):  # the cell is empty
             if is_own or isinstance(cell.cell_contents, FunctionType):
                 yield "the closure variable", name, cell.cell_contents

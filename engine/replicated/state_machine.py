@@ -25,6 +25,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import cached_property
 from itertools import chain
 from typing import Any, TypeGuard
 
@@ -56,7 +57,7 @@ from engine.replicated.calls import (
 )
 from engine.replicated.definition import QUERY, ReplicatedClass
 from engine.replicated.fingerprint import VERSION, Fingerprint, decode_fingerprint
-from engine.replicated.outside_state import CACHES, OutsideState
+from engine.replicated.outside_state import ADVICE, CACHES, OutsideState
 from engine.replicated.ropes import crc_of, size_of
 from engine.replicated.trail import ROWS_MAX, UNCHECKED, CheckSchedule, Row
 from engine.replicated.values import EXTENDED, UnsupportedValue, attributes_of, set_attributes
@@ -229,8 +230,8 @@ class ClassStateMachine(KvStateMachine):
         if self.outside is None or not (changes := self.outside.changes()):
             return ""
         return (
-            f"{changes[0]} has changed, which a snapshot would lose, so none is taken: keep that "
-            f"state in an attribute of self, or name it in {CACHES} of its module if it may be lost"
+            f"{changes[0]} has changed, which a snapshot would lose, so none is taken: {ADVICE}, "
+            f"or name it in {CACHES} of its module if it may be lost"
         )
 
     def _run(self, method: str, arguments: bytes) -> Outcome:
@@ -292,15 +293,25 @@ class ClassStateMachine(KvStateMachine):
             self._kept = {}
             self._saved = codec.capture(attributes_of(self.instance), self._kept)
         outcome = self._run(method, arguments)
-        if codec.capture(attributes_of(self.instance), dict(self._kept)) != self._saved:
+        after = codec.capture(attributes_of(self.instance), dict(self._kept))
+        if after != self._saved:
             attributes = codec.load(self._saved, self._kept)
             self.instance = set_attributes(object.__new__(self.definition.cls), attributes)
             outcome = failure(
                 self.definition,
                 f"The query {self.definition.name}.{method} has changed the object, which was "
-                "undone: mark it with @command, or let it only read.",
+                f"undone: {self._advice_for_query(self._saved, after)}.",
             )
         return outcome, len(self._saved)
+
+    def _advice_for_query(self, before: bytes, after: bytes) -> str:
+        """Return what to do about a query, given the saved object before and after it."""
+        for kind in [self.definition.cls, *self.definition.codec.object_types]:
+            for name, member in [item for base in kind.__mro__ for item in vars(base).items()]:
+                key = self._pack(name) if isinstance(member, cached_property) else None
+                if key and after.count(key) > before.count(key):
+                    return f"the cached_property {name} stores its value, so make it a @property"
+        return "mark it with @command, or let it only read"
 
     def run_unchecked_query(self, method: str, arguments: bytes) -> Outcome:
         """Run a query on a copy of the replica's state machine, which it may change."""

@@ -224,6 +224,14 @@ def _full_name(kind: Any) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
 
 
+def _is_numpy_scalar(kind: type) -> bool:
+    """Return whether a type is one of NumPy that a bool, int, float or str holds without a loss."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None or not issubclass(kind, numpy.generic) or kind is numpy.longdouble:
+        return False
+    return numpy.dtype(kind).kind in "biufU"
+
+
 @cache
 def _slots(kind: type) -> tuple[str, ...]:
     members = [item for base in kind.__mro__ for item in vars(base).items()]
@@ -328,14 +336,18 @@ Expansions = dict[int, tuple[Piece, int, Any]]
 
 class ValueCodec:
     """Codec for the class in the module named `home`. Its methods raise UnsupportedValue. Without
-    `keeps_zones` it encodes foreign zones as their offsets, as checksums do in all releases."""
+    `keeps_zones` it encodes foreign zones as their offsets, as checksums do in all releases. With
+    `converts_numpy` it encodes NumPy's scalars as Python's."""
 
-    def __init__(self, home: str, *, keeps_zones: bool = True) -> None:
-        self._home, self._keeps_zones = home, keeps_zones
+    def __init__(
+        self, home: str, *, keeps_zones: bool = True, converts_numpy: bool = False
+    ) -> None:
+        self._home, self._keeps_zones, self._converts_numpy = home, keeps_zones, converts_numpy
         self._roles: dict[type, int] = {}
         self._names: dict[Any, tuple[str, str]] = {}
         self._converters: dict[type, Callable[[Any], Any]] = {}
-        self._object_types: set[type] = set()
+        self.object_types: set[type] = set()
+        """Classes so far for which `is_object_type` is true."""
         self._idle_packers: list[Any] = []
         """A packer serves one call at a time, and creating one costs more than a small value."""
 
@@ -521,8 +533,11 @@ class ValueCodec:
             return self._convert_factory
         if name in _EXTENSION_TYPES:
             return shuffle_values.to_extension
+        if self._converts_numpy and _is_numpy_scalar(kind):
+            return methodcaller("item")
+        advice = " (use an int for a counter, or a list)" if kind.__module__ == "itertools" else ""
         name = name.removeprefix("builtins.").removeprefix(f"{self._home}.")
-        raise UnsupportedValue(f"a value of type {name}, which is not supported")
+        raise UnsupportedValue(f"a value of type {name}, which is not supported{advice}")
 
     def _convert_time(self, name: str, value: Any) -> Any:
         """Convert a `datetime` or a `time`. Their extension types only name a `ZoneInfo`."""
@@ -552,7 +567,7 @@ class ValueCodec:
                 for base in kind.__mro__
             )
         if is_plain:
-            self._object_types.add(kind)
+            self.object_types.add(kind)
         return is_plain
 
     def _is_factory(self, value: Any) -> bool:
@@ -636,7 +651,7 @@ class ValueCodec:
             return build(getattr(import_module(module), name), items[2:])
         _, module, name, *rest = items
         found = self.find(module, name)
-        if tag is _ArrayTag.OBJECT and (found in self._object_types or self.is_object_type(found)):
+        if tag is _ArrayTag.OBJECT and (found in self.object_types or self.is_object_type(found)):
             if issubclass(found, tuple):
                 return _named_tuple(found, _paired(rest))
             values = _with_defaults(found, _paired(rest)) if is_old else _paired(rest)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import pickle
 import re
 import signal
 import subprocess
@@ -19,7 +20,7 @@ from code_rules import ROOT
 from documented_examples import blocks_of, matches, printed
 from kv.processes.test_cluster_file_replicas import free_address
 from store_checks import check_exit, statuses_of, stopped_and_checked, stores_checked  # noqa: F401
-from support import WATCHDOG, engine, eventually, is_running, run
+from support import WATCHDOG, engine, eventually, import_or_skip, is_running, run
 
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.kv.admin import backup
@@ -28,6 +29,7 @@ from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.client import Store
 from engine.replicated import MethodFailed, Replicas, command, connect, connect_async
 from engine.replicated.definition import load_class
+from engine.replicated.outside_state import OutsideState
 
 CLASSES = Path(__file__).with_name("example_classes.py")
 examples = sys.modules[load_class(f"{CLASSES}:Box").cls.__module__]
@@ -67,6 +69,51 @@ def test_values_arrive_with_their_types(box):
         box.put("a", bytes(2 << 20))
     with pytest.raises(AttributeError, match="Box has no command or query 'items'"):
         box.items()
+
+
+def test_scalars_of_numpy_arrive_as_those_of_python(box):
+    numpy = import_or_skip("numpy", "test-extras")
+    inner = {numpy.uint64(2**64 - 1): (numpy.float32(0.5), {numpy.int8(1)}, numpy.str_("a"))}
+    box.put(numpy.int64(7), value=[numpy.float64(1.5), numpy.True_, inner])
+    assert repr(box.get(numpy.int32(7))) == repr([1.5, True, {2**64 - 1: (0.5, {1}, "a")}])
+    for value in (numpy.timedelta64(1, "ns"), numpy.longdouble(1), numpy.zeros(1)):
+        with pytest.raises(UsageError, match="has a value of type numpy"):
+            box.put("a", value)
+
+
+def test_arrays_and_generators_of_numpy_are_watched(monkeypatch):
+    numpy = import_or_skip("numpy", "test-extras")
+    values = {
+        "strided": numpy.zeros((2, 2))[:, 0],
+        "times": numpy.zeros(1, "datetime64[s]"),
+        "objects": numpy.zeros(1, object),
+        "plain": numpy.zeros(2, complex),
+        "scalar": numpy.int64(0),
+        "generator": numpy.random.default_rng(1),
+        "legacy": numpy.random.RandomState(1),
+    }
+    for name, value in {**values, "constant": numpy.ones(3), "empty": numpy.ones(0)}.items():
+        monkeypatch.setattr(examples, name, value, raising=False)
+    outside = OutsideState(load_class(f"{CLASSES}:Box"))
+    assert outside.changes() == []
+    for name in [*values][:5]:
+        vars(examples)[name] += 1
+    examples.generator.random(), examples.legacy.random()
+    assert outside.changes() == [f"the global variable {name}" for name in values]
+
+
+def test_client_and_its_methods_survive_pickle(box, box_folder):
+    async def calls():
+        async with connect_async(examples.Box, box_folder, timeout=WATCHDOG) as client:
+            pending = asyncio.ensure_future(client.put("copied", 2))
+            await asyncio.sleep(0)
+            async with pickle.loads(pickle.dumps(client)) as twin:
+                return await pending, await twin.put("copied", 3)
+
+    with pickle.loads(pickle.dumps(box)) as twin:
+        twin.put("copied", 1)
+    assert box.get("copied") == pickle.loads(pickle.dumps(box.get))("copied") == 1
+    assert asyncio.run(calls()) == (2, 3)
 
 
 @pytest.mark.parametrize(

@@ -158,9 +158,10 @@ def test_argument_that_release_0_3_cannot_read_needs_version_2_of_the_binding():
 
 
 HEAD = """
-import functools, itertools, logging, re, threading
-from collections import defaultdict
-from engine.replicated import command
+import array, dataclasses, enum, functools, io, itertools, logging, queue, re, threading, types
+from collections import ChainMap, defaultdict
+from random import Random, random
+from engine.replicated import command, query
 
 def counting():
     seen = []
@@ -179,6 +180,33 @@ __caches__ = ["hits"]
 LIMITS, total, pattern, ids, in_closure = {"a": [1]}, 0, None, itertools.count(), counting()
 log, lock, rate_cache, hits, memory = logging.getLogger("app"), threading.Lock(), {}, [], []
 
+@dataclasses.dataclass
+class Ticket:
+    id: int = dataclasses.field(default_factory=itertools.count(1).__next__)
+    tags: list = dataclasses.field(default_factory=list)
+
+class Color(enum.Flag):
+    RED, BLUE = 1, 2
+    def __init__(self, value):
+        self.uses = 0
+    @functools.cached_property
+    def label(self):
+        return self.name.lower()
+
+class Table(dict):
+    pass
+
+def numbers():
+    yield from itertools.count()
+
+def ring():
+    items = []
+    items.append(items)
+    return items
+
+hit, note, steps = hits.append, log.debug, {"a": functools.partial(max, 1), "b": lambda: 1}
+unused = numbers(), itertools.cycle("ab"), iter([1]), array.array("i", [1]), ring(), Table(a=1)
+
 class App:
     votes, lazy, value = {}, defaultdict(lambda: 0), 0
 
@@ -191,9 +219,9 @@ class App:
 """
 
 
-def app_that_runs(statement, tmp_path):
-    path = tmp_path / f"app_{crc32(statement.encode())}.py"
-    path.write_text(f"{HEAD}        {statement}\n")
+def app_that_runs(statement, tmp_path, ending=""):
+    path = tmp_path / f"app_{crc32((statement + ending).encode())}.py"
+    path.write_text(f"{HEAD}        {statement}\n{ending}\n")
     replica = Replica("App", path)
     attributes = vars(replica.machine.instance).values()
     replica.machine.outside = OutsideState(replica.definition, attributes)
@@ -215,6 +243,8 @@ def app_that_runs(statement, tmp_path):
         ("with_default(1)", "the default value of with_default.seen"),
         ("in_closure(1)", "the closure variable counting.<locals>.add.seen"),
         ("counting.calls = 1", "the function attribute counting.calls"),
+        ("Ticket()", "the default factory of Ticket.id"),
+        ("Color.RED.uses += 1", "the attribute Color.RED.uses"),
     ],
 )
 def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, statement, text):
@@ -227,11 +257,79 @@ def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, st
 
 
 @pytest.mark.parametrize(
+    ("value", "change"),
+    [
+        ("itertools.count(1).__next__", "assert x() == 1"),
+        ("functools.partial(next, itertools.count())", "x()"),
+        ("Random(1).randrange", "x(5)"),
+        ("[].append", "x(1)"),
+        ("numbers()", "next(x)"),
+        ("numbers(); next(x)", "next(x)"),
+        ("(n for n in range(9)); next(x)", "next(x)"),
+        ("itertools.cycle('ab')", "next(x)"),
+        ("itertools.product('ab', 'cd'); next(x)", "next(x)"),
+        ("itertools.tee(range(5))", "next(x[0])"),
+        ("iter(range(1 << 70))", "next(x)"),
+        ("map(str, [1, 2])", "next(x)"),
+        ("{'ids': itertools.count()}", "next(x['ids'])"),
+        ("defaultdict(itertools.count().__next__)", "x['a']; x.clear()"),
+        ("[counting()]", "x[0](1)"),
+        ("[types.SimpleNamespace(n=0)]", "x[0].n += 1"),
+        ("[Table()]", "x[0]['a'] = 1"),
+        ("Table()", "x.n = 1"),
+        ("ChainMap()", "x['a'] = 1"),
+        ("ring()", "x.append(1)"),
+        ("array.array('i', [0])", "x[0] += 1"),
+        ("memoryview(bytearray(1))", "x[0] += 1"),
+        ("io.StringIO()", "x.write('a')"),
+        ("queue.Queue()", "x.put(1)"),
+    ],
+)
+def test_state_in_iterators_buffers_and_callables_is_reported(tmp_path, value, change):
+    replica = app_that_runs(change, tmp_path, f"x = {value}")
+    replica.machine.snapshot_chunks()
+    with pytest.raises(MethodFailed, match=r"variable x has changed.* an int for a counter"):
+        replica.call("run")
+    with pytest.raises(SnapshotPostponed):
+        replica.machine.snapshot_chunks()
+
+
+def test_looking_at_an_iterator_consumes_nothing(tmp_path):
+    ending = "x = numbers(), itertools.cycle('ab'), iter([1, 2]), zip('ab')"
+    replica = app_that_runs("self.items += map(next, x)", tmp_path, ending)
+    with pytest.raises(MethodFailed):
+        replica.call("run")
+    replica.call("run")
+    assert replica.machine.instance.items == [0, "a", 1, ("a",), 1, "b", 2, ("b",)]
+
+
+def test_counter_in_self_is_refused_with_what_to_use(tmp_path):
+    with pytest.raises(MethodFailed, match=r"self\.ids has .*count.*use an int for a counter"):
+        app_that_runs("self.ids = itertools.count()", tmp_path).call("run")
+
+
+@pytest.mark.parametrize(("read", "name"), [("self.size", "size"), ("self.items[0].sum", "sum")])
+def test_query_that_fills_a_cached_property_is_told_so(tmp_path, read, name):
+    ending = f"""
+    size = functools.cached_property(lambda self: 1)
+    get = query(lambda self: {read})
+
+class Order:
+    sum = functools.cached_property(lambda self: 1)
+"""
+    replica = app_that_runs("self.items.append(Order())", tmp_path, ending)
+    replica.call("run")
+    with pytest.raises(MethodFailed, match=rf"cached_property {name} .* a @property"):
+        replica.call("get")
+
+
+@pytest.mark.parametrize(
     "statement",
     [
         "self.value += LIMITS['a'][0]; self.items.append(1)",
         "log.setLevel(10); log.debug('a'); lock.acquire()",
         "square(3); rate_cache[1] = 2; hits.append(1); pattern = re.compile('a')",
+        "hit(1); note('a'); random(); steps['a'](2); Ticket(5); Color.RED.label; ~Color.RED",
     ],
 )
 def test_constants_loggers_and_caches_are_no_state(tmp_path, statement):

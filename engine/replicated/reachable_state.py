@@ -1,0 +1,197 @@
+"""Checksum of the state that a value can reach, also where the codec does not support it: behind
+bound methods and `partial`, in iterators and buffers, and in objects that contain themselves.
+
+Nothing is consumed or changed. A checksum has addresses in it, so it holds only in one process.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections import ChainMap, OrderedDict, UserDict, UserList, defaultdict, deque
+from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
+from enum import Enum
+from functools import cached_property, partial, partialmethod
+from gc import get_referents
+from io import BytesIO, StringIO
+from itertools import chain, count
+from types import (
+    BuiltinMethodType,
+    FrameType,
+    FunctionType,
+    GeneratorType,
+    MappingProxyType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+    SimpleNamespace,
+)
+from typing import Any
+
+from engine.kernels.checksum import crc32c
+from engine.replicated.definition import ReplicatedClass
+from engine.replicated.values import ATOMS, UnsupportedValue, attributes_of, is_own_module
+
+READ_ONLY_BYTES_MAX = 1 << 12
+"""Size from which a read-only buffer counts as a constant."""
+_SHARED_RANDOM = random.getstate.__self__  # type: ignore[attr-defined]
+"""Generator behind the functions of `random`, which any library may use."""
+_PLAIN_MODULES = {
+    *("builtins", "abc", "typing", "types", "itertools", "random", "_random"),
+    *("collections", "collections.abc"),
+}
+"""Modules whose classes add no attributes to a subclass that change by themselves."""
+_ITERATOR_MODULES = ("builtins", "itertools", "collections", "_collections", "array")
+_VIEWS: tuple[type, ...] = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
+_NAMESPACES = SimpleNamespace, UserDict, UserList, ChainMap
+
+_CONTENTS: dict[Any, Callable[[Any], Iterable[Any]]] = {
+    OrderedDict: lambda mapping: chain.from_iterable(OrderedDict.items(mapping)),
+    defaultdict: lambda mapping: chain([mapping.default_factory], *dict.items(mapping)),
+    dict: lambda mapping: chain.from_iterable(dict.items(mapping)),
+    list: list.__iter__,
+    tuple: tuple.__iter__,
+    deque: deque.__iter__,
+    **dict.fromkeys((set, frozenset), lambda items: sorted(items, key=hash)),
+    **dict.fromkeys(_VIEWS, get_referents),
+    **dict.fromkeys((BytesIO, StringIO), lambda file: (file.getvalue(), file.tell())),
+    **dict.fromkeys((partial, partialmethod), lambda call: (call.func, call.args, call.keywords)),
+    **dict.fromkeys((BuiltinMethodType, MethodWrapperType), lambda method: [method.__self__]),
+    MethodType: lambda method: (method.__self__, method.__func__),
+    count: lambda counter: [count.__repr__(counter)],
+    random.Random: random.Random.getstate,
+    "queue.Queue": lambda queue: [queue.queue],
+    "_queue.SimpleQueue": lambda queue: [queue.qsize()],
+    "argparse.Namespace": lambda namespace: [vars(namespace)],
+    "_hashlib.HASH": lambda hasher: [hasher.digest()],
+    "numpy.random._generator.Generator": lambda generator: [generator.bit_generator],
+    "numpy.random.bit_generator.BitGenerator": lambda generator: [generator.state],
+    "numpy.random.mtrand.RandomState": lambda generator: [generator.get_state(legacy=False)],
+}
+"""What the objects of a class and of its subclasses hold. A name stands for a class that need not
+be imported."""
+
+Members = Iterable[tuple[str, Any]]
+
+
+class ReachableState:
+    """Checksums that leave out the objects whose ids are `ignored`, and the variables and
+    attributes for whose names `is_cache` is true. `variables_of` returns those of a function.
+    `size` counts the bytes that were read."""
+
+    def __init__(
+        self,
+        definition: ReplicatedClass,
+        ignored: Container[int],
+        is_cache: Callable[[str], bool],
+        variables_of: Callable[[FunctionType], Members],
+    ) -> None:
+        self._codec, self._cls = definition.codec, definition.cls
+        self._ignored, self._is_cache, self._variables_of = ignored, is_cache, variables_of
+        self._kinds: dict[type, tuple[Callable[[Any], Iterable[Any]] | None, bool]] = {}
+        self.size = 0
+
+    def checksum(self, root: Any) -> int | None:
+        """Return the checksum of a value, or None for an object of a library."""
+        with suppress(UnsupportedValue):  # this is much faster
+            return self._add(self._codec.save(root), 0)
+        checksum, pending, seen = 0, [root], dict[int, tuple[int, Any]]()
+        while pending:
+            value = pending.pop()
+            if id(value) in seen:
+                row: Any = seen[id(value)][0]
+            elif (parts := self._parts_of(value)) is not None:
+                seen[id(value)] = len(seen), value
+                row = [one if type(one) in ATOMS else () for one in parts]
+                pending += [one for one in parts if type(one) not in ATOMS]
+            elif value is root:
+                return None
+            else:
+                row = self._constant(value)
+            checksum = self._add(self._codec.pack_tree(row), checksum)
+        return checksum
+
+    def _add(self, data: Any, checksum: int) -> int:
+        self.size += len(data)
+        return crc32c(data, checksum)
+
+    def _constant(self, value: Any) -> bytes | int:
+        """Return what stands for an object that is not looked into."""
+        if id(value) not in self._ignored and not self._is_excluded(value):
+            with suppress(UnsupportedValue):
+                return self._codec.save(value)
+        return id(value)
+
+    def _is_excluded(self, value: Any) -> bool:
+        return value is _SHARED_RANDOM or type(value) is self._cls
+
+    def _parts_of(self, value: Any) -> list[Any] | None:
+        """Return the values of which the state of an object consists, or None if it is unknown."""
+        kind = type(value)
+        if id(value) in self._ignored or self._is_excluded(value):
+            return None
+        if issubclass(kind, type | Enum | ModuleType):
+            return None
+        if kind is FunctionType:
+            is_own = is_own_module(str(value.__module__), self._cls.__module__)
+            return [value.__code__, *self._watched(self._variables_of(value))] if is_own else None
+        if kind not in self._kinds:
+            self._kinds[kind] = _reader_of(kind), self._has_plain_attributes(kind)
+        read, has_attributes = self._kinds[kind]
+        try:
+            parts = [*read(value)] if read else self._buffer_parts(value)
+            if has_attributes:
+                return [kind, *(parts or ()), *self._watched(uncached_attributes(value))]
+        except Exception:  # such as for a file that is closed
+            return None
+        return parts
+
+    def _watched(self, members: Members) -> Iterable[Any]:
+        return chain.from_iterable(one for one in members if not self._is_cache(one[0]))
+
+    def _has_plain_attributes(self, kind: type) -> bool:
+        home = self._cls.__module__
+        if not issubclass(kind, _NAMESPACES) and not is_own_module(kind.__module__, home):
+            return self._codec.is_object_type(kind)
+        modules = {base.__module__ for base in kind.__mro__} - _PLAIN_MODULES
+        return all(is_own_module(name, home) for name in modules)
+
+    def _buffer_parts(self, value: Any) -> list[Any] | None:
+        if issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ())):
+            if value.dtype.hasobject:
+                return [value.tolist()]
+            value = value.view("i8") if value.dtype.kind in "mM" else value  # times are no buffer
+        try:
+            view = memoryview(value)
+        except TypeError:
+            return None
+        with view:
+            if view.readonly and view.nbytes > READ_ONLY_BYTES_MAX:
+                return None
+            data = view.cast("B") if view.c_contiguous and view.nbytes else view.tobytes()
+            return [self._add(data, 0), *(view.shape or ())]
+
+
+def uncached_attributes(value: Any) -> list[tuple[str, Any]]:
+    """Return the attributes of an object, without the values of `cached_property`."""
+    kind, members = type(value), attributes_of(value).items()
+    return [one for one in members if type(getattr(kind, one[0], None)) is not cached_property]
+
+
+def _reader_of(kind: type) -> Callable[[Any], Iterable[Any]] | None:
+    for base in kind.__mro__:
+        if read := _CONTENTS.get(base) or _CONTENTS.get(f"{base.__module__}.{base.__name__}"):
+            return read
+    is_iterator = hasattr(kind, "__next__") and kind.__module__ in _ITERATOR_MODULES
+    return _iterator_parts if is_iterator or kind.__module__ == "itertools" else None
+
+
+def _iterator_parts(iterator: Any) -> list[Any]:
+    """Return the position of an iterator, and what it refers to, such as local variables."""
+    position = None
+    if type(iterator) is GeneratorType:
+        position = iterator.gi_frame and iterator.gi_frame.f_lasti
+    with suppress(AttributeError, TypeError):  # its length is unknown
+        position = iterator.__length_hint__()
+    return [position, *[one for one in get_referents(iterator) if type(one) is not FrameType]]
