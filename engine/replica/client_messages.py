@@ -36,7 +36,7 @@ class Submitted(Record):
 @register_message(146)
 class Rejected(Record):
     """Reply: the requests were not executed, or with `unknown` they may be. `leader` is the member
-    to try instead, 0 if unknown."""
+    to try instead, 0 if unknown. Without `numbers` it only says why the reads of a client wait."""
 
     sender: int
     numbers: tuple[int, ...]

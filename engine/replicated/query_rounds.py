@@ -14,6 +14,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kv.server.request_handler import Frames, KvRequestHandler
 from engine.kv.validation import unpack_frame, well_formed_read
 from engine.raft.node import NO_NODE
+from engine.replica.client_messages import Rejected
 from engine.replicated.calls import QUERY_PREFIX
 from engine.replicated.query_process import SLOW_QUERY, LogOutput, QueryRunner
 from engine.sansio import NEVER, SECOND, Link, Nanos, earliest
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 REPEATED_QUERY = "the query was answered meanwhile"
 UNWANTED_QUERY = "a query was ended, since its client no longer waited"
+RUNNING_QUERY = "a slow query was running on the leader, which runs one at a time"
 UNWANTED_AFTER: Nanos = 8 * SECOND
 """Time without a repetition after which a running query is ended. A client that waits repeats it
 at least every 3.2 s."""
@@ -63,6 +65,8 @@ class QueryRequestHandler(KvRequestHandler):
             links = {link for link, _ in queries}
             self._rounds.append(((self.slowlog.read_round, self.slowlog.now), queries))
             self._confirmed_reads = [one for one in reads if QUERY_PREFIX not in one[1]]
+            if self._is_running:
+                self._explain_wait(links)
             if self._is_running and _requests_in(queries) & _requests_in(self._rounds[0][1]):
                 self._wanted_at = self.replica.environment.now()
             elif links & self._answered[0]:
@@ -75,6 +79,13 @@ class QueryRequestHandler(KvRequestHandler):
         else:
             self._held_until = self.replica.environment.now() + SLOW_QUERY
         self._run_next()
+
+    def _explain_wait(self, links: set[Link]) -> None:
+        """Tell clients why their queries wait, for the error at their timeout."""
+        raft, (_, confirmed_at) = self.replica.raft, self._rounds[0][0]
+        if self.replica.environment.now() - confirmed_at >= SLOW_QUERY:
+            for link in links:
+                self.send(link, Rejected(raft.node_id, (), RUNNING_QUERY, raft.leader, False))
 
     def _run_next(self) -> None:
         while self._rounds and not self._is_running:

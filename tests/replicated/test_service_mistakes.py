@@ -76,6 +76,11 @@ def test_query_that_changes_the_object_reaches_no_command_snapshot_or_backup(tmp
 
 
 def test_slow_query_runs_once_while_the_leader_goes_on(tmp_path, gate):
+    def error_of(client):
+        with pytest.raises(ConnectionFailed) as caught:
+            client.accounts()
+        return str(caught.value)
+
     data = tmp_path / "data"
     with (
         Replicas(Ledger, data, 1),
@@ -85,8 +90,8 @@ def test_slow_query_runs_once_while_the_leader_goes_on(tmp_path, gate):
         report = pool.submit(ledger.report, str(gate))
         with gate.open("w") as file:  # returns once the query runs
             # A client that has given up has waited for longer than the first one does to repeat.
-            with connect(Ledger, data, timeout=1) as other, pytest.raises(ConnectionFailed):
-                other.accounts()
+            with connect(Ledger, data, timeout=1) as other:
+                eventually(lambda: "a slow query was running" in error_of(other), "the reason")
             assert ledger.deposit("ann") == (1, 0, b"")
             file.write("done")
         assert (report.result(), ledger.accounts()) == ("done", ["ann"])

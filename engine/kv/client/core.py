@@ -222,6 +222,10 @@ class ClientCore:
     def _on_rejected(self, server: str, message: Rejected) -> None:
         """Retry rejected requests: they were not carried out, or can be repeated safely."""
         self.store_is_sharded = self.store_is_sharded or message.reason == SHARDED_STORE
+        if not message.numbers:  # nothing is rejected: the server says why reads wait
+            for request in self._waiting_requests():
+                if request.mode != WRITE:
+                    request.rejection = message.reason
         frames = [self._in_flight.pop(n) for n in message.numbers if n in self._in_flight]
         if message.reason == DISKS_FULL:
             frames = [frame for frame in frames if not self._refuse_writes(frame)]
