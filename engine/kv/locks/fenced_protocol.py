@@ -122,6 +122,8 @@ class LockProtocol(Generic[S]):
     """State of a lock, and its operations as steps. Threads or tasks may share it, but only one of
     them can hold or await it. A forked child does not inherit the hold of its parent."""
 
+    __unreleased: Claim | None = None
+
     __token_process = 0
 
     def __init__(
@@ -220,6 +222,7 @@ class LockProtocol(Generic[S]):
     def _acquire(self, claim: Claim, timeout: float | None) -> Steps[int]:
         """Wait for the lock. After any exception the caller runs `_abandon`."""
         deadline = None if timeout is None else monotonic() + to_nanos(timeout) / SECOND
+        yield from self.__repeat_release()
         while True:
             began = monotonic()
             grant = in_shard_of(self._tagged_prefix, operations.lease_grant(self.ttl))
@@ -438,14 +441,26 @@ class LockProtocol(Generic[S]):
         claim = self._take_claim()
         if claim is None:
             self._refuse_inherited()
+            yield from self.__repeat_release()
         elif claim.lease:
             try:
                 deleted = yield Run(in_shard_of(claim.key, operations.lease_revoke(claim.lease)))
             except NotFoundError:
                 why = f"The lease of the lock {self.name} had ended before it was released."
                 raise LockLost(why) from None
+            except (ConnectionFailed, OutcomeUnknown):
+                self.__unreleased = claim
+                raise
             if claim.token and not deleted:
                 raise self._key_removed_error(claim)
+
+    def __repeat_release(self) -> Steps[None]:
+        """Revoke the lease of the last release that has failed, which may still block others."""
+        claim = self.__unreleased
+        if claim is not None and claim.process == process_identity():
+            with suppress(NotFoundError):
+                yield Run(in_shard_of(claim.key, operations.lease_revoke(claim.lease)))
+            self.__unreleased = None
 
     def _leave_block(self, has_failed: bool) -> Steps[None]:
         """Release the lock at the end of a `with` block, whose own exception takes precedence."""

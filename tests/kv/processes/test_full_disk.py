@@ -20,6 +20,7 @@ from engine.errors import ConnectionFailed, EngineError, NoSpaceError, OutcomeUn
 from engine.kv.client.store import Store
 from engine.kv.cluster_file import read_cluster_file
 from engine.kv.hosts.folders import host_folders
+from engine.kv.locks.fenced import FencedLock
 from engine.replicated import Replicas, command, connect, query
 from engine.testing.chaos.small_disk import SmallDisk
 
@@ -143,6 +144,23 @@ def test_store_starts_although_the_disk_of_its_sockets_filled_while_it_was_down(
         with Store(folder, timeout=WATCHDOG) as store:
             assert store.get("config").value == b"1"
         assert len(list(disk.glob("engine-*/1"))) == 1
+
+
+@pytest.mark.parametrize("again", ["release", "acquire"])
+def test_lock_whose_release_was_refused_is_freed_by_its_next_call(disk: Path, again: str) -> None:
+    succeed("kv", "up", "--dir", disk / "store", "--detach", "--replicas", 1)
+    with Store(disk / "store", timeout=WATCHDOG) as store:
+        lock = FencedLock(store, "deploy", ttl=3600)
+        token = lock.acquire()
+        until_refused(disk, lambda: store.put("blob", VALUE))
+        with pytest.raises(NoSpaceError):
+            lock.release()
+        until_accepted(disk, lambda: store.put("blob", VALUE))
+        assert lock.holder().created == token
+        if again == "acquire":
+            assert lock.acquire(WATCHDOG) > token
+        lock.release()
+        assert lock.holder() is None
 
 
 def test_redis_port_refuses_writes_with_the_reason(disk: Path) -> None:
