@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 SNAPSHOT_BYTES = 64 << 20
 """Default log size between snapshots, which grows with the state. Any other size is fixed."""
-SNAPSHOT_PAUSE = 3
+SNAPSHOT_PAUSE = 1
 """Pause between the parts of a snapshot, relative to the time that a part takes."""
 CACHE_BYTES = 16 << 20
 """Log cache, for followers that lag a little; for others the log is read from disk."""

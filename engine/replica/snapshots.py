@@ -32,6 +32,8 @@ EARLY_RETRY_FACTOR = 20
 """Pause before an early snapshot after a failed one, relative to the time that it took."""
 SMALL_SNAPSHOT_BYTES = 1 << 20
 """Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
+JOB_BYTES, JOB_ENCODING_MAX = 2 << 20, SECOND // 500
+"""Limits of the chunks that one job of a large snapshot writes: size, and time to encode them."""
 LOG_PER_SNAPSHOT = 1
 """Size of the entries between two large snapshots, relative to the first of them. A snapshot then
 adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
@@ -39,9 +41,9 @@ but the log takes more disk, and a start more time."""
 
 
 class WriteChunk(Record):
-    """Job: write a chunk of this member's own snapshot."""
+    """Job: write the next chunks of this member's own snapshot."""
 
-    data: bytes
+    chunks: list[bytes]
 
 
 class CloseSnapshot(Record):
@@ -64,7 +66,7 @@ def metadata_of(snapshot: Snapshot) -> SnapshotMetadata:
 
 
 class SnapshotTaker:
-    """Decides when to take a snapshot of the applier's state, and writes it, a job per chunk."""
+    """Decides when to take a snapshot of the applier's state, and writes it in jobs."""
 
     def __init__(
         self,
@@ -238,9 +240,17 @@ class SnapshotTaker:
     def _write_next_chunk(self) -> None:
         assert self.chunks is not None
         self._chunk_started_at, self.chunk_due_at = self._environment.now(), None
-        chunk = next(self.chunks, None)
-        self._written_bytes += len(chunk or b"")
-        self._start_job(CloseSnapshot() if chunk is None else WriteChunk(chunk))
+        # A job waits for the event loop, and the pause grows with that. With a job for each chunk,
+        # a large snapshot would last for minutes, in which every write preserves its old record.
+        is_large = self._pause and self._written_bytes > SMALL_SNAPSHOT_BYTES
+        chunks, enough = [], self._written_bytes + (JOB_BYTES if is_large else 0)
+        for chunk in self.chunks:
+            chunks.append(chunk)
+            self._written_bytes += len(chunk)
+            elapsed = self._environment.now() - self._chunk_started_at
+            if self._written_bytes >= enough or elapsed >= JOB_ENCODING_MAX:
+                break
+        self._start_job(WriteChunk(chunks) if chunks else CloseSnapshot())
 
     def _abandon(self) -> None:
         """Take another snapshot later, because there is no space or the state was replaced."""
@@ -276,7 +286,8 @@ class SnapshotTaker:
         """Run a job, on the background thread."""
         assert self._writer is not None
         if isinstance(work, WriteChunk):
-            self._writer.write(work.data)
+            for chunk in work.chunks:
+                self._writer.write(chunk)
             return None
         snapshot = self._writer.finish()
         self._applier.snapshots.keep_newest(self._raft.config.snapshots_kept)

@@ -28,6 +28,9 @@ cdef extern from "key_table.h":
     table_entry *table_slot_entry(uint64_t slot) noexcept
     void table_prefetch(const table_places *places, uint64_t hash, size_t size)
     void table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) noexcept
+    void table_prefetch_all(
+        const table_places *places, const uint64_t *hashes, size_t count, size_t size
+    ) noexcept
     uint64_t *table_find(
         const table_places *places, uint64_t hash, const uint8_t *key, size_t size
     ) noexcept

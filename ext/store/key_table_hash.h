@@ -112,6 +112,19 @@ static inline void table_prefetch(const table_places *places, uint64_t hash, siz
         }
 }
 
+/* The same for many keys of a table that exceeds the caches, in stages, since each of the three
+ * addresses depends on the memory at the one before. */
+static inline void
+table_prefetch_all(const table_places *places, const uint64_t *hashes, size_t count, size_t size) {
+    for (size_t n = 0; n < count; n++)
+        __builtin_prefetch(places->segments[table_segment_at(places, hashes[n])]);
+    for (size_t n = 0; n < count; n++) {
+        const table_segment *segment = places->segments[table_segment_at(places, hashes[n])];
+        __builtin_prefetch(&segment->slots[table_home(segment, hashes[n])]);
+    }
+    for (size_t n = 0; n < count; n++) table_prefetch(places, hashes[n], size);
+}
+
 /* Begin to fetch the head of the segment of one hash, and the home slot of an earlier one. */
 static inline void table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) {
     const table_segment *segment = places->segments[table_segment_at(places, hash)];

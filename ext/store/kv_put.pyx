@@ -11,8 +11,8 @@ from cpython.list cimport PyList_GET_ITEM
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.ref cimport PyObject
 from key_table_api cimport (
-    OrderedHashTable, key_table, table_entry, table_find, table_hashed, table_prefetch, table_put,
-    table_record, table_slot_entry
+    OrderedHashTable, key_table, table_entry, table_find, table_hashed, table_prefetch,
+    table_prefetch_all, table_put, table_record, table_slot_entry
 )
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
@@ -36,6 +36,7 @@ cdef enum:
     PUT_EVENT = 1
     ANSWER = 32   # maximum bytes of a packed response
     REQUESTS_MAX = 1024
+    LARGE_TABLE = 1 << 16  # keys
     AHEAD = 8     # events that are fetched from memory before they are dropped
 
 cdef struct Request:
@@ -103,6 +104,24 @@ cdef int _parse_frame(
         if at == NULL or requests[n].key_size > key_max or requests[n].value_size > value_max:
             return 0
     return <int> count if at == end else 0
+
+
+cdef int _prefetch_keys(list frames, key_table *table, Request *requests) except -1:
+    """Begin to fetch the first keys of all frames, each of which may have only one or two."""
+    cdef uint64_t hashes[REQUESTS_MAX]
+    cdef uint64_t number = 0
+    cdef size_t total = 0, size = 0
+    cdef int n
+    cdef bytes frame
+    for frame in frames:
+        for n in range(_parse_frame(frame, <size_t> -1, <size_t> -1, &number, requests)):
+            if total < REQUESTS_MAX:
+                hashes[total] = table_hashed(table, requests[n].key, requests[n].key_size)
+                total, size = total + 1, HEAD + requests[n].value_size
+        if total == REQUESTS_MAX:
+            break
+    table_prefetch_all(&table.places, hashes, total, size)
+    return 0
 
 
 cdef bint _can_execute(
@@ -208,6 +227,8 @@ def execute_puts(
     cdef int size, count, n, length
     cdef size_t key_max = limits[0], value_max = limits[1]
     cdef Py_ssize_t position, frame_max = limits[2]
+    if first == 0 and table.impl.count >= LARGE_TABLE:
+        _prefetch_keys(frames, &table.impl, requests)
     for position in range(first, len(frames)):
         frame = frames[position]
         count = 0 if PyBytes_GET_SIZE(frame) > frame_max \
