@@ -251,10 +251,12 @@ def _slow_request_json(request: SlowRequest) -> dict[str, object]:
 def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> str:
     if status is None:
         return f"replica {replica.id}: no answer at {replica.admin}"
+    votes = any(seat.id == status.member and seat.role == "voter" for seat in status.seats)
     return (
         f"replica {replica.id} (pid {status.pid}): {status.role} of term {status.term}, revision "
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
         f"{quota_suffix(status)}{', disk full' if status.full else ''}"
+        f"{'' if votes else ', no vote'}"
     )
 
 

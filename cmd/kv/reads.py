@@ -114,7 +114,9 @@ def range_(argv: list[str]) -> int:
     parser.add_argument("start", metavar="START", nargs="?", default="")
     parser.add_argument("end", metavar="END", nargs="?", default="")
     parser.flag("--prefix", "all keys with the prefix START")
-    parser.option("--limit", "N", "list at most N keys", type=non_negative_int, default=0)
+    parser.option(
+        "--limit", "N", "list at most N keys; 0 for all", type=non_negative_int, default=0
+    )
     parser.option("--after", "KEY", "continue after this key, the last one of the previous page")
     parser.flag("--reverse", "begin with the last key")
     parser.flag("--keys-only", "leave out the values")

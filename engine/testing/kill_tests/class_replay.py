@@ -86,7 +86,7 @@ def _cause(first: dict[str, Any], others: list[list[Step]]) -> str:
         return f"{effect} in two processes: {reason}; let the caller pass such values as arguments"
     if found := _difference(steps, first["second"]):
         reason = "; ".join(first["changes"].values()) or "it keeps state outside of the object"
-        advice = "which no snapshot contains; keep it in an attribute of self"
+        advice = "which no snapshot contains; keep it as plain data in an attribute of self"
         return f"{found[1]} on a second object in the same process: {reason}, {advice}"
     advice = "use sorted(), or a dict, which keeps its order"
     for other in other_seeds:
