@@ -8,9 +8,10 @@ and values 256. A ratio is the median of the ratios within the rounds.
 * *recovery*: the time from the start of a killed replica with a million keys until it answers with
   the last write: just after a snapshot, and after writes of a further eighth of the keys in each
   round, so that the rounds meet all distances from a snapshot.
-* *writes*: puts of 256 clients to random keys, 2 million against 10,000. The stores take turns of a
-  second and are stopped in between, so a snapshot counts only for its own store. The turns go on
-  for whole distances between the snapshots of the large store.
+* *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
+  end of one snapshot of the large store to the end of the next, once its log has stopped growing.
+  It is stopped during the turns of the small store, so that its snapshots cost only its own time;
+  a long election timeout keeps its leader.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import count, product
+from itertools import product
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from subprocess import DEVNULL
 from time import monotonic
 
 import psutil
 from harness.targets import Target
-from harness.workload import add_names, make_parser, progress, run_parts
+from harness.workload import add_names, make_parser, run_parts
 
 from engine.bench.stopwatch import rotated
 from engine.bench.store_engine import StoreTarget
@@ -151,8 +152,7 @@ def recovery(options: Options, work: Path) -> Iterator[Target]:
                     with StoreTarget(str(folder), timeout=WAIT_SECONDS) as target:
                         key_generator(target, writes).fill(VALUE_BYTES)
                 else:
-                    with StoreAdminClient(load_cluster(str(folder))[0].admin, timeout=120) as admin:
-                        admin.take_snapshot()
+                    take_snapshots(folder)
                 seconds.setdefault((name, case), []).append(restart[name]())
     for case in cases:
         ours, theirs = seconds["ours", case], seconds["release", case]
@@ -161,45 +161,34 @@ def recovery(options: Options, work: Path) -> Iterator[Target]:
         yield Target(text, paired_ratio(ours, theirs), 0.4, "x")
 
 
-def sustained_rates(python: str, options: Options, work: Path) -> tuple[float, float]:
-    """Return the puts per second of the small and of the large store, over whole distances between
-    the snapshots of the large one."""
-    small, large = work / "small", work / "large"
-    rates: dict[Path, list[float]] = {small: [], large: []}
-    snapshots: list[int] = []
-    with ExitStack() as stack:
-        stores, pids = {}, {}
-
-        def send(folder: Path, number: int) -> None:
-            for pid in pids[folder]:
-                os.kill(pid, number)
-
-        for folder, keys in (large, 2 * options.keys), (small, KEYS):
-            stores[folder] = stack.enter_context(filled_store(python, folder, keys))
-            pids[folder] = [status.pid for status in statuses(folder)]
-            stack.callback(send, folder, signal.SIGCONT)
-            send(folder, signal.SIGSTOP)
-        for turn in count():
-            progress(f"turn {turn}, snapshot {len(set(snapshots))}")
-            for folder, generator in stores.items():
-                send(folder, signal.SIGCONT)
-                rates[folder].append(run_load(generator, "put", 256, options.seconds)["ops"])
-                if folder == large:
-                    snapshots.append(statuses(large)[0].snapshot)
-                send(folder, signal.SIGSTOP)
-            if len(set(snapshots)) == options.snapshots + 2:
-                break
-    first = snapshots.count(snapshots[0]) + 1
-    small_rate, large_rate = [sum(one[first:]) / len(one[first:]) for one in rates.values()]
-    return small_rate, large_rate
+def take_snapshots(folder: Path) -> None:
+    for replica in load_cluster(str(folder)):
+        with StoreAdminClient(replica.admin, timeout=10 * WAIT_SECONDS) as admin:
+            admin.take_snapshot()
 
 
 def writes(options: Options, work: Path) -> Iterator[Target]:
-    for name, python in pythons(options).items():
-        (work / name).mkdir()
-        small, large = sustained_rates(python, options, work / name)
-        text = f"{name}: puts to {2 * options.keys:,} keys ({large:,.0f} per second) ÷ to {KEYS:,}"
-        yield Target(text, large / small, 0.85, "x", at_least=True)
+    folder, keys, patient = work / "large", 2 * options.keys, ("--election-timeout", "3")
+    small_rates, large_rates, snapshots = [], [], []
+    with (
+        filled_store(sys.executable, folder, keys, *patient) as large,
+        filled_store(sys.executable, work / "small", KEYS, *patient) as small,
+    ):
+        while statuses(folder)[0].base < statuses(folder)[0].last // 3:
+            run_load(large, "put", 1000, 5 * options.seconds)
+        while len(set(snapshots)) < 3:
+            large_rates.append(run_load(large, "put", 256, 3 * options.seconds)["ops"])
+            replicas = statuses(folder)
+            snapshots.append(min([status.snapshot for status in replicas]))
+            with ExitStack() as stack:
+                for status in replicas:
+                    os.kill(status.pid, signal.SIGSTOP)
+                    stack.callback(os.kill, status.pid, signal.SIGCONT)
+                small_rates.append(run_load(small, "put", 256, 3 * options.seconds)["ops"])
+    first = snapshots.count(snapshots[0]) + 1
+    rate, small_rate = mean(large_rates[first:]), mean(small_rates[first:])
+    text = f"puts to {keys:,} keys ({rate:,.0f} per second) ÷ to {KEYS:,} ({small_rate:,.0f})"
+    yield Target(text, rate / small_rate, 0.85, "x", at_least=True)
 
 
 PARTS = {"requests": requests, "recovery": recovery, "writes": writes}
@@ -212,5 +201,4 @@ def main() -> int:
     add("--release", metavar="PYTHON", required=True, help="interpreter that has release 0.3")
     add("--seconds", type=float, default=1.0, help="of each turn")
     add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
-    add("--snapshots", type=int, default=2, help="of the large store, during the measured writes")
     return run_parts("release", PARTS, parser.parse_args())
