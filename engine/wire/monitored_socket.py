@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import errno
+import os
 import struct
+import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeVar, TypeVarTuple
 
 import zmq
@@ -70,7 +73,6 @@ class MonitoredSocket:
     ) -> None:
         """`events` are monitored in addition to connects and disconnects; `named` as in
         `Frames`."""
-        self._owns_context = context is None
         # A blocking close is fine: it waits for LINGER at most.
         self.context = context or zmq.Context()
         self.socket = self.context.socket(kind)
@@ -97,6 +99,11 @@ class MonitoredSocket:
         self._monitor_frames = FrameSocket(self.monitor, routed=True)  # events also have two parts
         self.pollables = self.frames, self._monitor_frames
         """Sources to poll for input."""
+        self._close = partial(_close, self.socket, self.monitor, self._monitor_frames, not context)
+        # A context knows its sockets only by weak references, which the garbage collector clears
+        # first. In a cycle, the context would then wait for ever for its open sockets.
+        finalizer = weakref.finalize(self, _close_dropped, self.socket, self._close, os.getpid())
+        finalizer.atexit = False
 
     def events(self) -> list[int]:
         """Return monitor events since the last call, with `FULL` for "too many connections"."""
@@ -112,16 +119,27 @@ class MonitoredSocket:
 
     def close(self, linger_ms: int = 0) -> None:
         """Close the socket; messages already sent get `linger_ms` to leave."""
-        if self.socket.closed:
-            return
-        self.socket.setsockopt(zmq.LINGER, linger_ms)
-        # If connections opened and closed while the monitor was not read, the library waits until
-        # the events are read, and does not close the monitor before.
-        while self._monitor_frames.receive(MONITOR_EVENTS_MAX, 1 << 20)[1]:
-            pass
-        self.socket.disable_monitor()
-        if self._owns_context:
-            self.context.destroy()
-        else:
-            self.monitor.close()
-            self.socket.close()
+        if not self.socket.closed:
+            self.socket.setsockopt(zmq.LINGER, linger_ms)
+            self._close()
+
+
+def _close(
+    socket: zmq.Socket[bytes], monitor: zmq.Socket[bytes], events: FrameSocket, owns_context: bool
+) -> None:
+    # If connections opened and closed while the monitor was not read, the library waits until the
+    # events are read, and does not close the monitor before.
+    while events.receive(MONITOR_EVENTS_MAX, 1 << 20)[1]:
+        pass
+    socket.disable_monitor()
+    if owns_context:
+        socket.context.destroy()
+    else:
+        monitor.close()
+        socket.close()
+
+
+def _close_dropped(socket: zmq.Socket[bytes], close: Callable[[], None], process: int) -> None:
+    if os.getpid() == process and not socket.closed:
+        socket.setsockopt(zmq.LINGER, 0)
+        close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from typing import Any
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 from kv.client_suite.adapter import Blocking
 from kv.client_suite.deployments import only
-from support import WATCHDOG
+from support import WATCHDOG, run
 from test_errors import COPIERS
 
 from engine.kv import commands
@@ -70,3 +71,31 @@ def test_process_pools_take_a_store_and_return_results_and_errors(
         assert executor.submit(task, 1).result(WATCHDOG).version == 2
     assert vars(error) == vars(failure.value)
     assert error.version == 1
+
+
+DROPPED_IN_A_CYCLE = """
+import asyncio, gc, sys, weakref
+from engine.kv.aio import AsyncStore
+from engine.kv.client import Store
+
+class App:
+    def __init__(self, store):
+        self.store, self.itself = store, self
+
+async def use_async():
+    await App(AsyncStore(sys.argv[1], timeout=None)).store.get("key")
+
+app = App(Store(sys.argv[1], timeout=None))
+app.store.get("key")
+dropped = weakref.ref(app.store)
+del app
+asyncio.run(use_async())
+gc.collect()
+print(dropped())
+"""
+
+
+@only("plain_folder")
+def test_unclosed_clients_in_a_cycle_do_not_hang_the_garbage_collector(deployment: Any) -> None:
+    ran = run([sys.executable, "-c", DROPPED_IN_A_CYCLE, deployment.cluster])
+    assert (ran.code, ran.out) == (0, "None\n"), ran.err
