@@ -355,10 +355,10 @@ cdef class StoreFrames:
         cdef Queue queue = self.by_connection.by_name[index]
         cdef tuple open_messages = ({}, {})  # by mode and connection: [requests, frames]
         cdef list message
-        cdef int client, route, count, n
+        cdef int client, route, count, n, _
         limit = min(max(limit, 1), FRAME_REQUESTS)
         _clear(&self.by_route)
-        for n in range(queue.length):
+        for _ in range(queue.length):
             client, queue.first = queue.first, self.requests[queue.first].next
             _enqueue(&self.by_route, self.requests[client].route, self.requests, client)
         for n in range(self.by_route.used_count):

@@ -63,7 +63,7 @@ cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
     cdef uint64_t count = 0, op = 0, arguments = 0, in_branch = 0
-    cdef int branch
+    cdef int _branch
     at = integer(array(at, end, &count), end, &op)  # the number
     while at != NULL and count > 1:
         at = _skip_values(at, end, arguments)  # of the previous request
@@ -72,7 +72,7 @@ cdef bint _has_only(bytes frame, int mode, uint64_t operations) noexcept:
             return False
         if op == TXN:
             at = skip(at, end, 0) if arguments == 3 else NULL
-            for branch in range(2):
+            for _branch in range(2):
                 at = array(at, end, &in_branch)
                 while at != NULL and in_branch:
                     at = _operation(at, end, False, operations, &op, &arguments)
