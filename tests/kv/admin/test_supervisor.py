@@ -46,7 +46,7 @@ def test_log_on_full_disk_falls_back_to_dev_null(
 ) -> None:
     """The replica starts without a log file if none can be created."""
 
-    def open_on_full_disk(path: str, mode: str) -> IO[Any]:
+    def open_on_full_disk(path: str, mode: str, **options: object) -> IO[Any]:
         if path != os.devnull:
             raise OSError(errno.ENOSPC, "No space left on device", path)
         return open(path, mode)
