@@ -234,8 +234,11 @@ def test_program_is_paused_and_then_killed_between_two_requests(store, client, m
 
 
 def test_wrong_argument_is_refused(store) -> None:
-    for pid in (os.getpid(), store.keeper.pid, store.pids()[0], None, "7"):
+    for pid in (os.getpid(), store.keeper.pid, store.pids()[0]):
         with pytest.raises(UsageError, match="a program that this one started"):
+            store.kill_program(pid)
+    for pid in (None, "7"):
+        with pytest.raises(UsageError, match="`pid` must be an integer"):
             store.kill_program(pid)
     with pytest.raises(UsageError, match="prefix must be the beginning of a key, not 1"):
         store.drop_reply(1)
