@@ -448,7 +448,7 @@ def or_none(request: PreparedRequest) -> PreparedRequest:
 
 def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
     """Grant a lease of `ttl` seconds; the result is (id, ttl in seconds)."""
-    ttl = as_seconds(ttl, "ttl")
+    ttl = ttl if type(ttl) is float else as_seconds(ttl, "ttl")
     if not 0 < ttl <= LEASE_SECONDS_MAX:
         raise UsageError(
             "The ttl of a lease is a positive number of seconds, at most "
