@@ -198,7 +198,11 @@ def main() -> int:
     parser = make_parser(__doc__, rounds=8)
     add_names(parser, "--parts", PARTS)
     add = parser.add_argument
-    add("--release", metavar="PYTHON", required=True, help="interpreter that has release 0.3")
+    add("--release", metavar="PYTHON", help="interpreter that has release 0.3")
     add("--seconds", type=float, default=1.0, help="of each turn")
     add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
-    return run_parts("release", PARTS, parser.parse_args())
+    options = parser.parse_args()
+    if not options.release:
+        print("Without --release, only the part `writes` is measured.", file=sys.stderr)
+        options.parts = [part for part in options.parts if part == "writes"]
+    return run_parts("release", PARTS, options)
