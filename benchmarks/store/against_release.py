@@ -9,9 +9,9 @@ and values 256. A ratio is the median of the ratios within the rounds.
   the last write: just after a snapshot, and after writes of a further eighth of the keys in each
   round, so that the rounds meet all distances from a snapshot.
 * *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
-  end of one snapshot of the large store to the end of the next, once its log has stopped growing.
-  It is stopped during the turns of the small store, so that its snapshots cost only its own time;
-  a long election timeout keeps its leader.
+  end of one snapshot of a replica to the end of its next. The large store is stopped during the
+  turns of the small one, so that its snapshots cost only its own time; a long election timeout
+  keeps its leader.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ def writes(options: Options, work: Path) -> Iterator[Target]:
         while len(set(snapshots)) < 3:
             large_rates.append(run_load(large, "put", 256, 3 * options.seconds)["ops"])
             replicas = statuses(folder)
-            snapshots.append(min([status.snapshot for status in replicas]))
+            snapshots.append(replicas[0].snapshot)
             with ExitStack() as stack:
                 for status in replicas:
                     os.kill(status.pid, signal.SIGSTOP)
