@@ -47,7 +47,7 @@ def _is_private_group(group: int) -> bool:
 
 
 def is_read_only_mount(path: str) -> bool:
-    """Return whether no user can change anything at a path, whatever its mode is."""
+    """Return whether no user can change anything at a path, regardless of its mode."""
     return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 

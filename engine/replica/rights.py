@@ -1,6 +1,6 @@
 """Table of rights: which role may send each operation and each message to a replica.
 
-A replica refuses whatever has no row here, before it proposes or changes anything. Applying a log
+A replica refuses a request without a row, before it proposes or changes anything. Applying a log
 entry checks nothing. The role follows from the endpoint and from the key:
 
     reader    client endpoint, key of the role `reader`

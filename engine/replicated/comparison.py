@@ -29,7 +29,7 @@ ROUNDS_PER_PROBE = 64
 
 
 class FollowerDigests:
-    """What the leader knows about the state of one follower."""
+    """The leader's record of one follower's state."""
 
     def __init__(self) -> None:
         self.is_upgraded = False
@@ -40,7 +40,7 @@ class FollowerDigests:
         self.agreed_at = -1
         self.differs_at: int | None = None
         self.difference = ""
-        """Where its trail begins to differ."""
+        """First difference between the trails of follower and leader."""
 
 
 class DigestComparison:

@@ -69,7 +69,7 @@ _CONTENTS: dict[Any, Callable[[Any], Iterable[Any]]] = {
     "numpy.random.bit_generator.BitGenerator": lambda generator: [generator.state],
     "numpy.random.mtrand.RandomState": lambda generator: [generator.get_state(legacy=False)],
 }
-"""What the objects of a class and of its subclasses hold. A name stands for a class that need not
+"""Contents of the objects of a class and its subclasses. A name stands for a class that need not
 be imported."""
 
 Members = Iterable[tuple[str, Any]]

@@ -199,7 +199,7 @@ def test_class_and_its_backup(installation, tmp_path):
 
 @pytest.mark.parametrize("release", ["0.3"])
 def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, release, tmp_path):
-    """One host after the other is killed and started with the current release. After the first,
+    """Kill each host in turn, and start it with the current release. After the first,
     the groups have leaders of different releases, and a shard moves in each direction."""
     with closing(ShardedHosts(tmp_path)) as hosts:
         hosts.init(3, "--groups=2")

@@ -158,7 +158,7 @@ class Job:
 
 
 class Scheduler:
-    """Its jobs refer to the jobs that they wait for."""
+    """Scheduler whose jobs refer to the jobs that they wait for."""
 
     def __init__(self):
         self.jobs = {}

@@ -1,4 +1,4 @@
-"""What the leader concludes from the digests of its followers."""
+"""Comparison of the followers' digests at the leader."""
 
 from collections import deque
 from types import SimpleNamespace

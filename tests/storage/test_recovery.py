@@ -280,7 +280,7 @@ def test_log_continues_on_full_disk_after_power_failures(seed: int) -> None:
 
 
 def test_torn_batch_does_not_return_on_full_disk() -> None:
-    """Its later records would verify again if the first one were written at the same place."""
+    """A torn batch's later records would verify again if its first one were written again."""
     folder, settings = MemoryDirectory(), WalConfig(8192, 1, 1000, 2048)
     log = reopened(folder, settings)
     log.append([Append(1, 1, (entry(1, b"kept"),))])

@@ -1,4 +1,4 @@
-"""Whatever has the data of a store is private, under any umask and in folders that existed."""
+"""Files with the data of a store are private, under any umask and in folders that existed."""
 
 from __future__ import annotations
 
