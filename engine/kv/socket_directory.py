@@ -89,7 +89,7 @@ class SocketDirectory:
 def create_socket_directory() -> str:
     """Create a private folder for sockets, with a short unique name. Raises UsageError."""
     try:
-        return os.path.abspath(os.path.dirname(private_address().removeprefix("ipc://")))
+        return os.path.dirname(private_address().removeprefix("ipc://"))
     except OSError as error:
         raise UsageError(
             f"The folder for sockets, {error.filename}, cannot be created ({error.strerror}): free "

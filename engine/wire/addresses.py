@@ -31,6 +31,8 @@ from engine.wire import token_auth
 
 IPC_PATH_MAX = 107 if sys.platform == "linux" else 103
 """Maximum bytes of a Unix socket's path, from `struct sockaddr_un`."""
+SOCKET_NAME_MAX = 16
+"""Longest name of the further sockets in the directory of a private address."""
 
 _LOOPBACK = "tcp://127.0.0.1:"
 
@@ -64,10 +66,11 @@ def private_address(name: str = "s", *, record: str | None = None) -> str:
     Its path is first written to the file `record`, so that it can be found after any kill.
     """
     for root in (os.environ.get("TMPDIR"), os.environ.get("XDG_RUNTIME_DIR"), "/tmp"):
-        path = os.path.join(root or "", f"engine-{os.urandom(8).hex()}")
+        if not (root and os.access(root, os.W_OK)):
+            continue
+        path = os.path.abspath(os.path.join(root, f"engine-{os.urandom(8).hex()}"))
         # Lists of addresses on a command line use these characters as separators.
-        is_usable = is_valid_socket_path(f"{path}/{name}") and not {",", "="} & set(path)
-        if root and is_usable and os.access(root, os.W_OK):
+        if is_valid_socket_path(f"{path}/{name:{SOCKET_NAME_MAX}}") and not {",", "="} & set(path):
             if record is not None:
                 with open(record, "w") as file:
                     file.write(path)

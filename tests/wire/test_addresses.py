@@ -32,6 +32,22 @@ def test_private_address_is_short_and_owner_only() -> None:
         os.rmdir(folder)
 
 
+@pytest.mark.parametrize("is_relative", [False, True])
+def test_private_directory_has_room_for_other_sockets(is_relative, monkeypatch) -> None:
+    base, used = Path(os.environ["TMPDIR"]), set()
+    monkeypatch.chdir(base)
+    for length in range(1, IPC_PATH_MAX):
+        (root := base / ("x" * length)).mkdir()
+        monkeypatch.setenv("TMPDIR", root.name if is_relative else str(root))
+        folder = Path(private_address().removeprefix("ipc://")).parent
+        folder.rmdir()
+        root.rmdir()
+        assert folder.is_absolute()
+        assert len(str(folder / "100.admin")) <= IPC_PATH_MAX
+        used.add(folder.parent == root)
+    assert used == {False, True}
+
+
 def test_too_long_tmpdir_is_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     deep = tmp_path / ("x" * 100)
     deep.mkdir()

@@ -25,11 +25,11 @@ from engine.errors import UsageError
 from engine.kernels.process import set_title
 from engine.runtime.child_setup import die_with_parent
 from engine.storage.files import DirectoryLock
-from engine.wire.addresses import private_address
+from engine.wire.addresses import SOCKET_NAME_MAX, private_address
 
 OWNER_CHECK_SECONDS = 0.2
 """Interval of the checks for the owner, whose forked children may keep the channel open."""
-LONGEST_SOCKET = f"engine-{'0' * 16}/1.admin"
+LONGEST_SOCKET = f"engine-{'0' * 16}/{'0' * SOCKET_NAME_MAX}"
 PR_SET_CHILD_SUBREAPER = 36
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 

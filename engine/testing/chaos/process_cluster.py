@@ -41,7 +41,6 @@ from engine.testing.chaos.proxy.client import Proxy
 from engine.wire.addresses import private_address
 
 INSTRUMENTED = "engine.testing.chaos.instrumented_process"
-LONGEST_SOCKET = "controller0.c"
 START_SECONDS = 60.0
 """Limit for a program that hangs while it starts; one that exits is noticed at once.
 
@@ -328,7 +327,7 @@ def report_crashes(crashes: str, *exit_arguments: object) -> None:
 
 
 def _create_socket_folder() -> str:
-    return os.path.dirname(private_address(LONGEST_SOCKET).removeprefix("ipc://"))
+    return os.path.dirname(private_address().removeprefix("ipc://"))
 
 
 def _is_ready_message(line: bytes) -> bool:

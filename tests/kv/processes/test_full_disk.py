@@ -133,7 +133,9 @@ def test_store_on_a_full_disk_starts_and_serves_reads_and_backups(
 
 
 def test_store_starts_although_the_disk_of_its_sockets_filled_while_it_was_down(disk: Path) -> None:
-    folder, environment = disk / "store", os.environ | {"TMPDIR": str(disk)}
+    short_path = Path(os.environ["TMPDIR"]) / "disk"
+    short_path.symlink_to(disk)
+    folder, environment = disk / "store", os.environ | {"TMPDIR": str(short_path)}
     up = "kv", "up", "--dir", folder, "--detach", "--replicas", 1
     succeed(*up, env=environment)
     succeed("kv", "put", "config", "1", "--cluster", folder, *PATIENT)
