@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import builtins
-import copy
 import inspect
-import pickle
 import re
 from collections.abc import Callable
 from importlib import import_module
@@ -13,16 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import COPIERS
 
 from engine.errors import EngineError
 
 ROOT = Path(__file__).parents[1]
-COPIERS: list[Callable[[Any], Any]] = [
-    copy.copy,
-    copy.deepcopy,
-    lambda value: pickle.loads(pickle.dumps(value)),
-    lambda value: pickle.loads(pickle.dumps(value, 0)),
-]
 CLASS = re.compile(r"^class (\w+)\(([\w., ]+)\)", re.MULTILINE)
 
 

@@ -12,7 +12,7 @@ from storage.memory_directory import MemoryDirectory, MemoryFile
 from engine.errors import DamagedData
 from engine.raft.config import LAB_TIMEOUTS
 from engine.replica.server import recover
-from engine.replica.snapshots import SnapshotTaker
+from engine.replica.snapshots import JOB_BYTES, SnapshotTaker
 from engine.sansio import SECOND
 from engine.storage.segments import WalConfig
 from engine.storage.snapshots import DIGEST_BYTES, SnapshotStore
@@ -95,6 +95,20 @@ def test_distance_between_snapshots_grows_with_the_state(snapshot_size, bytes_ma
     server.taker._limits = limits
     for server.applier.applied_bytes in distance - 1, distance:
         assert server.taker.has_applied_enough() == (server.applier.applied_bytes == distance)
+
+
+def test_large_snapshot_is_written_in_few_jobs_of_limited_size(monkeypatch):
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20)
+    wait(cluster, 3 * SECOND)
+    server, jobs = leader(cluster).server, []
+    chunks = [bytes([number]) * (JOB_BYTES // 8) for number in range(26)]
+    start_job = server.taker._start_job
+    monkeypatch.setattr(server.taker, "_start_job", lambda job: (jobs.append(job), start_job(job)))
+    monkeypatch.setattr(server.state, "snapshot_chunks", lambda: iter(chunks))
+    server.taker._begin(pause=1)
+    wait(cluster, 3 * SECOND)
+    assert [len(job.chunks) for job in jobs[:-1]] == [1, 1, 1, 1, 1, 8, 8, 5]
+    assert list(server.snapshots.read_chunks(server.snapshots.find()[0])) == chunks
 
 
 def follower_catches_up(offset):

@@ -105,7 +105,7 @@ SUITES = {
         """
         shards/deployments/test_hosts shards/deployments/test_wrong_parts web/processes/
         shards/group/test_target_down kv/processes/test_cluster_file_replicas
-        kv/processes/test_full_disk
+        kv/processes/test_full_disk kv/processes/test_rights
         kv/processes/test_memory kv/processes/test_upgrade kv/client_suite/test_keys
         testing/test_pytest_plugin testing/test_temporary_store kv/processes/test_replaced_members
         """,
@@ -224,7 +224,9 @@ SUITES = {
         "jobs job-pages labs simulations",
         soak_slices=3,
     ),
-    "releases": Suite("upgrades from earlier releases; needs the history", "releases/", "redis"),
+    "releases": Suite(
+        "upgrades from earlier releases; needs the history", "releases/", "redis jobs"
+    ),
     "exhaustive": Suite(
         "kernels, parsers and logs with every code point, cut or flipped bit",
         """

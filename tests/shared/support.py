@@ -7,7 +7,9 @@ repetitions, but at most `ENGINE_SOAK_FACTOR` times that of CI; `inf` lifts this
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
+import pickle
 import platform
 import signal
 import subprocess
@@ -36,6 +38,13 @@ CACHE = Path(os.environ.get("TEST_CACHE_DIR") or Path(__file__).parents[2] / "bu
 """Folder for what tests build or install at first use."""
 QUICK_BUILD = {} if "CCACHE_DIR" in os.environ else {"ENGINE_CFLAGS": "-O0"}
 """Variables for a build of the kernels: without optimization, unless ccache has the objects."""
+COPIERS: list[Callable[[Any], Any]] = [
+    copy.copy,
+    copy.deepcopy,
+    lambda value: pickle.loads(pickle.dumps(value)),
+    lambda value: pickle.loads(pickle.dumps(value, 0)),
+]
+"""Ways in which users' programs and process pools copy a result or an exception."""
 
 
 def ci_or_full(ci: T, full: T) -> T:

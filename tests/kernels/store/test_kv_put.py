@@ -136,6 +136,24 @@ def test_puts_equal_the_state_machine(
     assert _full_state(ours) == _full_state(slow)
 
 
+def test_puts_to_a_large_table_equal_the_state_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel then prefetches the keys of all frames, also of damaged ones."""
+    rng = random.Random(0)
+    sessions = [new_session(0, rng.randbytes(8)) for _ in range(1000)]
+    frames = [
+        (0, pack_frame(1, *[request(one, n, put(rng.randbytes(8), b"")) for one in sessions]))
+        for n in range(1, 70)
+    ]
+    entries = [pack_entry(1, 0, [frame]) for frame in frames[:-3]]
+    entries += [pack_entry(1, 0, frames[-3:]), *_entries(rng), *_wide_entries(rng)]
+    ours, slow = KvStateMachine(), KvStateMachine()
+    answers = [ours.apply(body) for body in entries]
+    assert len(ours.key_table.records) >= 69_000
+    monkeypatch.setattr(machines, "execute_puts", _executes_nothing)
+    assert [slow.apply(body) for body in entries] == answers
+    assert _full_state(ours) == _full_state(slow)
+
+
 def test_most_puts_take_the_fast_path() -> None:
     """Most puts take the fast path; otherwise the test above compares nothing."""
     session = new_session(0, bytes(8))

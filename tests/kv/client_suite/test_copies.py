@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 from kv.client_suite.adapter import Blocking
 from kv.client_suite.deployments import only
-from support import WATCHDOG, run
-from test_errors import COPIERS
+from support import COPIERS, WATCHDOG, run
 
 from engine.kv import commands
 from engine.kv.client import CompareFailed, KeyValue, Store

@@ -278,7 +278,7 @@ def test_unwritable_stderr_does_not_stop_cluster(tmp_path: Path) -> None:
             assert made.supervisor.running
 
 
-def test_status_names_a_full_disk(tmp_path: Path) -> None:
+def test_status_names_a_full_disk_and_a_replica_without_a_vote(tmp_path: Path) -> None:
     with cluster(tmp_path, "--replicas", "1") as made:
         (replica,), status = load_cluster(made.dir), made.statuses()[1]
         output = json.loads(complete_status(made.dir, "--json").out)
@@ -287,6 +287,8 @@ def test_status_names_a_full_disk(tmp_path: Path) -> None:
         full = status._replace(full=True)
         assert _status_line(replica, full) == f"{_status_line(replica, status)}, disk full"
         assert _status_json(replica, full)["disk_full"] is True
+        learner = status._replace(seats=(status.seats[0]._replace(role="learner"),))
+        assert _status_line(replica, learner) == f"{_status_line(replica, status)}, no vote"
 
 
 def test_a_replica_that_refuses_to_start(tmp_path: Path) -> None:
