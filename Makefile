@@ -56,7 +56,7 @@ test: $(TOOLS)  ## the quick tests of every part: under five minutes on two core
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 # tests/shared/suites.py has the suites.
-test-crash test-extras test-instruments test-jobs test-spark test-text: $(VENV)/.extras
+test-clients test-crash test-extras test-instruments test-jobs test-spark test-text: $(VENV)/.extras
 test-spark: $(OLD_SPARK)
 test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 SUITES := $(shell $(PYTHON) tests/shared/suites.py 2> /dev/null | cut -f 1)

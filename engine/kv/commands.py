@@ -460,8 +460,9 @@ def get(key: Text) -> Command:
 
 
 def key_range(start: Text, end: Text | None, limit: int = 0, flags: int = 0) -> Command:
-    # The flags may have the revisions of all shards, which take more than 64 bits.
     limit, flags = as_integer(limit, "limit"), as_integer(flags, "flags", maximum=None)
+    if not flags & AT_REVISION:  # only the revisions of all shards take more than 64 bits
+        as_integer(flags, "flags")
     return RANGE, as_bytes(start), as_optional_bytes(end), limit, flags
 
 
