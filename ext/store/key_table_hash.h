@@ -101,7 +101,7 @@ static inline void table_places_end(table_places *places) {
 
 /* Begin to fetch the first bytes of the entry that probably has this hash. Called for several keys
  * before they are looked up, it lets their waits for memory overlap. */
-static inline void table_prefetch(const table_places *places, uint64_t hash, size_t size) {
+TABLE_PREFETCHER table_prefetch(const table_places *places, uint64_t hash, size_t size) {
     const table_segment *segment = places->segments[table_segment_at(places, hash)];
     size_t at = table_home(segment, hash);
     for (uint64_t slot; (slot = segment->slots[at]); at = at + 1 == segment->capacity ? 0 : at + 1)
@@ -114,7 +114,7 @@ static inline void table_prefetch(const table_places *places, uint64_t hash, siz
 
 /* The same for many keys of a table that exceeds the caches, in stages, since each of the three
  * addresses depends on the memory at the one before. */
-static inline void
+TABLE_PREFETCHER
 table_prefetch_all(const table_places *places, const uint64_t *hashes, size_t count, size_t size) {
     for (size_t n = 0; n < count; n++)
         __builtin_prefetch(places->segments[table_segment_at(places, hashes[n])]);
@@ -126,7 +126,7 @@ table_prefetch_all(const table_places *places, const uint64_t *hashes, size_t co
 }
 
 /* Begin to fetch the head of the segment of one hash, and the home slot of an earlier one. */
-static inline void table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) {
+TABLE_PREFETCHER table_prefetch_slots(const table_places *places, uint64_t later, uint64_t hash) {
     const table_segment *segment = places->segments[table_segment_at(places, hash)];
     __builtin_prefetch(places->segments[table_segment_at(places, later)]);
     __builtin_prefetch(&segment->slots[table_home(segment, hash)]);

@@ -102,7 +102,7 @@ static inline table_entry *table_next(const table_order *order, table_spot *spot
 }
 
 /* Begin to fetch an entry that a scan will reach soon, assuming that it has the size of `similar`. */
-static inline void
+TABLE_PREFETCHER
 table_prefetch_ahead(const table_order *order, table_spot spot, const table_entry *similar) {
     size_t at = spot.at + 8, size = table_bytes(similar->key_size, similar->record_size);
     if (spot.leaf >= order->count || at >= order->used[spot.leaf]) return;
