@@ -34,6 +34,8 @@ SMALL_SNAPSHOT_BYTES = 1 << 20
 """Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
 JOB_BYTES, JOB_ENCODING_MAX = 2 << 20, SECOND // 500
 """Limits of the chunks that one job of a large snapshot writes: size, and time to encode them."""
+JOB_DURATION_MAX: Nanos = SECOND // 10
+"""Longest duration of a job that counts for the pause after it. A longer one was stalled."""
 LOG_PER_SNAPSHOT = 1
 """Size of the entries between two large snapshots, relative to the first of them. A snapshot then
 adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
@@ -272,8 +274,8 @@ class SnapshotTaker:
             self._abandon()
         elif type(work) is WriteChunk:
             now, is_small = self._environment.now(), self._written_bytes <= SMALL_SNAPSHOT_BYTES
-            pause = 0 if is_small else self._pause * (now - self._chunk_started_at)
-            self.chunk_due_at = now + pause
+            duration = min(now - self._chunk_started_at, JOB_DURATION_MAX)
+            self.chunk_due_at = now + (0 if is_small else self._pause * duration)
             self._write_chunk_if_due()
         elif type(work) is CloseSnapshot:
             self._writer = self.chunks = None

@@ -111,6 +111,17 @@ def test_large_snapshot_is_written_in_few_jobs_of_limited_size(monkeypatch):
     assert list(server.snapshots.read_chunks(server.snapshots.find()[0])) == chunks
 
 
+def test_stall_during_a_job_does_not_prolong_the_pause_after_it(monkeypatch):
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20)
+    wait(cluster, 3 * SECOND)
+    server = leader(cluster).server
+    monkeypatch.setattr(server.state, "snapshot_chunks", lambda: iter([bytes(JOB_BYTES)] * 2))
+    server.taker._begin(pause=1)
+    server.taker._chunk_started_at -= 60 * SECOND
+    wait(cluster, 3 * SECOND)
+    assert len(server.snapshots.find()) == 1
+
+
 def follower_catches_up(offset):
     """Return whether a follower catches up although the leader's snapshot has a flipped bit."""
     cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20, snapshot_every=20)
