@@ -9,9 +9,9 @@ and values 256. A ratio is the median of the ratios within the rounds.
   the last write: just after a snapshot, and after writes of a further eighth of the keys in each
   round, so that the rounds meet all distances from a snapshot.
 * *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
-  end of one snapshot of a replica to the end of its next. The large store is stopped during the
-  turns of the small one, so that its snapshots cost only its own time; a long election timeout
-  keeps its leader.
+  end of one snapshot of a replica to the end of its next. Each store is stopped during the
+  turns of the other, so that its snapshots cost only its own time; a long election timeout keeps
+  its leader.
 """
 
 from __future__ import annotations
@@ -167,6 +167,15 @@ def take_snapshots(folder: Path) -> None:
             admin.take_snapshot()
 
 
+@contextmanager
+def stopped(pids: list[int]) -> Iterator[None]:
+    with ExitStack() as stack:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            stack.callback(os.kill, pid, signal.SIGCONT)
+        yield
+
+
 def writes(options: Options, work: Path) -> Iterator[Target]:
     folder, keys, patient = work / "large", 2 * options.keys, ("--election-timeout", "3")
     small_rates, large_rates, snapshots = [], [], []
@@ -176,15 +185,16 @@ def writes(options: Options, work: Path) -> Iterator[Target]:
     ):
         while statuses(folder)[0].base < statuses(folder)[0].last // 3:
             run_load(large, "put", 1000, 5 * options.seconds)
+        large_pids = [status.pid for status in statuses(folder)]
+        small_pids = [status.pid for status in statuses(work / "small")]
         while len(set(snapshots)) < 3:
-            large_rates.append(run_load(large, "put", 256, 3 * options.seconds)["ops"])
-            replicas = statuses(folder)
-            snapshots.append(replicas[0].snapshot)
-            with ExitStack() as stack:
-                for status in replicas:
-                    os.kill(status.pid, signal.SIGSTOP)
-                    stack.callback(os.kill, status.pid, signal.SIGCONT)
+            with stopped(small_pids):
+                large_rates.append(run_load(large, "put", 256, 3 * options.seconds)["ops"])
+                snapshots.append(statuses(folder)[0].snapshot)
+            with stopped(large_pids):
                 small_rates.append(run_load(small, "put", 256, 3 * options.seconds)["ops"])
+            rates = f"{large_rates[-1]:,.0f} against {small_rates[-1]:,.0f} puts per second"
+            print(f"after snapshot {snapshots[-1]}: {rates}", file=sys.stderr)
     first = snapshots.count(snapshots[0]) + 1
     rate, small_rate = mean(large_rates[first:]), mean(small_rates[first:])
     text = f"puts to {keys:,} keys ({rate:,.0f} per second) ÷ to {KEYS:,} ({small_rate:,.0f})"
