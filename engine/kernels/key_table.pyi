@@ -92,10 +92,19 @@ class OrderedHashTable:
         """
 
     def pack_step(
-        self, head: bytes, start: bytes, keys_max: int, bytes_max: int, preserved: OrderedHashTable
+        self,
+        head: bytes,
+        start: bytes,
+        keys_max: int,
+        bytes_max: int,
+        preserved: OrderedHashTable,
+        overwritten: dict[bytes, bytes | None],
+        revision: int,
     ) -> tuple[bytes, int, bytes] | None:
         """Scan as `scan` does, with the records of `preserved` in place of the current ones. Those
         have one more byte, or are empty for keys to leave out; the ones that were used are removed.
+        Any other key whose record was modified after `revision` is likewise looked up in
+        `overwritten`, where None leaves it out.
 
         Return `head` followed by the msgpack of [[key, …], [record, …]], the number of these keys,
         and the last key that was examined; None if there is no key from `start` on. MemoryError.

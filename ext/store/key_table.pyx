@@ -16,7 +16,7 @@ from key_table_api cimport (
 )
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcpy
-from msgpack_buffer cimport array, binary, put_array, put_bytes
+from msgpack_buffer cimport array, binary, little, put_array, put_bytes
 
 cdef extern from "key_slots.h":
     uint64_t key_slot(const uint8_t *key, size_t size) noexcept
@@ -60,6 +60,7 @@ cdef int _put(OrderedHashTable table, bytes key, bytes record) except -1:
 
 cdef struct Row:
     table_entry *entry
+    const uint8_t *record
     size_t record_size
 
 
@@ -89,7 +90,7 @@ cdef bytes _pack_rows(bytes head, Row *rows, size_t count):
         at = put_bytes(at, table_key(rows[n].entry), rows[n].entry.key_size)
     at = put_array(at, count)
     for n in range(count):
-        at = put_bytes(at, table_record(rows[n].entry), rows[n].record_size)
+        at = put_bytes(at, rows[n].record, rows[n].record_size)
     return packed
 
 
@@ -292,7 +293,7 @@ cdef class OrderedHashTable:
 
     def pack_step(
         self, bytes head not None, bytes start not None, size_t keys_max, int64_t bytes_max,
-        OrderedHashTable preserved not None
+        OrderedHashTable preserved not None, dict overwritten not None, uint64_t revision
     ):
         cdef table_spot spot = _seek(self, start), old_spot = _seek(preserved, start)
         cdef table_entry *entry = table_next(&self.impl.order, &spot)
@@ -301,7 +302,8 @@ cdef class OrderedHashTable:
         cdef size_t count = 0, examined = 0
         cdef int64_t size = 0
         cdef int order
-        cdef list used = []
+        cdef list used = [], used_overwritten = []
+        cdef Row row
         cdef Row *rows = <Row *> PyMem_Malloc(keys_max * sizeof(Row))
         if rows == NULL:
             raise MemoryError
@@ -317,10 +319,18 @@ cdef class OrderedHashTable:
                 if order <= 0:
                     used.append(_key(old))
                     old = table_next(&preserved.impl.order, &old_spot)
-                if order > 0 or last.record_size:
-                    rows[count] = Row(last, last.record_size - (order <= 0))
-                    size += last.key_size + <int64_t> rows[count].record_size
-                    count += 1
+                    if not last.record_size:
+                        continue
+                row = Row(last, table_record(last), last.record_size - (order <= 0))
+                if order > 0 and row.record_size >= 16 and little(row.record + 8, 8) > revision:
+                    if (key := _key(last)) in overwritten:
+                        used_overwritten.append(key)
+                        if (record := overwritten[key]) is None:
+                            continue
+                        row = Row(last, _at(record), PyBytes_GET_SIZE(record))
+                rows[count] = row
+                size += last.key_size + <int64_t> row.record_size
+                count += 1
             if last == NULL:
                 return None
             step = _pack_rows(head, rows, count), count, _key(last)
@@ -328,4 +338,6 @@ cdef class OrderedHashTable:
             PyMem_Free(rows)
         for key in used:
             table_remove(&preserved.impl, _at(key), PyBytes_GET_SIZE(key))
+        for key in used_overwritten:
+            del overwritten[key]
         return step

@@ -19,7 +19,7 @@ iterator has reached it is preserved, so unchanged keys are never copied and eve
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -188,6 +188,17 @@ class KeyTable:
             if key >= snapshot.cursor:
                 snapshot.preserve(key, old)
 
+    def overwrite_hook(self, revision: int) -> Callable[[bytes, bytes | None], None]:
+        """Return a faster `preserve` for keys whose new record is modified after this revision."""
+        for snapshot in self.snapshots:
+            snapshot.revision = min(snapshot.revision, revision)
+        return self._preserve_overwritten
+
+    def _preserve_overwritten(self, key: bytes, old: bytes | None) -> None:
+        for snapshot in self.snapshots:
+            if key >= snapshot.cursor:
+                snapshot.overwritten.setdefault(key, old)
+
     def end_snapshots(self) -> None:
         for snapshot in list(self.snapshots):
             snapshot.end()
@@ -205,10 +216,15 @@ class SnapshotIterator:
         """Key after the last one. New containers follow it, and could outrun the iterator."""
         self._preserved = OrderedHashTable()
         """Old records with one more byte, since rows may be empty; b"" if the key was missing."""
+        self.overwritten: dict[bytes, bytes | None] = {}
+        """Old records that need no order, since the scan finds their keys in the table, with
+        records that were modified after `revision`. Those in `_preserved` take precedence."""
+        self.revision = (1 << 64) - 1
 
     def preserve(self, key: bytes, old: bytes | None) -> None:
         """Preserve a record unless an earlier one of the same key is preserved already."""
         if key not in self._preserved:
+            old = self.overwritten.pop(key, old)
             self._preserved[key] = b"" if old is None else old + b"\0"
 
     def read_packed(self, head: bytes, bytes_max: int) -> tuple[bytes, int] | None:
@@ -217,7 +233,8 @@ class SnapshotIterator:
         complete."""
         records, step = self._key_table.records, None
         if self.cursor < self._end:
-            step = records.pack_step(head, self.cursor, STEP_KEYS, bytes_max, self._preserved)
+            old = self._preserved, self.overwritten, self.revision
+            step = records.pack_step(head, self.cursor, STEP_KEYS, bytes_max, *old)
         if step is None:
             self.end()
             return None
@@ -235,4 +252,4 @@ class SnapshotIterator:
         if not self.ended:
             self._key_table.snapshots.remove(self)
             self.ended = True
-        self._preserved = OrderedHashTable()
+        self._preserved, self.overwritten = OrderedHashTable(), {}

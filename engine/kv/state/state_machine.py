@@ -100,11 +100,11 @@ class KvStateMachine(StoreState):
         key_table, sessions, history = self.key_table, self.sessions, self.history
         position = 0
         while True:
+            on_change = key_table.overwrite_hook(self.revision) if key_table.snapshots else None
             position, self.revision, history_growth, session_growth = execute_puts(
                 frames, position, answers, key_table.records, sessions.rows, history.events,
-                key_table.preserve if key_table.snapshots else None, self.limits,
-                self.revision, self.time, sessions.horizon, self.limits.state_bytes - self.size,
-                self.replaced,
+                on_change, self.limits, self.revision, self.time, sessions.horizon,
+                self.limits.state_bytes - self.size, self.replaced,
             )  # fmt: skip
             history.bytes += history_growth
             sessions.bytes += session_growth

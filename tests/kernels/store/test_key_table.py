@@ -173,7 +173,7 @@ def test_packed_steps_prefer_preserved_records(seed: int) -> None:
             preserved[key] = b""
             expected.pop(key, None)
     found, start, limits = [], b"", (rng.choice((1, 15, 16, 999)), rng.choice((1, 1 << 20)))
-    while step := table.pack_step(b"head", start, *limits, preserved):
+    while step := table.pack_step(b"head", start, *limits, preserved, {}, 0):
         keys, records = msgpack.unpackb(step[0][4:])
         assert step[:2] == (b"head" + msgpack.packb([keys, records]), len(keys))
         assert len(keys) <= limits[0]

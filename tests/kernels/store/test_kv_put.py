@@ -154,6 +154,29 @@ def test_puts_to_a_large_table_equal_the_state_machine(monkeypatch: pytest.Monke
     assert _full_state(ours) == _full_state(slow)
 
 
+@pytest.mark.parametrize("seed", range(ci_or_full(10, 30)))
+def test_snapshots_are_of_their_start_while_the_kernel_and_other_writes_alternate(seed) -> None:
+    rng, machine, session = random.Random(seed), KvStateMachine(), new_session(0, bytes(8))
+    table, running, overwritten, finished = machine.key_table, [], 0, 0
+    for sequence in range(1, 3000):
+        key, value = b"%02d" % rng.randrange(60), rng.randbytes(rng.randrange(40))
+        command = rng.choice((*[put(key, value)] * 4, delete(key), append(key, value)))
+        machine.apply(pack_entry(1, 0, [(0, pack_frame(1, request(session, sequence, command)))]))
+        if rng.random() < 0.01:
+            running.append((table.start_snapshot(), [], list(dict(table.records).items())))
+        for one in list(running):
+            snapshot, found, expected = one
+            overwritten += len(snapshot.overwritten)
+            if rng.random() < 0.1 and (chunk := snapshot.read_chunk(100)):
+                found += zip(*chunk, strict=True)
+            if snapshot.ended:
+                assert found == expected
+                running.remove(one)
+                finished += 1
+    assert finished > 5
+    assert overwritten > 1000
+
+
 def test_most_puts_take_the_fast_path() -> None:
     """Most puts take the fast path; otherwise the test above compares nothing."""
     session = new_session(0, bytes(8))

@@ -406,14 +406,14 @@ def test_snapshot_step_is_bounded_during_writes(monkeypatch: pytest.MonkeyPatch)
     """The bound also holds when all keys that a step examines were created after the snapshot
     started."""
     machine, steps = filled_machine(1000), 0
-    step = SnapshotIterator.read_chunk
+    step = SnapshotIterator.read_packed
 
-    def counted(self: SnapshotIterator, bytes_max: int) -> Any:
+    def counted(self: SnapshotIterator, *arguments: Any) -> Any:
         nonlocal steps
         steps += self._key_table is machine.key_table
-        return step(self, bytes_max)
+        return step(self, *arguments)
 
-    monkeypatch.setattr(SnapshotIterator, "read_chunk", counted)
+    monkeypatch.setattr(SnapshotIterator, "read_packed", counted)
     expected, digest, chunks_taken = dict(machine.key_table.records), machine.digest, []
     chunks = machine.snapshot_chunks()
     for at in range(1000, 3 * STEP_KEYS + 1000, 100):
