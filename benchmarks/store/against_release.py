@@ -6,8 +6,8 @@ and values 256. A ratio is the median of the ratios within the rounds.
 
 * *requests*: the puts and gets of `run.py store`.
 * *recovery*: the time from the start of a killed replica with a million keys until it answers with
-  the last write: just after a snapshot, and after writes of a further eighth of the keys in each
-  round, so that the rounds meet all distances from a snapshot.
+  the last write: just after a snapshot, and after further writes in each round, so that the rounds
+  are spread evenly between two snapshots.
 * *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
   end of one snapshot of a replica to the end of its next. Each store is stopped during the
   turns of the other, so that its snapshots cost only its own time; a long election timeout keeps
@@ -40,6 +40,7 @@ from engine.kv.admin.backup import StoreAdminClient
 from engine.kv.client import Store
 from engine.kv.cluster_config import load_cluster
 from engine.replica.client_messages import Status
+from engine.replica.snapshots import LOG_PER_SNAPSHOT
 from engine.waiting import wait_until
 from store.installations import started_store
 from store.report import CLIENTS
@@ -140,7 +141,8 @@ def is_zombie(process: psutil.Process) -> bool:
 
 def recovery(options: Options, work: Path) -> Iterator[Target]:
     keys, seconds, restart = options.keys, {}, {}
-    cases = {"just after a snapshot": 0, "after further writes": keys // 8}
+    step = keys * LOG_PER_SNAPSHOT // (options.rounds + 1)
+    cases = {"just after a snapshot": 0, "after further writes": step}
     with ExitStack() as stack:
         for name, python in pythons(options).items():
             stack.enter_context(filled_store(python, work / name, keys, "--replicas", "1"))
