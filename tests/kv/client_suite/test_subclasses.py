@@ -42,7 +42,7 @@ async def result_of(call: Any) -> Any:
     return await call if inspect.iscoroutine(call) else call
 
 
-def use(store: Any, key: str, without: str = "") -> None:
+def use(deployment: Deployment, store: Any, key: str, without: str = "") -> None:
     """Call each method of a store but one, check the results, and close the store."""
     calls = {
         "put": lambda: store.put(key, "v"),
@@ -62,7 +62,7 @@ def use(store: Any, key: str, without: str = "") -> None:
         for name in results.keys() & {"pipeline", "get_many", "prefix", "run_all"}:
             assert [row.value for row in results[name]] == [b"v"]
         assert results["delete_prefix"] == 1
-        assert without == "is_sharded" or store.is_sharded is True
+        assert without == "is_sharded" or store.is_sharded is deployment.is_sharded
 
     try:
         asyncio.run(main())
@@ -92,11 +92,16 @@ def test_subclass_may_use_an_added_name(
     def own_method(self: Any, functions: Any) -> None:
         raise AssertionError("the client has called a method of the user")
 
-    use(type("Own", (base,), {name: own_method})(deployment.cluster, timeout=WATCHDOG), tag, name)
+    use(
+        deployment,
+        type("Own", (base,), {name: own_method})(deployment.cluster, timeout=WATCHDOG),
+        tag,
+        name,
+    )
     store = type("Own", (base,), {})(deployment.cluster, timeout=WATCHDOG)
     for attribute in (name, *FORMER_PRIVATE_NAMES):
         setattr(store, attribute, ["own"])
-    use(store, tag, name)
+    use(deployment, store, tag, name)
     assert getattr(store, name) == ["own"]
 
 
@@ -115,11 +120,11 @@ def test_overrides_and_patches_of_added_methods_get_their_calls(
             seen.append("pages")
             return super().pages(*arguments, **options)
 
-    use(Tracing(deployment.cluster, timeout=WATCHDOG), tag, "members")
+    use(deployment, Tracing(deployment.cluster, timeout=WATCHDOG), tag, "members")
     assert (seen.count("run_all"), seen.count("pages")) == (4, 2)
     store = base(deployment.cluster, timeout=WATCHDOG)
     with mock.patch.object(store, "run_all", wraps=store.run_all) as patched:
-        use(store, tag, "members")
+        use(deployment, store, tag, "members")
     assert patched.call_count == 4
 
 
@@ -131,7 +136,7 @@ def test_range_with_the_parameters_of_the_first_release_serves_prefix(
         def range(self, start: Any, end: Any, *, limit: int = 0, local: bool = False) -> Any:
             return super().range(start, end, limit=limit, local=local)
 
-    use(Own(deployment.cluster, timeout=WATCHDOG), tag)
+    use(deployment, Own(deployment.cluster, timeout=WATCHDOG), tag)
 
 
 @both_clients

@@ -119,8 +119,9 @@ def test_blocking_watch_is_built_from_the_arguments_of_0_2(
             return super().__next__().value
 
     revision = blocking_store.put(tag, "v")
-    core = RoutingCore(resolve_store(deployment.cluster, None)[0], Random(1))
-    with closing(CallRunner()) as caller:
+    addresses, token = resolve_store(deployment.cluster, None)[:2]
+    core = RoutingCore(addresses, Random(1))
+    with closing(CallRunner(token=token)) as caller:
         states = [StoreWatch(core, tag.encode(), None, revision - 1) for _ in range(2)]
         with WatchStream(core=core, caller=caller, state=states[0]) as watch:
             assert (watch.wait(WATCHDOG).value, watch.after >= revision) == (b"v", True)
