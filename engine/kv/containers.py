@@ -21,9 +21,18 @@ Grammar of rows after the ID, big-endian so that they sort as their numbers do::
                 "s" score member             nothing
     stream      nothing                      last:id added:u64 greatest deleted:id
                 id                           msgpack [field, value, …]
+                G "c" name(group) consumer   seen:u64
+                G "g" group                  last delivered:id read:i64 (-1 if unknown)
+                G "p" name(group) id         delivered:u64 deliveries:u64 consumer
+                G "q" name(group) name(consumer) id      nothing
 
+    G     = 16 bytes 0xff, so that consumer groups follow all entries; from format level 4 on
+    name  = length:u32 bytes
     id    = milliseconds:u64 sequence:u64
     score = the bits of a double; the sign is inverted if it is positive, and otherwise all bits
+
+The rows "p" and "q" are a group's pending entries. `seen` and `delivered` are Unix times in
+milliseconds.
 
 Worked example: member `a` with score 1 has the rows 6d 61 and 73 bf f0 00 00 00 00 00 00 61.
 """

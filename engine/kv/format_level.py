@@ -10,6 +10,7 @@ what is new in a level has no effect on any replica before the group has reached
     2      0.3       the entry below, longer transactions, and the identities of groups
                      (`engine.shards.group.log_commands`)
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
+    4      0.4       consumer groups of streams
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.
@@ -31,7 +32,8 @@ from engine.kv.commands import OPERATIONS, Command, operations_in
 
 FIRST_LEVEL = 1
 EFFECTS_LEVEL = 3
-CURRENT_LEVEL = 3
+QUEUES_LEVEL = 4
+CURRENT_LEVEL = 4
 """Highest level that this release knows."""
 FORMAT_LEVEL = "format_level"
 """Name of the level among the figures of a status; releases before 0.3 do not report it."""

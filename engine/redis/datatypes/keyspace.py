@@ -105,6 +105,11 @@ class Container:
         key, table = self._id + row, self._table
         return self._space.change_row(self._name, table, key, None) if key in table else None
 
+    def remove_ranks(self, first: int, last: int) -> None:
+        """Remove the rows with the ranks from `first` to before `last`."""
+        for row in self.rows(first, last):
+            self.remove(row)
+
     def rank(self, row: bytes) -> int:
         """Return the number of rows that are less than this one."""
         return self._table.count(self._id, self._id + row)
