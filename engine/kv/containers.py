@@ -62,8 +62,16 @@ POSITION_STEP = 1 << 16
 """Position of the first element of a new list, and the distance of those that are pushed."""
 BY_MEMBER, BY_SCORE = b"m", b"s"
 STREAM_HEAD = struct.Struct(">16sQ16s")
+STREAM_ID_BYTES = 16
+CONSUMER_ROWS, GROUP_ROWS, PENDING_ROWS, OWNED_ROWS = (
+    b"\xff" * STREAM_ID_BYTES + tag for tag in (b"c", b"g", b"p", b"q")
+)
+"""Prefixes of the rows of consumer groups. All rows before `CONSUMER_ROWS` are head and entries."""
+GROUP_VALUE, CONSUMER_VALUE = struct.Struct(">16sq"), struct.Struct(">Q")
+UNKNOWN_READ_COUNT = -1
 
 _DOUBLE, _BITS = struct.Struct(">d"), struct.Struct(">Q")
+_PENDING, _NAME_LENGTH = struct.Struct(">QQ"), struct.Struct(">I")
 _SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
 _pack = msgpack.Packer().pack
 
@@ -101,6 +109,51 @@ def unpack_score(packed: bytes) -> float:
     (bits,) = _BITS.unpack(packed)
     score: float = _DOUBLE.unpack(_BITS.pack(bits ^ (_SIGN if bits >= _SIGN else _ALL_BITS)))[0]
     return score
+
+
+def _name(name: bytes) -> bytes:
+    return _NAME_LENGTH.pack(len(name)) + name
+
+
+def group_row(group: bytes) -> bytes:
+    """Return the row of a consumer group, whose value is a `GROUP_VALUE`."""
+    return GROUP_ROWS + group
+
+
+def consumer_row(group: bytes, consumer: bytes = b"") -> bytes:
+    """Return the row of a consumer, whose value is a `CONSUMER_VALUE`, or the prefix of all."""
+    return CONSUMER_ROWS + _name(group) + consumer
+
+
+def pending_row(group: bytes, entry_id: bytes = b"") -> bytes:
+    """Return the row of a pending entry, whose value `pack_pending` makes, or the prefix of all."""
+    return PENDING_ROWS + _name(group) + entry_id
+
+
+def owned_row(group: bytes, consumer: bytes | None = None, entry_id: bytes = b"") -> bytes:
+    """Return the row that lists a pending entry under its consumer, or the prefix of all such rows
+    of the consumer or of the group."""
+    return OWNED_ROWS + _name(group) + (b"" if consumer is None else _name(consumer) + entry_id)
+
+
+def pack_pending(delivered: int, deliveries: int, consumer: bytes) -> bytes:
+    return _PENDING.pack(delivered, deliveries) + consumer
+
+
+def unpack_pending(value: bytes) -> tuple[int, int, bytes]:
+    """Return the time of the last delivery, the number of deliveries, and the consumer."""
+    delivered, deliveries = _PENDING.unpack_from(value)
+    return delivered, deliveries, value[_PENDING.size :]
+
+
+def split_group_row(row: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the prefix of a row of consumer groups (such as `PENDING_ROWS`), the name of its
+    group, and the rest of the row."""
+    prefix, rest = row[: len(GROUP_ROWS)], row[len(GROUP_ROWS) :]
+    if prefix == GROUP_ROWS:
+        return prefix, rest, b""
+    end = _NAME_LENGTH.size + _NAME_LENGTH.unpack_from(rest)[0]
+    return prefix, rest[_NAME_LENGTH.size : end], rest[end:]
 
 
 class NoValue(bytes):
