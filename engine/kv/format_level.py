@@ -10,7 +10,7 @@ what is new in a level has no effect on any replica before the group has reached
     2      0.3       the entry below, longer transactions, and the identities of groups
                      (`engine.shards.group.log_commands`)
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
-    4      0.4       consumer groups of streams
+    4      0.4       consumer groups of streams, and expiring keys beyond the limit of leases
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.

@@ -4,10 +4,10 @@ have a prefix: the byte 0xff, `redis-db-`, two digits and a colon. A hash tag ke
 from __future__ import annotations
 
 from engine.kv.commands import prefix_end
+from engine.kv.state.leases import DATABASE_MARK
 
 DATABASES = 16
-_RESERVED = b"\xffredis-db-"
-_PREFIXES = [b"", *[b"%b%02d:" % (_RESERVED, number) for number in range(1, DATABASES)]]
+_PREFIXES = [b"", *[b"%b%02d:" % (DATABASE_MARK, number) for number in range(1, DATABASES)]]
 
 
 def key_prefix(database: int) -> bytes:
@@ -19,9 +19,9 @@ def key_ranges(database: int, start: bytes = b"", end: bytes = b"") -> list[tupl
     key."""
     if prefix := key_prefix(database):
         return [(prefix + start, prefix + end if end else prefix_end(prefix))]
-    ranges, after = [], prefix_end(_RESERVED)
-    if start < _RESERVED:
-        ranges.append((start, min(end or _RESERVED, _RESERVED)))
+    ranges, after = [], prefix_end(DATABASE_MARK)
+    if start < DATABASE_MARK:
+        ranges.append((start, min(end or DATABASE_MARK, DATABASE_MARK)))
     if not end or end > after:
         ranges.append((max(start, after), end))
     return ranges

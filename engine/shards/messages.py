@@ -5,6 +5,7 @@ Replicas of different groups talk to each other at their endpoints for replicas.
 
 # No `from __future__ import annotations` here: the codec needs the types.
 from engine.kernels.checksum import crc32c
+from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
 from engine.shards.group.log_commands import ShardItem
@@ -61,12 +62,18 @@ class Addressed(Record):
     request: AnyMessage
 
 
-TAKES_EFFECTS = 1 << 61
-"""Flag in the number of a `FetchShard` of a group with format level 3. A shard of that level is not
-handed to any other, which could not load it; releases before 0.3 ignore the flag."""
+TAKES_EFFECTS, TAKES_QUEUES = 1 << 61, 1 << 59
+LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES}
+"""Flags in the number of a `FetchShard` of a group that has reached these format levels. A shard of
+such a level is not handed to any other, which could not load it; earlier releases ignore a flag."""
 TAKES_LARGE_PARTS = 1 << 60
 """Flag in that number while the group has no requests of clients, which large parts would delay,
 but room for them and a fast connection. Releases before 0.4 ignore it."""
+
+
+def level_flags(level: int) -> int:
+    """Return the `LEVEL_FLAGS` that a group of this format level sets, and a shard needs."""
+    return sum([flag for first, flag in LEVEL_FLAGS.items() if first <= level])
 
 
 @register_message(184)

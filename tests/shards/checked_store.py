@@ -10,6 +10,7 @@ from shards.memory_groups import keys_of
 from support import WATCHDOG, eventually
 
 from engine.kv.client import Store
+from engine.kv.format_level import CURRENT_LEVEL
 from engine.kv.sharding import shard_of
 from engine.rpc import RetryingCall
 from engine.runtime.blocking_client import CallRunner
@@ -17,7 +18,7 @@ from engine.sansio import Link, Nanos
 from engine.shards.admin.group_records import shards_in_state
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.deployments.lookup import open_deployment
-from engine.shards.messages import PART, TAKES_EFFECTS, Addressed, FetchShard, ShardPart
+from engine.shards.messages import PART, Addressed, FetchShard, ShardPart, level_flags
 
 KEYS_PER_SHARD = 5
 
@@ -102,7 +103,7 @@ class CheckedStore:
         with store.connect_controller(WATCHDOG) as controller:
             since, registry = controller.move(shard, receiver).since[shard], controller.registry()
         assert registry is not None
-        request = FetchShard(TAKES_EFFECTS, receiver, shard, since, 0, 0, None)
+        request = FetchShard(level_flags(CURRENT_LEVEL), receiver, shard, since, 0, 0, None)
         message = Addressed(registry.groups[holder], receiver, registry.groups[receiver], request)
         with closing(CallRunner(role="replica", timeout=WATCHDOG)) as runner:
             runner.run(_Fetch(store.endpoints(holder).peers[0], message, runner.timeout_ns))

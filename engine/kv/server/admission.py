@@ -245,7 +245,7 @@ def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[s
     than keys, so that a put with a ttl fails because the store is full."""
     size = machine.size + int(share * budget.room)
     lease_room = max(0, budget.capacity + budget.capacity // 16 - budget.usage.data)
-    leases = len(machine.leases.rows) + int(share * lease_room) // LEASE_OVERHEAD
+    leases = machine.limited_leases + int(share * lease_room) // LEASE_OVERHEAD
     return {
         "state_bytes": min(max(0, size), LIMITS_MAX.state_bytes),
         "leases": min(leases, machine.limits.leases),

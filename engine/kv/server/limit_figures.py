@@ -64,7 +64,7 @@ def _figures(
     if what == "sessions":
         return len(machine.sessions.rows), limits.sessions
     if what == "leases":  # their limit is lower while memory is short
-        return len(machine.leases.rows), min(len(machine.leases.rows), limits.leases)
+        return machine.limited_leases, min(machine.limited_leases, limits.leases)
     if what == "request":
         size, limit = frame_bytes, limits.request_bytes
     elif what == "lease":

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE, Answer
-from engine.kv.format_level import EFFECTS_LEVEL
+from engine.kv.format_level import QUEUES_LEVEL
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.sessions import NEW
 from engine.kv.state.store_state import Arguments, StoreState
@@ -37,7 +37,7 @@ def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
     if _lacks_leases(state, writes):
         return commands.TOO_MANY, "leases"
     if writes:
-        state.format_level = max(state.format_level, EFFECTS_LEVEL)
+        state.format_level = state.level
         _write(state, writes)
     for session, sequence, answer in answers:
         state.sessions.record(session, sequence, state.time, answer, False)
@@ -63,7 +63,7 @@ def _are_new(state: StoreState, answers: Arguments) -> bool:
 
 def _lacks_leases(state: StoreState, writes: Arguments) -> bool:
     room = state.limits.leases - len(state.leases.rows)
-    if len(writes) <= room:
+    if len(writes) <= room or state.level >= QUEUES_LEVEL:
         return False
     added = sum([write[3] > 0 and not state.key_table.head(write[0]).lease for write in writes])
     return added > max(room, 0)

@@ -11,12 +11,11 @@ A lease is stored as one integer, which combines its deadline and its ttl; a `Le
 on demand. A hundred thousand tuples that are replaced with every keep-alive would be young objects,
 which Python's garbage collector would scan again and again, for 30 ms each time.
 
-Leases are kept in buckets, each for a short span of deadlines. A keep-alive moves a lease to
-another bucket in constant time, and only the leases in the next bucket to expire are sorted.
+The order of the deadlines is kept in a table in C, which that collector does not scan at all.
 
 Invariants, which `LeaseTable.check` asserts:
 
-* Each lease is in the bucket of its deadline and in no other, and each bucket is in the heap.
+* Each lease is in that order once, with its current deadline.
 * Keys are attached only to leases that exist.
 * The store never chooses an id that is in use: none is above `greatest_id`, except those of leases
   for all shards.
@@ -24,10 +23,11 @@ Invariants, which `LeaseTable.check` asserts:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from heapq import heapify, heappop, heappush
 from typing import TypeAlias
 
+from engine.kernels.key_table import OrderedHashTable
 from engine.record import Record
 from engine.sansio import Nanos
 
@@ -42,9 +42,8 @@ TTL_MS_MAX = 10 * 365 * 86_400_000
 REVOKED: Nanos = 0
 """Deadline of a revoked lease: before any other."""
 MILLISECOND: Nanos = 1_000_000
-BUCKET_BITS = 24
-"""Binary logarithm of a bucket's span in ns: 17 ms. Few leases are renewed in that time, and a
-lease's lifetime spans few buckets."""
+DATABASE_MARK = b"\xffredis-db-"
+"""Start of the keys of numbered databases (`engine.redis.databases`); two digits follow."""
 
 _TTL_BITS = 40
 _TTL = (1 << _TTL_BITS) - 1
@@ -90,21 +89,13 @@ class _LeasesById(Mapping[int, LeaseEntry]):
         return len(self._rows)
 
 
-class _Bucket:
-    """Leases whose deadlines fall into the same span."""
+def _place(lease: int, row: int) -> bytes:
+    """Return the key of a lease in the order of the deadlines."""
+    return (row >> _TTL_BITS << 64 | lease).to_bytes(16)
 
-    __slots__ = ("ids", "order")
 
-    def __init__(self) -> None:
-        self.ids: set[int] = set()
-        self.order: list[tuple[Nanos, int]] | None = None
-        """Heap of (deadline, id), created on demand; it may contain leases that are no longer in
-        the bucket."""
-
-    def copy(self) -> _Bucket:
-        bucket = _Bucket()
-        bucket.ids = self.ids.copy()
-        return bucket
+def _database(key: bytes) -> bytes:
+    return key[: len(DATABASE_MARK) + 2] if key.startswith(DATABASE_MARK) else b""
 
 
 class LeaseTable:
@@ -121,9 +112,11 @@ class LeaseTable:
         self._keys: dict[int, _LeaseKeys] = {}
         self._ending_keys: dict[int, list[bytes]] = {}
         """Keys of ending leases in reverse order; some may no longer be attached."""
-        self._buckets: dict[int, _Bucket] = {}
-        self._bucket_heap: list[int] = []
-        """Heap of bucket numbers; some buckets may be empty."""
+        self._order = OrderedHashTable()
+        self._first: LeaseEntry | None = None
+        """First lease of that order, if it is known."""
+        self._all_shards_count = 0
+        self._database_keys: Counter[bytes] = Counter()
 
     @property
     def by_id(self) -> Mapping[int, LeaseEntry]:
@@ -132,15 +125,17 @@ class LeaseTable:
     @property
     def own_count(self) -> int:
         """Return the number of leases. One that was granted in all shards counts in the first."""
-        if not self.id_residue:
-            return len(self.rows)
-        return sum([lease < ALL_SHARDS_LEASE for lease in self.rows])
+        return len(self.rows) - (self._all_shards_count if self.id_residue else 0)
+
+    def leased_keys(self, prefix: bytes) -> int:
+        """Return the number of keys with a lease in the database with this prefix."""
+        return self._database_keys[_database(prefix)]
 
     def copy_leases(self, other: LeaseTable) -> None:
         """Take over the leases of another table, without their keys."""
         self.greatest_id, self.rows = other.greatest_id, other.rows.copy()
-        self._bucket_heap = other._bucket_heap.copy()
-        self._buckets = {number: bucket.copy() for number, bucket in other._buckets.items()}
+        (self._order,), self._first = other._order.split(1), None
+        self._all_shards_count = other._all_shards_count
 
     def get_active(self, lease: int, time: Nanos) -> LeaseEntry | None:
         """Return the lease, or None if it has ended or is ending."""
@@ -178,6 +173,7 @@ class LeaseTable:
         self._set_deadline(lease, REVOKED)
 
     def attach(self, lease: int, key: bytes) -> None:
+        self._database_keys[_database(key)] += 1
         keys = self._keys.setdefault(lease, key)
         if not isinstance(keys, bytes):
             keys.add(key)
@@ -185,6 +181,7 @@ class LeaseTable:
             self._keys[lease] = {keys, key}
 
     def detach(self, lease: int, key: bytes) -> None:
+        self._database_keys[_database(key)] -= 1
         keys = self._keys[lease]
         if not isinstance(keys, bytes):
             keys.remove(key)
@@ -216,54 +213,41 @@ class LeaseTable:
     def drop_if_empty(self, lease: int) -> None:
         """Remove a lease if no key is attached to it."""
         if lease not in self._keys:
-            deadline = self.rows.pop(lease) >> _TTL_BITS
-            self._buckets[deadline >> BUCKET_BITS].ids.remove(lease)
+            self._remove_from_order(lease, self.rows.pop(lease))
+            self._all_shards_count -= lease >= ALL_SHARDS_LEASE
             self._ending_keys.pop(lease, None)
 
     def next_to_expire(self) -> LeaseEntry | None:
         """Return the lease that ends next."""
-        while self._bucket_heap:
-            number = self._bucket_heap[0]
-            bucket = self._buckets[number]
-            if bucket.ids:
-                return self._first_in_bucket(bucket)
-            heappop(self._bucket_heap)
-            del self._buckets[number]
-        return None
-
-    def _first_in_bucket(self, bucket: _Bucket) -> LeaseEntry:
-        if bucket.order is None:
-            bucket.order = [(self.rows[number] >> _TTL_BITS, number) for number in bucket.ids]
-            heapify(bucket.order)
-        while True:
-            deadline, number = bucket.order[0]
-            row = self.rows.get(number)
-            if row is not None and row >> _TTL_BITS == deadline:
-                return unpack_lease(number, row)
-            heappop(bucket.order)
+        if self._first is None and self.rows:
+            number = int.from_bytes(self._order.keys(0, 1)[0][8:])
+            self._first = unpack_lease(number, self.rows[number])
+        return self._first
 
     def _set_deadline(self, lease: LeaseEntry, deadline: Nanos) -> None:
-        if deadline == lease.deadline:
-            return  # avoids sorting again after many renewals at the same time
-        self._buckets[lease.deadline >> BUCKET_BITS].ids.remove(lease.id)
-        self._insert(LeaseEntry(lease.id, lease.ttl, deadline))
+        self._remove_from_order(lease.id, self.rows[lease.id])
+        self._store(lease.id, lease.ttl, deadline)
+
+    def _remove_from_order(self, lease: int, row: int) -> None:
+        del self._order[_place(lease, row)]
+        if self._first is not None and self._first.id == lease:
+            self._first = None
 
     def _insert(self, lease: LeaseEntry) -> None:
-        self.rows[lease.id] = lease.deadline << _TTL_BITS | lease.ttl
-        number = lease.deadline >> BUCKET_BITS
-        bucket = self._buckets.get(number)
-        if bucket is None:
-            bucket = self._buckets[number] = _Bucket()
-            heappush(self._bucket_heap, number)
-        bucket.ids.add(lease.id)
-        if bucket.order is not None:
-            heappush(bucket.order, (lease.deadline, lease.id))
+        self._all_shards_count += lease.id >= ALL_SHARDS_LEASE
+        self._store(*lease)
+
+    def _store(self, lease: int, ttl: int, deadline: Nanos) -> None:
+        row = self.rows[lease] = deadline << _TTL_BITS | ttl
+        self._order[_place(lease, row)] = b""
+        if self._first is not None and deadline <= self._first.deadline:
+            self._first = None
 
     def restore(self, leases: Iterable[LeaseEntry]) -> None:
         """Replace the leases, in this order. The caller sets `greatest_id` and attaches the
         keys."""
-        self._keys, self._ending_keys, self._buckets, self._bucket_heap = {}, {}, {}, []
-        self.rows = {}
+        self.rows, self._keys, self._ending_keys, self._database_keys = {}, {}, {}, Counter()
+        self._order, self._first, self._all_shards_count = OrderedHashTable(), None, 0
         self.extend(leases)
 
     def extend(self, leases: Iterable[LeaseEntry]) -> None:
@@ -273,10 +257,10 @@ class LeaseTable:
 
     def check(self, leased: Mapping[int, list[bytes]]) -> None:
         """Assert the invariants. `leased` has the sorted keys whose records name each lease."""
-        expected = [(row >> _TTL_BITS + BUCKET_BITS, lease) for lease, row in self.rows.items()]
-        found = [(at, lease) for at, bucket in self._buckets.items() for lease in bucket.ids]
-        assert sorted(found) == sorted(expected), "a lease is not in the bucket of its deadline"
-        assert sorted(self._bucket_heap) == sorted(self._buckets), "a bucket is not in the heap"
+        places = sorted([_place(*row) for row in self.rows.items()])
+        assert self._order.keys() == places, "the order of the leases differs from their deadlines"
+        databases = Counter(_database(key) for keys in leased.values() for key in keys)
+        assert +self._database_keys == databases, "the keys with a lease are counted wrongly"
         attached = {lease: sorted(self.attached_keys(lease)) for lease in self._keys}
         assert attached == leased, "the attached keys differ from the records"
         assert attached.keys() <= self.rows.keys(), "a key has outlived its lease"

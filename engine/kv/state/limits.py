@@ -22,6 +22,7 @@ class Limits(Record):
     """Size of a request frame."""
     sessions: int = 200_000
     leases: int = 200_000
+    """Number of leases; from format level 4 on, without those of Redis keys with an expiry."""
     lease_keys: int = 16_384
     """Number of keys of one lease; a long list of keys is sorted when the lease ends."""
     history_events: int = 16_384

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from engine.kv.commands import prefix_end
 from engine.kv.containers import ID_BYTES, end_of_rows
 from engine.kv.state.key_table import KeyTable
 
@@ -38,7 +39,7 @@ class RowTable(KeyTable):
         return self.records.keys_from(start, 0, min(self.records.count(start, end), count_max))
 
     def _keys_of(self, tag: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
-        return self.keys_between(tag, bytes((tag[0] + 1,)), count_max)
+        return self.keys_between(tag, prefix_end(tag), count_max)
 
     def copy_rows(self, other: RowTable, container: bytes) -> None:
         """Add the rows that a container has in another table."""
@@ -81,6 +82,9 @@ class RowTable(KeyTable):
         self.write(OWN_LEASE + lease.to_bytes(8), at.to_bytes(8) if at else b"")
         if at:
             self.write(DEADLINE + at.to_bytes(8) + lease.to_bytes(8), b"")
+
+    def own_lease_count(self) -> int:
+        return self.records.count(OWN_LEASE, prefix_end(OWN_LEASE))
 
     def own_lease(self, lease: int) -> int | None:
         """Return `at` of `add_own_lease`, or None for any other lease."""

@@ -20,7 +20,7 @@ from typing import Any
 
 from engine.kernels.kv_put import ReplacedRecords
 from engine.kv.containers import STRING
-from engine.kv.format_level import FIRST_LEVEL
+from engine.kv.format_level import FIRST_LEVEL, QUEUES_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
 from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, Head, KeyTable, pack_record
 from engine.kv.state.leases import LeaseEntry, LeaseTable
@@ -61,7 +61,7 @@ class StoreState:
         replicated, and only shortens the remaining time that a read reports for a lease."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
-        """Format level of an unsharded store. A shard stays at the first one until it has
+        """Format level of an unsharded store. A shard gets that of its group only with
         effects, since it moves between groups of different levels."""
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
@@ -85,6 +85,13 @@ class StoreState:
     def level(self) -> int:
         """Return the format level that decides which operations this state carries out."""
         return max(self.format_level, self.group_level)
+
+    @property
+    def limited_leases(self) -> int:
+        """Return the number of leases that `Limits.leases` limits: from format level 4 on, not
+        those that belong to a key, which only the quota bounds."""
+        own = self.row_table.own_lease_count() if self.level >= QUEUES_LEVEL else 0
+        return len(self.leases.rows) - own
 
     def put(
         self,

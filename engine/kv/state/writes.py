@@ -171,7 +171,7 @@ def lease_grant(state: StoreState, arguments: Arguments) -> Answer:
         return commands.INVALID, "lease"
     if lease in leases.rows:
         return commands.REFUSED, "lease"
-    if len(leases.rows) >= state.limits.leases:
+    if state.limited_leases >= state.limits.leases:
         return commands.TOO_MANY, "leases"
     return commands.OK, state.revision, leases.grant(lease, ttl, state.time).id, ttl
 

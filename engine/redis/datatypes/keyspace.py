@@ -19,10 +19,12 @@ from engine.kernels.request_frames import slot_of
 from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE
 from engine.kv.containers import ID_BYTES, PACKED, STRING, end_of_rows, pack_rows, unpack_rows
+from engine.kv.format_level import QUEUES_LEVEL
 from engine.kv.state.effects import guards_hold
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
 from engine.kv.state.leases import TTL_MS_MAX
 from engine.kv.state.store_state import StoreState
+from engine.kv.state.usage import LEASE_OVERHEAD
 from engine.record import Record
 from engine.redis.databases import key_prefix, key_ranges
 from engine.redis.replies import CROSS_SLOT, WRONG_TYPE, CommandError, store_error
@@ -445,7 +447,8 @@ class Keyspace:
         return None if name in self.written else self.guards[name]
 
     def growth(self) -> tuple[int, int]:
-        """Return the bytes and the leases that the changes add to the state."""
+        """Return the bytes and the leases that the changes add to the state. From format level 4
+        on, no other limit applies to these leases, so their memory counts among the bytes."""
         state, size, leases = self.state, self._row_growth, 0
         if self._suspended is None:
             size = self._table.total_bytes - self._row_bytes
@@ -458,6 +461,8 @@ class Keyspace:
                     size += ID_BYTES * len(rows) + sum(map(len, rows)) + sum(map(len, values))
                 size += state.growth(name, len(value), expiry is not None)
             leases += expiry is not None and self._stored[name].expiry is None
+        if leases and state.level >= QUEUES_LEVEL:
+            return size + LEASE_OVERHEAD * leases, 0
         return size, leases
 
     def suspend(self) -> dict[bytes, bytes | None]:

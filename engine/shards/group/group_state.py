@@ -477,7 +477,7 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
     """Give the rows of each container and lease to the shard that has it, and drop the garbage."""
     rows = store.row_table
     for machine in machines:
-        machine.format_level, table = EFFECTS_LEVEL, machine.key_table
+        machine.format_level, table = store.format_level, machine.key_table
         if not rows.records:
             continue
         for key in table.records:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.messages import Configuration
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND, Link, Nanos, earliest, peer
@@ -38,7 +37,6 @@ from engine.shards.messages import (
     PART,
     PENDING,
     SUPERSEDED,
-    TAKES_EFFECTS,
     TAKES_LARGE_PARTS,
     WAIT,
     Addressed,
@@ -48,6 +46,7 @@ from engine.shards.messages import (
     ShardPart,
     TakeoverStates,
     items_checksum,
+    level_flags,
 )
 
 RETRY_INTERVAL: Nanos = SECOND // 50
@@ -312,7 +311,7 @@ class ShardMover:
         endpoints = state.endpoints[fetch.group].peers
         server = fetch.leader or (endpoints[fetch.server % len(endpoints)] if endpoints else "")
         self._number += 1
-        fetch.number = self._number | TAKES_EFFECTS * (state.format_level >= EFFECTS_LEVEL)
+        fetch.number = self._number | level_flags(state.format_level)
         large_bytes = FETCHES_MAX * LOADS_MAX * LARGE_PART_FACTOR * self._part_bytes
         if self._is_quiet() and fetch.is_fast and self.has_room(large_bytes):
             fetch.number |= TAKES_LARGE_PARTS
@@ -378,7 +377,9 @@ class ShardMover:
         if request.since > state.configuration.number:
             self._refuse(link, request, WAIT)
         elif frozen is not None and (frozen.group, frozen.since) == receiver:
-            if request.digest == frozen.machine.digest:  # the copy is complete already
+            if not _can_load(request, frozen.machine):  # it got its level just before the freeze
+                self._refuse(link, request, WAIT)
+            elif request.digest == frozen.machine.digest:  # the copy is complete already
                 content = request.copy, request.position, (), request.digest
                 self._send(link, ShardPart(request.number, shard, PART, *content))
             else:
@@ -387,7 +388,7 @@ class ShardMover:
             self._refuse(link, request, ELSEWHERE)
         elif (state.configuration.owners[shard], state.configuration.since[shard]) != receiver:
             self._refuse(link, request, SUPERSEDED)
-        elif served.machine.format_level >= EFFECTS_LEVEL and not request.number & TAKES_EFFECTS:
+        elif not _can_load(request, served.machine):
             self._refuse(link, request, WAIT)  # once frozen, no group would serve the shard
         else:
             self._send_part(link, request, served.machine)
@@ -477,6 +478,10 @@ class ShardMover:
                 continue
             command = ResumeShard if takeover == ABANDONED else DeleteShard
             self._propose(command(0, shard, since))
+
+
+def _can_load(request: FetchShard, machine: KvStateMachine) -> bool:
+    return not level_flags(machine.format_level) & ~request.number
 
 
 def _command_key(command: LogCommand) -> tuple[type, int]:

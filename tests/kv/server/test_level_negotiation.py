@@ -106,15 +106,27 @@ class Leader:
         return [send.link.principal for send in self.levels.hold_back(sends)]
 
 
+def asked(level, *members):
+    return [], [(member, ReserveLevel(level)) for member in members]
+
+
 def test_level_is_reserved_everywhere_before_its_entry_exists():
-    leader = Leader()
-    assert leader.step_after((2, 3, 1)) == ([], [("2", ReserveLevel(1)), ("3", ReserveLevel(1))])
+    leader, level = Leader(), CURRENT_LEVEL
+    assert leader.step_after((2, level, 1)) == asked(1, "2", "3")
     assert (leader.reserved_level, leader.recipients()) == (1, ["2", "3"])
-    assert leader.step_after((3, 9, 1)) == ([], [("2", ReserveLevel(3)), ("3", ReserveLevel(3))])
-    assert (leader.reserved_level, leader.recipients()) == (3, ["2"])
-    assert leader.step_after((2, 3, 3)) == ([], [("3", ReserveLevel(3))])
-    assert leader.step_after((3, 9, 3)) == ([encode_level(3)], [])
+    assert leader.step_after((3, 9, 1)) == asked(level, "2", "3")
+    assert (leader.reserved_level, leader.recipients()) == (level, ["2"])
+    assert leader.step_after((2, level, level)) == asked(level, "3")
+    assert leader.step_after((3, 9, level)) == ([encode_level(level)], [])
     assert (leader.step_after(), leader.recipients()) == (([], []), ["2", "3"])
+
+
+def test_level_stays_until_the_last_member_is_upgraded():
+    leader = Leader()
+    leader.store.format_level = 3
+    assert leader.step_after((2, 3, 3), (3, 4, 3)) == asked(3, "2", "3")
+    assert leader.step_after((2, 4, 3)) == asked(4, "2", "3")
+    assert leader.step_after((2, 4, 4), (3, 4, 4))[0] == [encode_level(4)]
 
 
 def test_member_refuses_to_join_a_group_of_an_unknown_level():

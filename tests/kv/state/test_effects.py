@@ -15,13 +15,14 @@ from engine.kv import commands as c
 from engine.kv.admin.force_new_cluster import rebuild_store
 from engine.kv.class_data import BINDING_CHUNK, OBJECT_CHUNK
 from engine.kv.containers import HASH, KIND_SHIFT, LIST, SET, SORTED_SET, STRING, pack_rows
-from engine.kv.format_level import EFFECTS_LEVEL, encode_level
+from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL, encode_level
 from engine.kv.state import key_table, snapshot_codec
 from engine.kv.state.leases import MILLISECOND
 from engine.kv.state.limits import by_position
 from engine.kv.state.row_table import DROP_ROWS_MAX, SWEEP_ROWS_MAX
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.usage import usage_of
+from engine.redis.databases import key_prefix
 from engine.storage.entries import COMMAND, Entry
 
 SESSION = c.new_session(0, b"a client")
@@ -204,6 +205,19 @@ def test_limit_of_leases_refuses_only_further_ones(machine: KvStateMachine) -> N
     assert apply(machine, effects(write_string(b"a", b"", ttl=5)))[0] == c.OK
     assert apply(machine, effects(write_string(b"a", b"", ttl=9)))[0] == c.OK
     assert apply(machine, effects(write_string(b"b", b"", ttl=5))) == (c.TOO_MANY, "leases")
+    assert apply(machine, c.lease_grant(1000)) == (c.TOO_MANY, "leases")
+
+
+def test_leases_of_keys_do_not_count_from_level_4_on(machine: KvStateMachine) -> None:
+    configure(machine, leases=1)
+    machine.apply(encode_level(QUEUES_LEVEL))
+    keys = b"a", b"b", key_prefix(3) + b"a"
+    assert apply(machine, effects(*[write_string(key, b"", ttl=5) for key in keys]))[0] == c.OK
+    for state in restored(machine.snapshot_chunks()), machine:
+        assert [state.leases.leased_keys(key_prefix(number)) for number in range(4)] == [2, 0, 0, 1]
+        assert apply(state, c.lease_grant(1000))[0] == c.OK
+        assert apply(state, c.lease_grant(1000)) == (c.TOO_MANY, "leases")
+        assert apply(state, effects(write_string(b"c", b"", ttl=5)))[0] == c.OK
 
 
 # --- containers -----------------------------------------------------------------------------------

@@ -12,13 +12,13 @@ from shards.memory_groups import RAFT_GROUP, MemoryNetwork, keys_of, run_reads, 
 from engine.errors import DamagedData
 from engine.kv import commands as c
 from engine.kv.containers import SET, pack_rows
-from engine.kv.format_level import EFFECTS_LEVEL, encode_level
+from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL, encode_level
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import SECOND
 from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import GroupState, split_store
 from engine.shards.group.held_shards import ArrivingShard
-from engine.shards.group.log_commands import SNAPSHOT_CHUNK, EnableSharding
+from engine.shards.group.log_commands import SNAPSHOT_CHUNK, EnableSharding, FreezeShard
 
 KEYS = [keys_of(shard, 2, 2) for shard in range(2)]
 ROWS = numbered_rows(5000)
@@ -32,9 +32,10 @@ def members(state: GroupState, shard: int, key: bytes) -> tuple[int, dict[bytes,
     return at, dict(zip(rows, values, strict=True))
 
 
-def test_split_gives_rows_and_leases_to_the_shard_of_their_key() -> None:
+@pytest.mark.parametrize("level", [EFFECTS_LEVEL, QUEUES_LEVEL])
+def test_split_gives_rows_and_leases_to_the_shard_of_their_key(level: int) -> None:
     store = KvStateMachine(RAFT_GROUP)
-    store.apply(encode_level(EFFECTS_LEVEL))
+    store.apply(encode_level(level))
     writes = [
         write_rows(KEYS[0][0], 3, {b"a": b"1"}, ttl=HOUR_MS, at=77),
         (KEYS[0][1], SET, pack_rows({b"b": b""}), 0, 0, (), ()),
@@ -48,12 +49,13 @@ def test_split_gives_rows_and_leases_to_the_shard_of_their_key() -> None:
         assert members(state, 0, KEYS[0][0]) == (77, {b"a": b"1"})
         assert members(state, 0, KEYS[0][1]) == (0, {b"b": b""})
         assert members(state, 1, KEYS[1][0]) == (0, ROWS)
+        assert {served.machine.format_level for served in state.serving.values()} == {level}
         assert len(state.serving[1].machine.row_table.records) == len(ROWS)
         assert deque(state.state_hash(), 1) == deque(split.state_hash(), 1)
 
 
-def raise_level(state: GroupState) -> None:
-    state.apply(encode_level(EFFECTS_LEVEL))
+def raise_level(state: GroupState, level: int = EFFECTS_LEVEL) -> None:
+    state.apply(encode_level(level))
     state.identity = str(state.group)
 
 
@@ -107,6 +109,29 @@ def test_shard_is_served_until_its_new_owner_has_the_level(network: MemoryNetwor
     raise_level(target)
     network.settle()
     assert members(target, 0, KEYS[0][0]) == (77, ROWS)
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_shard_that_gets_level_4_during_its_move_waits_for_its_new_owner(
+    network: MemoryNetwork, is_frozen: bool
+) -> None:
+    source, target = network.groups[1].state, network.groups[2].state
+    raise_level(target)
+    network.join(2)
+    network.run_until(lambda: 0 in target.arriving and target.arriving[0].position > 0)
+    raise_level(source, QUEUES_LEVEL)
+    write = write_rows(KEYS[0][0], 1, {b"new": b""}, ttl=c.KEEP_LEASE)
+    assert run_writes(source, 0, effects(write), time=network.now) == [(c.OK, 2)]
+    if is_frozen:
+        source.apply_command(FreezeShard(0, 0, target.arriving[0].since, 2))
+    later = network.now + 2 * SECOND
+    network.run_until(lambda: network.now > later)
+    assert 0 in target.arriving
+    assert 0 in (source.frozen if is_frozen else source.serving)
+    raise_level(target, QUEUES_LEVEL)
+    network.settle()
+    assert members(target, 0, KEYS[0][0]) == (77, ROWS | {b"new": b""})
+    assert target.serving[0].machine.format_level == QUEUES_LEVEL
 
 
 def test_group_of_a_lower_level_does_not_load_the_shard(network: MemoryNetwork) -> None:

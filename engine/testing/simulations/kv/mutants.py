@@ -226,7 +226,7 @@ def keep_alive_ignored(*_: object) -> None:
 def snapshot_without_lease_deadlines(original: Any, self: LeaseTable, leases: Any) -> None:
     """Lose the expiry times of leases when a snapshot is loaded."""
     original(self, leases)
-    self._bucket_heap = []
+    vars(self)["next_to_expire"] = lambda: None
 
 
 @MUTANTS.patch(KvStateMachine, "next_deadline")
