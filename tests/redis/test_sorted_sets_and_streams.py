@@ -10,10 +10,11 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.datatypes import keyspace, sorted_sets, streams
 from engine.redis.datatypes.command import WouldBlockError
 from engine.redis.datatypes.keyspace import ANY_SLOT, Keyspace
-from engine.redis.replies import CommandError
+from engine.redis.replies import CommandError, PairMap
 
 COMMANDS = {command.name: command for command in (*sorted_sets.COMMANDS, *streams.COMMANDS)}
 NOW, SIZE = 1_800_000_000_000, 300
+FIELDS = [b"field", b"value"]
 
 
 def run(space, line):
@@ -46,8 +47,8 @@ def space():
         ("zrevrank z 100", 200),
         ("zpopmax z", (b"300", 300.0)),
         ("zremrangebyscore z -inf +inf", SIZE),
-        ("xrevrange s 200 - count 1", [[b"200-0", [b"field", b"value"]]]),
-        ("xread count 1 streams s 200", {b"s": [[b"201-0", [b"field", b"value"]]]}),
+        ("xrevrange s 200 - count 1", [[b"200-0", FIELDS]]),
+        ("xread count 1 streams s 200", PairMap([(b"s", [[b"201-0", FIELDS]])])),
         ("xadd s maxlen 300 301 a b", b"301-0"),
     ],
 )
@@ -130,7 +131,7 @@ def test_xread_waits_for_entries_after_those_of_its_first_run(space):
     again = b" ".join(blocked.value.words).decode()
     assert again == "xread block 0 streams s new 300-0 0-0"
     run(space, "xadd s 301 a b")
-    assert run(space, again) == {b"s": [[b"301-0", [b"a", b"b"]]]}
+    assert run(space, again) == PairMap([(b"s", [[b"301-0", [b"a", b"b"]]])])
 
 
 def test_ids_grow_when_the_clock_goes_back_and_the_stream_is_empty(space):

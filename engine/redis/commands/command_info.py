@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from engine.redis.commands.client_commands import help_reply
-from engine.redis.commands.command_table import BY_CATEGORY, COMMANDS, unknown_subcommand
+from engine.redis.commands.command_table import BY_CATEGORY, COMMANDS, look_up, unknown_subcommand
 from engine.redis.datatypes.command import Command
 from engine.redis.datatypes.patterns import check_pattern, glob_matches
 from engine.redis.replies import SYNTAX_ERROR, CommandError, Reply, SimpleString
@@ -52,7 +52,8 @@ def run_command_info(gateway: CommandGateway, _: Client, args: Args) -> Reply:
     if subcommand == b"DOCS":
         return {}
     if subcommand == b"GETKEYS" and len(args) > 3:
-        return _find_keys(known.get(args[2].decode("latin-1").lower()), args[2:])
+        is_known = args[2].decode("latin-1").lower() in known
+        return _find_keys(look_up(args[2:]) if is_known else None, args[2:])
     if subcommand == b"HELP" and len(args) == 2:
         return help_reply("COMMAND", HELP)
     raise unknown_subcommand("command", args, [usage.split()[0] for usage in HELP])

@@ -4,9 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from engine.redis.datatypes import hashes, keys, lists, sets, sorted_sets, streams, strings
+from engine.redis.datatypes import (
+    hashes,
+    keys,
+    lists,
+    sets,
+    sorted_sets,
+    stream_consumers,
+    stream_groups,
+    stream_info,
+    streams,
+    strings,
+)
 from engine.redis.datatypes.command import Command, counted_keys, wrong_argument_count
-from engine.redis.replies import CommandError
+from engine.redis.datatypes.keyspace import Keyspace
+from engine.redis.replies import CommandError, Reply
+
+
+def _run_subcommand(space: Keyspace, args: Sequence[bytes]) -> Reply:
+    run = find_command(args).run
+    assert run is not None
+    return run(space, args)
+
+
+def _parent(name: str, flags: str) -> Command:
+    """Return a command that has `SUBCOMMANDS`."""
+    return Command(name, -2, flags, run=_run_subcommand, find_keys=lambda args: args[2:3])
+
 
 EVAL_COMMANDS = {"eval", "evalsha", "eval_ro", "evalsha_ro"}
 BY_CATEGORY = {
@@ -16,7 +40,12 @@ BY_CATEGORY = {
     "list": lists.COMMANDS,
     "set": sets.COMMANDS,
     "sortedset": sorted_sets.COMMANDS,
-    "stream": streams.COMMANDS,
+    "stream": (
+        *streams.COMMANDS,
+        *stream_consumers.COMMANDS,
+        _parent("xgroup", "write"),
+        _parent("xinfo", "readonly"),
+    ),
 }
 """Commands on keys by their ACL category."""
 
@@ -65,6 +94,19 @@ _COMMANDS = (
 COMMANDS = {command.name: command for command in _COMMANDS}
 BY_WORD = {command.name.encode(): command for command in _COMMANDS}
 """Commands by their name in lower case, as clients send it."""
+SUBCOMMANDS = {
+    command.name.encode(): command
+    for command in (*stream_groups.SUBCOMMANDS, *stream_info.SUBCOMMANDS)
+}
+"""Subcommands on keys, by names like `xgroup|create`."""
+
+
+def look_up(args: Sequence[bytes]) -> Command | None:
+    """Return the command or the subcommand on keys that these words name, if it exists."""
+    command = BY_WORD.get(args[0].lower())
+    if command is not None and command.run is _run_subcommand and len(args) > 1:
+        return SUBCOMMANDS.get(b"|".join(args[:2]).lower())
+    return command
 
 
 def find_command(args: Sequence[bytes]) -> Command:
@@ -75,6 +117,8 @@ def find_command(args: Sequence[bytes]) -> Command:
     command = BY_WORD.get(args[0].lower())
     if command is None:
         raise unknown_command(args)
+    if command.run is _run_subcommand and (command := look_up(args)) is None:
+        raise unknown_subcommand(args[0].decode(), args)
     if not check_arity(command, len(args)):
         raise wrong_argument_count(command.name)
     return command

@@ -1,0 +1,98 @@
+"""Head and entries of a stream, and IDs in the arguments of commands.
+
+An ID is one number here, with the milliseconds above the 64 bits of the sequence; its *row* is that
+number in 16 bytes. The head row has rank 0, so the entries have the ranks from 1 on, and a stream
+outlives them. The rows of consumer groups follow the entries.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv.containers import CONSUMER_ROWS, STREAM_HEAD, STREAM_ID_BYTES
+from engine.redis.datatypes.keyspace import Container
+from engine.redis.replies import CommandError, Reply
+
+PART_BITS = 64
+PART_MAX, ID_MAX = (1 << PART_BITS) - 1, (1 << 2 * PART_BITS) - 1
+ZERO_ROW = bytes(STREAM_ID_BYTES)
+_HEAD = b""
+_ID_PARTS = struct.Struct(">QQ")
+_ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
+_ID_TEXT_MAX = 127
+
+
+def parse_id(text: bytes, default_sequence: int = 0) -> int:
+    """Return an ID that is given in digits. Raises CommandError."""
+    if len(text) <= _ID_TEXT_MAX and (match := _ID.fullmatch(text)):
+        milliseconds, sequence = int(match[1]), int(match[2] or default_sequence)
+        if milliseconds <= PART_MAX and sequence <= PART_MAX:
+            return milliseconds << PART_BITS | sequence
+    raise CommandError("ERR Invalid stream ID specified as stream command argument")
+
+
+def parse_row(text: bytes) -> bytes:
+    """Return the row of an ID that is given in digits. Raises CommandError."""
+    return row_of(parse_id(text))
+
+
+def parse_bound(text: bytes, *, is_end: bool) -> int:
+    """Return the first or the last ID of a range. Raises CommandError."""
+    if text in (b"-", b"+"):
+        return 0 if text == b"-" else ID_MAX
+    is_exclusive = text[:1] == b"("
+    entry_id = parse_id(text[is_exclusive:], PART_MAX if is_end else 0)
+    entry_id += -is_exclusive if is_end else is_exclusive
+    if not 0 <= entry_id <= ID_MAX:
+        raise CommandError(f"ERR invalid {'end' if is_end else 'start'} ID for the interval")
+    return entry_id
+
+
+def row_of(entry_id: int) -> bytes:
+    return entry_id.to_bytes(STREAM_ID_BYTES)
+
+
+def format_id(row: bytes) -> bytes:
+    return b"%d-%d" % _ID_PARTS.unpack(row)
+
+
+def format_entry(row: bytes, fields: bytes) -> Reply:
+    return [format_id(row), msgpack.unpackb(fields)]
+
+
+def read_head(stream: Container | None) -> tuple[bytes, int, bytes]:
+    """Return the last ID, the number of entries that were ever added, and the greatest ID that XDEL
+    has removed."""
+    head = None if stream is None else stream.get(_HEAD)
+    return STREAM_HEAD.unpack(head or bytes(STREAM_HEAD.size))
+
+
+def write_head(stream: Container, last: bytes, added: int, deleted: bytes) -> None:
+    stream.set(_HEAD, STREAM_HEAD.pack(last, added, deleted))
+
+
+def entry_count(stream: Container) -> int:
+    return stream.rank(CONSUMER_ROWS) - 1
+
+
+def entry_rank(stream: Container, entry_id: int) -> int:
+    """Return the rank of the first entry with at least this ID, or the rank after the last one."""
+    return stream.rank(CONSUMER_ROWS if entry_id > ID_MAX else row_of(entry_id))
+
+
+def has_entry(stream: Container, row: bytes) -> bool:
+    """Return whether an entry exists, without reading its fields."""
+    return stream.rank(row + b"\0") > stream.rank(row)
+
+
+def first_row(stream: Container) -> bytes:
+    """Return the row of the first entry, or that of the ID 0 if there is none."""
+    return stream.rows(1, 2)[0] if entry_count(stream) else ZERO_ROW
+
+
+def read_entries(stream: Container, first: int, last: int) -> list[Reply]:
+    """Return the entries with the ranks from `first` to before `last`."""
+    return list(map(format_entry, *stream.items(first, last)))
