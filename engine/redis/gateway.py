@@ -32,14 +32,16 @@ from engine.redis.commands.script_commands import ScriptCommands
 from engine.redis.databases import key_prefix
 from engine.redis.datatypes.command import Command
 from engine.redis.datatypes.keyspace import KEYS_MAX
+from engine.redis.executor.deliveries import POPS
 from engine.redis.executor.executor import Executor
 from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
 from engine.redis.net.inline_commands import split_args
 from engine.redis.net.networking import OUTPUT_HARD_LIMIT, Client, RespListener
-from engine.redis.replies import CommandError, EncodedReply, Reply, check_limit
+from engine.redis.replies import NULLS, OUTAGES, CommandError, EncodedReply, Reply, check_limit
 from engine.redis.store.divided_command import DIVISIBLE, SHORT_MGET_KEYS, DividedCommand
 from engine.redis.store.group_connections import GroupConnections, MemberConnections
-from engine.redis.store.jobs import Job, Pipeline, words_size
+from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
+from engine.redis.store.jobs import Job, Pipeline, Slot, words_size
 from engine.redis.store.store_access import StoreAccess
 from engine.redis.users import UserList
 from engine.runtime.tcp_ports import format_address
@@ -57,6 +59,10 @@ COMMAND_BYTES_MAX = 8 << 20
 other commands. The same limit is in `engine.kernels.resp`."""
 TIMER_INTERVAL: Nanos = SECOND // 4
 """Time between two checks for connections that have to be closed."""
+GIVEN_UP_MS = 1000
+"""Wait for a pop that does not block after which a client that has closed its end is gone. One such
+as `nc` does that after its last command, and still reads."""
+NO_LEADER = "Redis clients are disconnected, since no leader responds to their commands."
 NOT_SHARDED_YET = "LOADING this store is about to become a part of a sharded store"
 HTTP_REQUEST = re.compile(rb"(GET|PUT|HEAD|DELETE) /|(POST|OPTIONS|CONNECT|PATCH) ")
 """Beginning of an HTTP request. A web page could send one to make a browser run commands, so such
@@ -111,6 +117,7 @@ class Gateway:
         has_checks = users is not None or listener_factory is not RespListener
         self._timer_at: Nanos | None = 0 if has_checks else None
         self._redirects, self._awaits_shards = redirects, awaits_shards
+        self._outage_until: Nanos = 0
         self.commands: Int64 = 0
         """Number of commands that were not on the fast path."""
 
@@ -171,7 +178,9 @@ class Gateway:
     def warning(self) -> str:
         """Return a problem that the operator should know about, or ""."""
         error = "" if self.acl is None else self.acl.users.load_error
-        return f"No Redis user can log in any more: {error}" if error else self.listener.warning
+        if error:
+            return f"No Redis user can log in any more: {error}"
+        return NO_LEADER if time.monotonic_ns() < self._outage_until else self.listener.warning
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Handle what has arrived, and return request frames for this replica's own request
@@ -183,6 +192,7 @@ class Gateway:
         if self._timer_at is not None and now >= self._timer_at:
             self._on_timer(now)
         self.listener.read_ready(now / SECOND)
+        self.listener.flush()  # so that the next frame can confirm these replies
         frames_to_execute = self.store.send_due(now)
         self.listener.flush()
         if not frames_to_execute:
@@ -227,6 +237,9 @@ class Gateway:
         for client, batch in truncated:
             client.postponed_batch = batch
         for client in (*clients, *[client for client, _ in truncated]):
+            if reply and reply in OUTAGES:
+                self._hang_up(client)
+                self.listener.drop(client, graceful=True)  # the error is in its output
             self.process_input(client)
             self.listener.mark_writable(client)
 
@@ -305,6 +318,12 @@ class Gateway:
         self.write(client, replies.encode_error(message))
         client.close_after_reply = client.discard_input = True
 
+    def _hang_up(self, client: Client) -> None:
+        """Close a connection after the replies that it has, instead of one of `OUTAGES`."""
+        self._outage_until = time.monotonic_ns() + 2 * FRAME_TIMEOUT
+        client.close_after_reply = client.discard_input = True
+        self.listener.mark_writable(client)
+
     def _handle_input(self, client: Client, data: list[bytes] | bytes) -> None:
         if isinstance(data, bytes):
             if client.is_new and HTTP_REQUEST.match(data):
@@ -382,13 +401,15 @@ class Gateway:
             return
         shard, slot = store.locate(database, command.keys(args) if store.is_sharded else ())
         task = database, client.stream.resp3, slot, (args,), None
-        job = Job(task, shard, words_size(args), is_write)
+        job, is_pop = Job(task, shard, words_size(args), is_write), command.name in POPS
         if command.find_timeout is not None and (timeout := command.find_timeout(args)) is not None:
             self.await_pipeline(client)
-            job.timeout, job.is_hopeful = timeout, is_write and client.was_served
+            job.timeout, job.is_hopeful = timeout, is_pop and client.was_served
         elif store.is_sharded and "wakes" in command.flags:
             self.await_other_shards(client, shard)
         pipeline = self.add_job(client, job)
+        if is_pop:
+            pipeline.add_pop(job)
         if job.timeout is not None:
             pipeline.is_closed = True
 
@@ -447,10 +468,17 @@ class Gateway:
     def _on_returned(self, pipeline: Pipeline) -> None:
         """Send the replies that are next in order, and go on with the connection."""
         client: Client = pipeline.client
-        slots = pipeline.slots
+        slots, stream = pipeline.slots, client.stream
+        if pipeline.pop is not None and not stream.closed and _is_given_up(client, pipeline.pop):
+            self.listener.drop(client, graceful=True)
         while slots and (reply := slots[0].reply) is not None:
-            client.stream.reply(bytes(reply))  # it takes no subclass
-            slots.popleft()
+            slot: Slot = slots.popleft()
+            if reply in OUTAGES:
+                self._hang_up(client)
+                slots.clear()
+            elif not stream.closed:
+                stream.reply(bytes(reply))  # it takes no subclass
+                slot.end = client.sent_bytes + stream.unsent
         if not slots:
             client.pipeline, client.busy = None, False
             self._choose_path(client)
@@ -478,7 +506,10 @@ class Gateway:
         if client.discard_input and not client.busy:  # an internal error was its last reply
             return
         try:
-            self.reply(client, value)
+            if type(value) is EncodedReply and value in OUTAGES:
+                self._hang_up(client)
+            else:
+                self.reply(client, value)
         except Exception:
             value = report_exception()
             self.reply(client, value)
@@ -487,3 +518,11 @@ class Gateway:
         client.busy = False
         self._choose_path(client)
         self.process_input(client)
+
+
+def _is_given_up(client: Client, pop: Job) -> bool:
+    """Return whether a client would not read the elements that a pop may have for it. Writing them
+    to its socket would still succeed."""
+    if pop.timeout is None:
+        return client.has_left(GIVEN_UP_MS)
+    return pop.reply is not None and pop.reply not in NULLS and client.has_left(0)

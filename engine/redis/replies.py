@@ -13,11 +13,11 @@ from engine.kv.client.response_errors import describe_figures
 
 ENCODED_OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 NULLS = b"*-1\r\n", b"$-1\r\n", b"_\r\n"
-UNKNOWN_OUTCOME = (
-    b"-UNKNOWN no response in time: the command may have been executed, or may still be; a retry "
-    b"may execute it twice\r\n"
-)
+UNKNOWN_OUTCOME = b"-UNKNOWN no response in time: the command may have been executed\r\n"
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
+OUTAGES = UNKNOWN_OUTCOME, CLUSTER_DOWN
+"""Results that no client gets: its connection is closed instead, as by a Redis that is down.
+Libraries retry after that, whereas an error reply ends many a worker."""
 NO_DISK_SPACE = (
     b"-MISCONF No space left on the disks of too many replicas; nothing was executed. Writes "
     b"resume when there is space\r\n"

@@ -4,6 +4,7 @@ decides what happens to each frame."""
 from __future__ import annotations
 
 import random
+import struct
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -105,11 +106,17 @@ class Connections(GroupConnections):
         return server if server in self.connected else ""
 
 
+def _drop(from_gateway: Any, client: Client) -> None:
+    client.stream.closed = True
+    from_gateway._on_disconnect(client)
+
+
 class SimulatedClient:
     """A connection to a gateway. A command is a line, or a sequence of words."""
 
     def __init__(self, store: SimulatedStore, to: gateway.Gateway) -> None:
         self._store, self._gateway, self._client = store, to, Client(Mock(), 1, 0.0)
+        self._client.socket.getsockopt.return_value = b"\1".ljust(56, b"\0")  # established
 
     def send(self, *commands: Any) -> SimulatedClient:
         words = [one.split() if isinstance(one, str) else one for one in commands]
@@ -118,17 +125,33 @@ class SimulatedClient:
             self._gateway.process_input(self._client)
         return self
 
+    def close(self) -> None:
+        with self._store.clock:
+            _drop(self._gateway, self._client)
+
+    def close_own_end(self, silent_ms: int) -> None:
+        """Let the kernel know of the client's FIN, which the gateway has not read."""
+        self._client.socket.getsockopt.return_value = struct.pack("B51xI", 8, silent_ms)
+
+    @property
+    def is_hung_up(self) -> bool:
+        """Return whether the gateway has closed the connection, or does so after its output."""
+        return self._client.is_closed or (self._client.discard_input and not self._client.busy)
+
     @property
     def is_done(self) -> bool:
         client = self._client
-        return not (client.busy or client.stream.unread or client.stream.pending_count)
+        return self.is_hung_up or not (
+            client.busy or client.stream.unread or client.stream.pending_count
+        )
 
     def take_replies(self) -> bytes:
         """Return the replies that have arrived."""
         stream, replies = self._client.stream, b""
-        while stream.unsent:
+        while stream.unsent and not stream.closed:
             replies += (some := bytes(stream.output(1 << 24)))
             stream.discard_output(len(some))
+            self._client.sent_bytes += len(some)
             self.send()
         return replies
 
@@ -162,6 +185,7 @@ class SimulatedStore:
         listener = SimpleNamespace(address=("127.0.0.1", 1), connection_count=0)
         for name in ("on_timer", "read_ready", "flush", "mark_writable"):
             setattr(listener, name, lambda *_: None)
+        listener.drop = lambda client, graceful=False: _drop(made, client)
         made = gateway.Gateway(listener.address, dict, listener_factory=lambda *_, **__: listener)
         with patch.object(gateway, "MemberConnections", lambda replica, *_: Connections(replica)):
             made.attach(self.replica)

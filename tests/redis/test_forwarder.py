@@ -41,10 +41,14 @@ def reject(store: SimulatedStore, request: Request, *, unknown: bool) -> None:
     store.deliver(0, request.server, Rejected(1, (request.number,), "why", NO_NODE, unknown))
 
 
-def replies_after_timeout(store: SimulatedStore) -> bytes:
+def failure_after_timeout(store: SimulatedStore) -> bytes:
+    """Return the result of the frame that fails first, after checking that the client loses its
+    connection and gets no reply."""
+    frame = next(iter(store.gateways[0].store.forwarder._in_flight.values()))
     store.step(FRAME_TIMEOUT)
     store.step()
-    return store.client.take_replies()
+    assert store.client.is_hung_up and store.client.take_replies() == b""
+    return frame.failure_reply
 
 
 @pytest.mark.parametrize("line", WRITES)
@@ -72,7 +76,7 @@ def test_unsent_write_fails_as_not_done(store: SimulatedStore, line: str) -> Non
     store.client.send(line)
     assert store.step(SECOND) == store.step(FRAME_TIMEOUT - TICK) == []
     assert store.client.take_replies() == b""
-    assert replies_after_timeout(store) == CLUSTER_DOWN
+    assert failure_after_timeout(store) == CLUSTER_DOWN
 
 
 @pytest.mark.parametrize("line", WRITES)
@@ -83,13 +87,13 @@ def test_write_without_response_fails_with_the_known_outcome(
     request = send(store, line)
     if fate != "lost":
         reject(store, request, unknown=fate == "unknown")
-    assert replies_after_timeout(store) == (CLUSTER_DOWN if fate == "rejected" else UNKNOWN_OUTCOME)
+    assert failure_after_timeout(store) == (CLUSTER_DOWN if fate == "rejected" else UNKNOWN_OUTCOME)
 
 
 @pytest.mark.parametrize("name", ["get", "llen"])
 def test_read_without_response_fails_as_not_done(store: SimulatedStore, name: str) -> None:
     send(store, f"{name} {KEY}")
-    assert replies_after_timeout(store) == CLUSTER_DOWN
+    assert failure_after_timeout(store) == CLUSTER_DOWN
 
 
 def test_next_write_frame_has_all_pending_writes() -> None:
@@ -175,7 +179,7 @@ def test_write_that_only_a_former_owner_got_fails_as_not_done(line: str) -> None
     store.gateways[0].store.connections.connected.discard("two")
     store.serve(send(store, line))
     assert store.step() == []
-    assert replies_after_timeout(store) == CLUSTER_DOWN
+    assert failure_after_timeout(store) == CLUSTER_DOWN
 
 
 def test_commands_wait_until_their_shard_has_an_owner() -> None:

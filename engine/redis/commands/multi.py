@@ -10,6 +10,7 @@ from engine.redis.commands.command_table import EVAL_COMMANDS
 from engine.redis.commands.connection_commands import run_connection_command
 from engine.redis.datatypes.command import Args, Command
 from engine.redis.datatypes.keyspace import KEYS_MAX
+from engine.redis.executor.deliveries import POPS
 from engine.redis.executor.requests import Result
 from engine.redis.replies import OK, CommandError, EncodedReply, Reply, check_limit, encode_reply
 from engine.redis.store.jobs import Job, words_size
@@ -104,6 +105,8 @@ def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
     job.on_result = on_result
     pipeline = gateway.add_job(client, job)
     pipeline.scripts |= scripts
+    if executed and all(command.name in POPS for command, _ in executed):
+        pipeline.add_pop(job)
     # Later commands depend on those that run here, and on the shard that a script will name.
     pipeline.is_closed |= any(command.run is None for command, _ in queued)
 

@@ -9,10 +9,13 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import commands
 from engine.kv.commands import OK
-from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED
+from engine.kv.containers import STREAM
+from engine.kv.format_level import QUEUES_LEVEL
+from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED, STALE
 from engine.kv.state.state_machine import REJECTED_RESPONSES
 from engine.redis.datatypes.command import WouldBlockError
-from engine.redis.executor.requests import READS, Request, Result
+from engine.redis.executor.deliveries import find_pops, put_back
+from engine.redis.executor.requests import CONFIRMS, PASSED_ON, READS, Request, Result
 from engine.redis.executor.tasks import TaskRunner
 from engine.redis.executor.waiters import Waiters
 from engine.sansio import Nanos
@@ -45,6 +48,9 @@ class Batch:
         self.rewritten: list[Request] = []
         """Requests that have begun to wait with other words."""
         self._has_run = False
+        self._latest: dict[bytes, Request] = {}
+        """Last request of each session that this batch has answered."""
+        self._returned_bytes = 0
         self._steps = self._run()
 
     def advance(self) -> bool:
@@ -62,11 +68,11 @@ class Batch:
         self._steps.close()
 
     def effects(self, growth_counts: bool) -> commands.Command:
-        """Return the write for a complete batch."""
+        """Return the write for a complete batch. Elements are put back even beyond the quota."""
         space = self.space
         guards = list(space.guards), list(space.guards.values())
         answers = [(one.session, one.sequence, one.answer) for one in self.taken]
-        growth = max(0, space.growth()[0]) if growth_counts else 0
+        growth = max(0, space.growth()[0] - self._returned_bytes) if growth_counts else 0
         writes = space.writes()
         return commands.EFFECTS, guards, space.counts, writes, answers, space.messages, growth
 
@@ -95,6 +101,9 @@ class Batch:
         """Answer a request that must not run, and return whether it is one."""
         state = self.space.state
         found = state.sessions.peek(request.session, request.sequence, self._time)
+        latest = self._latest.get(request.session)
+        if latest is not None and found == NEW and request.sequence <= latest.sequence:
+            found = STALE
         if found == NEW:
             rows = state.sessions.rows
             if request.session in rows or len(rows) < state.limits.sessions:
@@ -110,6 +119,8 @@ class Batch:
     def _run_tasks(self, request: Request) -> Generator[None, None, None]:
         waiters, tasks = self._waiters, request.tasks
         results: list[Result] = []
+        if waiters is not None and PASSED_ON in request.scripts:
+            self._put_back(waiters, request)
         for task in tasks:
             if results and self._is_full:
                 break
@@ -121,7 +132,31 @@ class Batch:
                 waiters.wake(self.space.written_since(mark))
                 if waiters.ready:
                     yield from self._serve_waiters(waiters)
-        request.answer = _pack((OK, results + [None] * (len(tasks) - len(results))))
+        self._answer(request, results)
+        if waiters is not None and waiters.ready and not tasks:
+            yield from self._serve_waiters(waiters)
+
+    def _answer(self, request: Request, results: list[Result]) -> None:
+        is_confirmed = CONFIRMS in request.scripts and request.kind != READS
+        has_level = self.space.state.level >= QUEUES_LEVEL
+        pops = find_pops(request.tasks, results) if is_confirmed and has_level else ()
+        results += [None] * (len(request.tasks) - len(results))
+        request.answer = _pack((OK, results, pops) if pops else (OK, results))
+        request.has_pops, self._latest[request.session] = bool(pops), request
+
+    def _put_back(self, waiters: Waiters, request: Request) -> None:
+        """Put back what the gateway has not passed on of the answer before a request."""
+        space, session, passed_on = self.space, request.session, request.scripts[PASSED_ON]
+        sessions, latest = space.state.sessions, self._latest.get(session)
+        if latest is not None:
+            answer = latest.answer if latest.sequence == request.sequence - 1 else b""
+        else:
+            is_last = sessions.peek(session, request.sequence - 1, self._time) == REPEATED
+            answer = sessions.answer(session) if is_last else b""
+        mark, size = space.savepoint(), space.size
+        put_back(space, answer, passed_on)
+        self._returned_bytes += space.size - size
+        waiters.wake(space.written_since(mark))
 
     def _wait(self, waiters: Waiters, request: Request, blocked: WouldBlockError) -> None:
         if blocked.words is not None and list(blocked.words) != list(request.tasks[0][3][0]):
@@ -138,10 +173,11 @@ class Batch:
         while waiters.ready:
             name = next(iter(waiters.ready))
             del waiters.ready[name]
+            kind = space.kind_of_name(name)
             for request in waiters.of(name):
-                if (kind := space.kind_of_name(name)) is None:
-                    break
-                if request.awaited != kind:
+                if request.awaited not in (kind, STREAM):  # XREADGROUP fails if its stream is gone
+                    if kind is None:
+                        break
                     continue
                 if self._is_full:
                     waiters.ready = {name: None} | waiters.ready
@@ -152,7 +188,9 @@ class Batch:
                         result = yield from self._runner.run(task, {}, request.kind, request.names)
                     except WouldBlockError:
                         continue
-                    request.answer, self._has_run = _pack((OK, (result,))), True
+                    self._answer(request, [result])
+                    self._has_run = True
                     self.taken.append(request)
                     waiters.wake([one for one in space.written_since(mark) if one != name])
+                    kind = space.kind_of_name(name)
                 waiters.remove(request)

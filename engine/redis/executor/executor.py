@@ -24,8 +24,18 @@ from engine.kv.sharding import UNSHARDED, number_for, shard_in
 from engine.raft.messages import NOT_LEADER, RaftEvent, RequestReadIndex, RequestRefused
 from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.executor.batch import Batch
+from engine.redis.executor.deliveries import Unconfirmed
 from engine.redis.executor.feeds import Feeds
-from engine.redis.executor.requests import FEED, KILL, PENDING, READS, Request, unpack_request
+from engine.redis.executor.requests import (
+    FEED,
+    KILL,
+    PASSED_ON,
+    PENDING,
+    READS,
+    WRITES,
+    Request,
+    unpack_request,
+)
 from engine.redis.executor.shard_queue import ShardQueue
 from engine.redis.executor.tasks import Shortage, TaskRunner
 from engine.redis.lua.process import POLL_INTERVAL, LuaProcess
@@ -41,6 +51,8 @@ SWEEP_INTERVAL: Nanos = SECOND // 2
 _UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
 """Stands for a request among the handler's writes, so that it builds an entry in its usual way."""
+_OWN = Link(EXECUTOR, -2)
+"""Link of the requests that the leader makes for a silent gateway. They get no answer."""
 
 
 class Executor:
@@ -56,8 +68,10 @@ class Executor:
         self.has_writes = False
         self._queues: dict[int, ShardQueue] = {}
         self._feeds = Feeds(handler.published)
+        self._deliveries: dict[int, Unconfirmed] = {}
         self._unconfirmed: list[Request] = []
-        self._is_confirming = False
+        self._is_confirming = self._has_deliveries = False
+        self.sweep_interval = SWEEP_INTERVAL
         self._placeholders = self._term = self._next_id = 0
         self._sweep_at: Nanos = 0
 
@@ -113,7 +127,7 @@ class Executor:
         if self._term:
             self._term = 0
             requests = [*self._unconfirmed, *self._feeds.waiting.values()]
-            self._unconfirmed, self._feeds.waiting = [], {}
+            self._unconfirmed, self._feeds.waiting, self._deliveries = [], {}, {}
             for queue in self._queues.values():
                 requests += queue.take_all()
                 self._release_held(queue)
@@ -126,6 +140,7 @@ class Executor:
         if handler.store.format_level < EFFECTS_LEVEL:
             return refusal("this command")
         self._term, self._next_id = raft.term, ID_MIN + raft.rng.getrandbits(62)
+        self._sweep_at = 0
         return ""
 
     def _queue(self, shard: int) -> ShardQueue:
@@ -144,12 +159,14 @@ class Executor:
     def step(self, now: Nanos) -> list[RaftEvent]:
         """Go on with the batches that wait for scripts, and start a round of reads."""
         self.wake_at = NEVER
-        if not self._term or self._check_leadership():
+        if self._check_leadership():
             return []
         if self._feeds.waiting:
             self._answer(self._feeds.take_answered())
         if now >= self._sweep_at:
             self._sweep(now)
+        if self._has_deliveries:
+            self.wake_at = self._sweep_at
         self._advance_all(now)
         if not self._unconfirmed or self._is_confirming:
             return []
@@ -157,11 +174,21 @@ class Executor:
         return [RequestReadIndex(self._handler.add_callback(self._on_confirmed, reads))]
 
     def _sweep(self, now: Nanos) -> None:
-        self._sweep_at = now + SWEEP_INTERVAL
+        self._sweep_at = now + self.sweep_interval
         for shard, queue in list(self._queues.items()):
             queue.drop_abandoned(now)
             if queue.is_empty:
                 del self._queues[shard]
+        known, self._deliveries = self._deliveries, {}
+        for shard, machine in self._handler.served_machines().items():
+            is_known = shard in known and known[shard].machine is machine
+            deliveries = self._deliveries[shard] = (
+                known[shard] if is_known else Unconfirmed(machine)
+            )
+            for session, sequence in deliveries.sweep().items():
+                fields = 0, WRITES, session, sequence + 1, (), {PASSED_ON: b""}
+                self._queue(shard).add_own(Request(_OWN, fields, now))
+        self._has_deliveries = any(self._deliveries.values())
 
     def _on_confirmed(self, answer: ReadState | RequestRefused, reads: list[Request]) -> None:
         self._is_confirming = False
@@ -229,6 +256,8 @@ class Executor:
         is_complete = batch.advance()
         settled, batch.settled, rewritten, batch.rewritten = batch.settled, [], batch.rewritten, []
         queue.forget(settled)
+        if settled:
+            self._renew_deliveries(queue, settled)
         self._answer(settled)
         self._answer_pending(rewritten)
         if not is_complete:
@@ -295,6 +324,7 @@ class Executor:
         elif result[0] == OK:
             queue.is_contested, queue.shortages = False, {}
             queue.forget(batch.taken)
+            self._renew_deliveries(queue, [one for one in batch.taken if one.has_pops])
             if self._feeds.waiting:
                 self._answer(self._feeds.take_answered())
             self._answer(batch.taken, are_writes=True)
@@ -316,6 +346,12 @@ class Executor:
         self._update_has_writes()
         return len(batch.taken) if result[0] == OK else 0
 
+    def _renew_deliveries(self, queue: ShardQueue, answered: Sequence[Request]) -> None:
+        if answered and (deliveries := self._deliveries.get(queue.shard)) is not None:
+            self.wake_at, self._has_deliveries = min(self.wake_at, self._sweep_at), True
+            for request in answered:
+                deliveries.renew(request.session)
+
     def _usage(self, batch: Batch, what: str) -> tuple[int, int]:
         """Return use and limit of what the store lacks."""
         if what == "space":
@@ -329,8 +365,7 @@ class Executor:
         queue, batch = self._take_proposed(link)
         requests = [*batch.taken, *queue.take_all()]
         queue.forget(requests)
-        origins = [request.origin for request in requests]
-        self._handler.reply_rejected(origins, reason, leader, unknown=unknown)
+        self._handler.reply_rejected(_origins(requests), reason, leader, unknown=unknown)
 
     def _fail(self, queue: ShardQueue, batch: Batch, result: Sequence[object]) -> None:
         """Answer the requests of a batch that the store will never accept."""
@@ -342,9 +377,8 @@ class Executor:
         self._answer(failed)
 
     def _answer(self, requests: Sequence[Request], *, are_writes: bool = False) -> None:
-        if requests:
-            origins = [request.origin for request in requests]
-            answers = [request.answer_frame(request.answer) for request in requests]
+        if requests and (origins := _origins(requests)):
+            answers = [one.answer_frame(one.answer) for one in requests if one.link is not _OWN]
             self._handler.answer_frames(origins, answers, are_writes=are_writes)
 
     def _answer_pending(self, requests: Sequence[Request]) -> None:
@@ -354,12 +388,13 @@ class Executor:
 
     def _refuse(self, requests: Sequence[Request]) -> None:
         """Send the gateways to the group that serves the shard."""
-        origins = [request.origin for request in requests]
+        origins = _origins(requests)
         self._handler.answer_frames(origins, [REFUSED] * len(origins), are_writes=False)
 
     def _reject(self, requests: Sequence[Request], reason: str) -> None:
-        origins, leader = (
-            [request.origin for request in requests],
-            self._handler.replica.raft.leader,
-        )
-        self._handler.reply_rejected(origins, reason, leader, unknown=False)
+        leader = self._handler.replica.raft.leader
+        self._handler.reply_rejected(_origins(requests), reason, leader, unknown=False)
+
+
+def _origins(requests: Sequence[Request]) -> Frames:
+    return [request.origin for request in requests if request.link is not _OWN]

@@ -1,10 +1,11 @@
 """Frames of mode `EXECUTE`, which gateways send to the executor, and their answers. Grammar, in
 msgpack::
 
-    frame   = [number, kind, session, sequence, [task, …], {digest: script, …}]
+    frame   = [number, kind, session, sequence, [task, …], {digest: script, note: bytes, …}]
     task    = [database, resp3, slot, [[word, …], …], watched]
     watched = nil | [[database, key, mod], …]     nil: a single command, without MULTI
-    answers = [number, [OK, [result, …]]] | [number, [PENDING, words|nil]] | [number, failure]
+    answers = [number, [OK, [result, …], pops?]] | [number, [PENDING, words|nil] | failure]
+    pops    = [[position of a result, database, [[word, …], …]], …]
     result  = reply | [reply, …] | key:{"key": key} | nil
 
 A task is atomic. Its result is an encoded reply; one for each command of a transaction; the key
@@ -24,6 +25,12 @@ a repeated one gets the same results. The kinds are:
   [OK, [index, complete, [[channel, message], …]]] with the messages after that entry and up to
   `index`. It waits until there are some, or until the frame is repeated.
 * `KILL` ends a slow script. The answer is [OK, [whether there was one]].
+
+Notes stand among the scripts, where 0.3 ignores them:
+
+* `CONFIRMS`: the gateway will confirm the answer, so the executor lists its pops (`deliveries`).
+* `PASSED_ON`, in a frame without tasks, has a byte for each pop in the answer to the sequence
+  before. Those with 0, or without a byte, are undone. Without this note, a frame confirms all.
 """
 
 from __future__ import annotations
@@ -40,6 +47,7 @@ from engine.sansio import SECOND, Link, Nanos
 WRITES, READS, WAITS, TIMED_OUT, FEED, KILL = range(6)
 PENDING = 126
 """Result code of a frame that the executor has, and will answer later."""
+CONFIRMS, PASSED_ON = b"confirms", b"passed on"
 ABANDONED_AFTER: Nanos = 3 * SECOND
 """Time after which the executor forgets a frame that the gateway has not repeated."""
 
@@ -63,8 +71,8 @@ class Request:
     """A frame at the executor. Requests are run in the order of their `ticket`."""
 
     __slots__ = (
-        "answer", "awaited", "kind", "link", "names", "number", "renewed_at", "scripts",
-        "sequence", "session", "tasks", "ticket", "words",
+        "answer", "awaited", "has_pops", "kind", "link", "names", "number", "renewed_at",
+        "scripts", "sequence", "session", "tasks", "ticket", "words",
     )  # fmt: skip
 
     def __init__(self, link: Link, fields: tuple[Any, ...], now: Nanos) -> None:
@@ -76,7 +84,7 @@ class Request:
         self.scripts: Scripts
         self.number, self.kind, self.session, self.sequence, self.tasks, self.scripts = fields
         self.link, self.renewed_at, self.ticket = link, now, 0
-        self.answer = b""
+        self.answer, self.has_pops = b"", False
         self.awaited: int | None = None
         """Kind of container for which it waits now."""
         self.names: Words = ()
@@ -101,8 +109,10 @@ def unpack_request(link: Link, frame: bytes, now: Nanos) -> Request | None:
         return None
     if type(fields) is not tuple or tuple(map(type, fields)) != _FIELD_TYPES:
         return None
-    number, kind, session, sequence, tasks, _ = fields
+    number, kind, session, sequence, tasks, scripts = fields
     if not (0 <= number < 1 << 63 and WRITES <= kind <= KILL and 0 <= sequence < 1 << 63):
+        return None
+    if PASSED_ON in scripts and (tasks or type(scripts[PASSED_ON]) is not bytes):
         return None
     if kind in (WRITES, WAITS, TIMED_OUT) and (len(session) != SESSION_BYTES or not sequence):
         return None

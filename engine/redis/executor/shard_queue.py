@@ -66,7 +66,11 @@ class ShardQueue:
             request.ticket = self._tickets = self._tickets + 1
             self.writes.append(request)
             return None
-        known.link, known.renewed_at = request.link, request.renewed_at
+        known.link, known.number, known.renewed_at = (
+            request.link,
+            request.number,
+            request.renewed_at,
+        )
         if known.kind == WAITS and request.kind != WAITS:
             known.kind, known.tasks = request.kind, known.tasks if request.tasks else ()
             if known.awaited is not None:
@@ -75,6 +79,11 @@ class ShardQueue:
         elif known.awaited is not None:  # native writes do not wake waiters, so check again
             self.waiters.wake(known.names)
         return known
+
+    def add_own(self, request: Request) -> None:
+        """Add a write of the leader, unless a gateway has sent one with its sequence."""
+        if (request.session, request.sequence) not in self._known:
+            self.add(request)
 
     def forget(self, requests: Iterable[Request]) -> None:
         """Note that requests were answered or rejected."""

@@ -12,6 +12,7 @@ import ipaddress
 import re
 import select
 import socket
+import struct
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,7 @@ from engine.redis.commands.command_table import find_command
 from engine.redis.datatypes.command import Command
 from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.tcp_ports import bind_socket
+from engine.sansio import Int64
 
 if TYPE_CHECKING:
     from engine.redis.store.jobs import Pipeline
@@ -42,10 +44,14 @@ BULK_MAX = 16 << 20
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
 """Enough for the names of a command and its subcommand."""
+KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_PROBES = 15, 5, 3
+"""TCP keepalive, in seconds: a waiting client whose host is dead leaves the line after 30."""
 USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
 RESERVED_DESCRIPTORS = 200
 """File descriptors that are left to the replica itself."""
+_TCP_INFO, _ESTABLISHED = struct.Struct("B51xI"), 1
+"""State of a connection, and the milliseconds since its last data has arrived."""
 _ANNOUNCED = re.compile(
     r"(?P<host>\w[\w.-]{0,252}|\[[0-9a-fA-F:.]+\])(:(?P<port>\d{1,5}))?", re.ASCII
 )
@@ -89,6 +95,8 @@ class Client:
         """Commands that were received but not yet executed are dropped."""
         self.is_new = True
         """No command was received yet."""
+        self.sent_bytes: Int64 = 0
+        """Bytes of replies that were written to the socket."""
         self.epoll_mask, self.buffered_bytes = select.EPOLLIN, 0
         self.end_transaction()
 
@@ -106,6 +114,16 @@ class Client:
     @property
     def subscription_count(self) -> int:
         return len(self.subscriptions[0]) + len(self.subscriptions[1])
+
+    @property
+    def is_closed(self) -> bool:
+        return self.stream.closed
+
+    def has_left(self, silent_ms: Int64) -> bool:
+        """Return whether the client has closed its end, and has sent nothing for this long. The
+        kernel knows that before the input is read."""
+        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        return bool(info[0] != _ESTABLISHED and _TCP_INFO.unpack(info)[1] >= silent_ms)
 
     @property
     def is_waiting(self) -> bool:
@@ -225,6 +243,10 @@ class RespListener:
     def _on_accepted(self, accepted: socket.socket, now: float) -> None:
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL)
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
             self._last_client_id += 1
             client = Client(accepted, self._last_client_id, now)
         except OSError:  # the client has disconnected already
@@ -289,6 +311,7 @@ class RespListener:
                 self.drop(client)
                 return
             stream.discard_output(sent)
+            client.sent_bytes += sent
         if stream.unsent > OUTPUT_HARD_LIMIT:
             self.drop(client)
             return

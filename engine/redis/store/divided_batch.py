@@ -17,7 +17,7 @@ from engine.kernels.resp import CommandBatch
 from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import READ, WRITE
 from engine.redis.commands.pending_command import ResponseReceiver
-from engine.redis.replies import CommandError, pack_error_reply
+from engine.redis.replies import OUTAGES, CommandError, pack_error_reply
 from engine.redis.store.request_buffers import FRAME_BYTES, FRAME_REQUESTS_MAX
 
 RESPONSE_BYTES_MAX = 8 << 20
@@ -31,12 +31,13 @@ the responses, and the packed requests."""
 
 
 class DividedBatch:
-    """Responses to a batch, of which `missing` have not arrived yet."""
+    """Responses to a batch, of which `missing` have not arrived yet. `error` is one of `OUTAGES` if
+    a shard has not answered."""
 
-    __slots__ = ("_batch", "missing", "responses")
+    __slots__ = ("_batch", "error", "missing", "responses")
 
     def __init__(self, batch: CommandBatch) -> None:
-        self._batch = batch
+        self._batch, self.error = batch, b""
         self.responses, self.missing = [b""] * len(batch), len(batch)
 
     def finish(self) -> tuple[list[Any], list[Any], list[tuple[Any, CommandBatch]]]:
@@ -145,4 +146,6 @@ class _ShardRequests:
         """Handle the failure of all requests, which is reported once or for each of them."""
         response = pack_error_reply(reply[1:-2].decode())
         while self._received < len(self._places):
+            if reply in OUTAGES:
+                self._places[self._received][0].error = reply
             self.on_response(response)

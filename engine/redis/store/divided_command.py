@@ -8,7 +8,13 @@ from functools import partial
 
 from engine.redis.datatypes.keyspace import ANY_SLOT
 from engine.redis.executor.requests import Result, Task
-from engine.redis.replies import REPLY_BYTES_MAX, REPLY_TOO_LONG, TASK_REPLY_TOO_LONG, encode_error
+from engine.redis.replies import (
+    OUTAGES,
+    REPLY_BYTES_MAX,
+    REPLY_TOO_LONG,
+    TASK_REPLY_TOO_LONG,
+    encode_error,
+)
 from engine.redis.store.jobs import Job, Pipeline, Slot
 
 DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
@@ -63,8 +69,9 @@ class DividedCommand(Slot):
             self._later += (shard, positions[middle:]), (shard, positions[:middle])
         elif isinstance(result, bytes) and result.startswith(b":"):
             self._total += int(result[1:])
-        elif isinstance(result, bytes):
-            self._error = PARTLY_DELETED if self._is_write and self._is_divided else result
+        elif isinstance(result, bytes) and self._error not in OUTAGES:
+            is_partial = self._is_write and self._is_divided and result not in OUTAGES
+            self._error = PARTLY_DELETED if is_partial else result
         if self._missing:
             return
         if self._later and not self._error:

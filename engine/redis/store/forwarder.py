@@ -90,7 +90,7 @@ class Forwarder:
 
     def add(self, frame: InFlightFrame, now: Nanos) -> None:
         """Send a new frame."""
-        frame.deadline = now + FRAME_TIMEOUT
+        frame.deadline = frame.first_deadline(now)
         self._in_flight[frame.number] = frame
         self._unsent.append(frame)
 
@@ -176,7 +176,7 @@ class Forwarder:
                 waiting.append(frame.frame)
             elif not connections.send(server, ClientRequest(frame.mode, frame.frame)):
                 self._try_other_group(frame)
-                self.retry(frame, now + NO_LEADER_BACKOFF)
+                self._back_off(frame, now)
                 continue
             self.counts["frames"] += 1
             self.counts["repeated"] += frame.unrejected_sends > 0
@@ -186,6 +186,13 @@ class Forwarder:
         for server, waiting in shared.items():
             connections.send(server, ClientRequests(EXECUTE, tuple(waiting)))
         return local
+
+    def _back_off(self, frame: InFlightFrame, now: Nanos) -> None:
+        """Try again soon to find a leader. Thousands of frames may wait for long, so those do it
+        less often."""
+        frame.on_unreachable(now)
+        may_wait_long = frame.deadline - now > FRAME_TIMEOUT + SECOND
+        self.retry(frame, now + NO_LEADER_BACKOFF * (5 if may_wait_long else 1))
 
     def _try_other_group(self, frame: InFlightFrame) -> None:
         """Turn to the next group that may hold the shard of a frame that a group could not answer:
@@ -263,8 +270,10 @@ class Forwarder:
             elif frame.target == server and frame.retry_at:
                 if message.leader == NO_NODE:
                     self._try_other_group(frame)
-                has_other = is_known and connections.leader_of(frame.group, now) not in ("", server)
-                self.retry(frame, now if has_other else now + NO_LEADER_BACKOFF)
+                if is_known and connections.leader_of(frame.group, now) not in ("", server):
+                    self.retry(frame, now)
+                else:
+                    self._back_off(frame, now)
 
     def _on_wrong_shard(self, server: str, message: WrongShard, now: Nanos) -> None:
         """Send refused requests to the group that probably serves their shard."""

@@ -51,6 +51,13 @@ class InFlightFrame:
         self.group, self.target = route.group, ""
         self.deadline = self.retry_at = self.unrejected_sends = 0
 
+    def first_deadline(self, now: Nanos) -> Nanos:
+        """Return the time at which a new frame fails."""
+        return now + FRAME_TIMEOUT
+
+    def on_unreachable(self, now: Nanos) -> None:
+        """Note that no leader is there to take the frame; this may bring its deadline forward."""
+
     def refresh(self, now: Nanos) -> Nanos:
         """Bring `frame` up to date before it is sent, and return the time to send it again."""
         return now + (RENEW_AFTER if self.may_wait else RETRY_AFTER)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any
 
-from engine.redis.executor.requests import Result, Task
+from engine.redis.executor.requests import CONFIRMS, Result, Task
 from engine.sansio import Int64, Nanos
 
 JOBS_MAX = 1000
@@ -28,24 +28,36 @@ def words_size(words: Sequence[bytes]) -> Int64:
 class Slot:
     """Place of a reply among those of a connection; `reply` is None until it is known."""
 
-    __slots__ = ("reply",)
+    __slots__ = ("end", "reply")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
+        self.end: Int64 = 0
+        """Position after the reply in the output of the connection, once it is there."""
 
 
 class Job(Slot):
     """A task for the executor of `shard`, of about `size` bytes. Its result is its reply, unless
     `on_result` takes it. `timeout` is that of a blocking command in milliseconds, or 0. While
-    that one `is_hopeful`, it travels like any other write, and waits only if it finds nothing."""
+    that one `is_hopeful`, it travels like any other write, and waits only if it finds nothing.
+    `client` is set for a pop, whose elements are put back unless that client gets the reply."""
 
-    __slots__ = ("is_hopeful", "is_write", "on_result", "shard", "size", "task", "timeout")
+    __slots__ = (
+        "client", "is_hopeful", "is_write", "on_result", "shard", "size", "task", "timeout",
+    )  # fmt: skip
 
     def __init__(self, task: Task, shard: int, size: Int64, is_write: bool) -> None:
         self.reply, self.task, self.shard, self.size = None, task, shard, size
-        self.is_write, self.is_hopeful = is_write, False
+        self.is_write, self.is_hopeful, self.end = is_write, False, 0
+        self.client: Any = None
         self.on_result: Callable[[Result], None] | None = None
         self.timeout: int | None = None
+
+    def was_passed_on(self) -> bool | None:
+        """Return whether the reply to a pop was written to the socket; None if it may still be."""
+        if 0 < self.end <= self.client.sent_bytes:
+            return True
+        return False if self.client.is_closed else None
 
 
 class Pipeline:
@@ -53,8 +65,8 @@ class Pipeline:
     these are answered. Earlier pipelines have lower tickets, and go first."""
 
     __slots__ = (
-        "client", "in_flight", "is_closed", "scripts", "size", "slots", "started_at", "ticket",
-        "unsent", "wait",
+        "client", "in_flight", "is_closed", "pop", "scripts", "size", "slots", "started_at",
+        "ticket", "unsent", "wait",
     )  # fmt: skip
 
     def __init__(self, client: Any, now: Nanos) -> None:
@@ -68,6 +80,8 @@ class Pipeline:
         """Set if it takes no further command."""
         self.wait: Share | None = None
         """Blocking command in flight."""
+        self.pop: Job | None = None
+        """Last job that has only pops."""
 
     def add(self, job: Job) -> None:
         """Add a job, whose slot the caller adds."""
@@ -75,6 +89,10 @@ class Pipeline:
         self.size += job.size
         if self.size >= BYTES_MAX or len(self.unsent) >= JOBS_MAX:
             self.is_closed = True
+
+    def add_pop(self, job: Job) -> None:
+        """Note that a job has only pops."""
+        job.client, self.pop, self.scripts[CONFIRMS] = self.client, job, b""
 
     def add_reply(self, reply: bytes) -> None:
         """Add the reply to a command that needs no job."""

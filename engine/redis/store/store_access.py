@@ -18,7 +18,16 @@ from engine.redis.databases import key_prefix
 from engine.redis.datatypes.keyspace import ANY_SLOT, NO_SLOT
 from engine.redis.executor.requests import Result
 from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import CROSS_SLOT, NULLS, CommandError, encode_error
+from engine.redis.replies import (
+    CLUSTER_DOWN,
+    CROSS_SLOT,
+    NULL_ARRAY,
+    NULLS,
+    OUTAGES,
+    CommandError,
+    encode_error,
+    encode_reply,
+)
 from engine.redis.store.divided_batch import DividedBatches
 from engine.redis.store.forwarder import Forwarder
 from engine.redis.store.group_connections import GroupConnections
@@ -132,7 +141,7 @@ class StoreAccess:
     def _finish_batches(self) -> None:
         """Write the replies to plain commands, which lets their clients continue."""
         for divided in self._plain.take_answered():
-            self._on_batch_done(*divided.finish(), b"")
+            self._on_batch_done(*divided.finish(), divided.error)
 
     # --- shards -----------------------------------------------------------------------------------
 
@@ -220,9 +229,7 @@ class StoreAccess:
                 result if type(result) is bytes else self._unless_repeated(pipeline, job, result)
             )
             if job.timeout is not None and outcome is not None:
-                pipeline.client.was_served = outcome not in NULLS
-                if job.is_hopeful and outcome in NULLS:
-                    job.is_hopeful, outcome = False, None
+                outcome = self._unless_waiting(pipeline, job, outcome)
             if outcome is None:
                 pipeline.unsent.append(job)
             elif job.on_result is not None:
@@ -232,6 +239,18 @@ class StoreAccess:
         pipeline.in_flight -= 1
         if not pipeline.in_flight:
             self._on_returned(pipeline)
+
+    def _unless_waiting(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
+        """Return the result of a blocking command, or None if it has to wait (again). It outlasts
+        an outage, unless it may have changed something that is not put back."""
+        is_hopeful, job.is_hopeful = job.is_hopeful, False
+        pipeline.client.was_served = result not in NULLS and result not in OUTAGES
+        if result not in OUTAGES:
+            return None if is_hopeful and result in NULLS else result
+        if result != CLUSTER_DOWN and job.is_write and job.client is None:
+            return result
+        is_over = job.timeout and self.clock() >= pipeline.started_at + job.timeout * 1_000_000
+        return encode_reply(NULL_ARRAY, job.task[1]) if is_over else None
 
     def _unless_repeated(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
         """Return the result of a job, or None if it has to be sent again."""

@@ -21,19 +21,21 @@ from engine.redis.executor.requests import (
 )
 from engine.redis.store.forwarder import Forwarder
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RENEW_AFTER, InFlightFrame, Route
-from engine.sansio import NEVER, Nanos
+from engine.sansio import NEVER, SECOND, Nanos
 
 NO_SESSION = b"", 0
+TIMEOUT_GRACE: Nanos = SECOND // 2
+"""Time after its timeout at which a blocking command ends if no leader can be reached."""
 
 
 class TaskFrame(InFlightFrame):
     """Frame of a `kind`, with a session and a sequence.
 
     `on_done` gets it with its `answer`, or with an error reply if there was none in time. A frame
-    that waits does so until `timeout_at`.
+    that waits does so until `timeout_at`, also without a leader.
     """
 
-    __slots__ = ("_on_done", "answer", "kind", "session", "tasks", "timeout_at")
+    __slots__ = ("_on_done", "answer", "kind", "scripts", "session", "tasks", "timeout_at")
 
     def __init__(
         self,
@@ -50,15 +52,26 @@ class TaskFrame(InFlightFrame):
         super().__init__(route, number, EXECUTE, frame, bool(session[0]))
         self.kind, self.session, self.tasks, self._on_done = kind, session, tasks, on_done
         self.may_wait, self.timeout_at = kind in (WAITS, FEED), NEVER
+        self.scripts = scripts
         self.answer: Sequence[Any] = ()
 
-    def cancel(self) -> None:
+    def first_deadline(self, now: Nanos) -> Nanos:
+        if self.kind != WAITS:
+            return now + FRAME_TIMEOUT
+        return min(max(now, self.timeout_at) + FRAME_TIMEOUT, NEVER)
+
+    def on_unreachable(self, now: Nanos) -> None:
+        if self.kind == TIMED_OUT and now >= self.timeout_at + TIMEOUT_GRACE:
+            self.deadline = now
+
+    def cancel(self, now: Nanos) -> None:
         """End a wait without running the command. The frame has to be sent again."""
         self._rewrite(WRITES, ())
+        self.deadline = min(self.deadline, now + FRAME_TIMEOUT)
 
     def _rewrite(self, kind: int, tasks: Sequence[Task]) -> None:
         self.kind, self.tasks, self.may_wait = kind, tasks, kind == WAITS
-        self.frame = pack_request(self.number, kind, *self.session, tasks, {})
+        self.frame = pack_request(self.number, kind, *self.session, tasks, self.scripts)
 
     def refresh(self, now: Nanos) -> Nanos:
         if self.kind != WAITS:
@@ -72,7 +85,7 @@ class TaskFrame(InFlightFrame):
         _, self.answer = msgpack.unpackb(response, use_list=False)
         if self.answer[0] != PENDING:
             return True
-        self.deadline = now + FRAME_TIMEOUT
+        self.deadline = max(self.deadline, now + FRAME_TIMEOUT)
         if self.kind == WAITS and self.answer[1] is not None:
             database, resp3, slot, _, watched = self.tasks[0]
             self._rewrite(WAITS, [(database, resp3, slot, [self.answer[1]], watched)])

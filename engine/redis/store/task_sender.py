@@ -7,21 +7,29 @@ frame and a session of its own.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from engine.kv import commands
-from engine.kv.commands import SESSION_EXPIRED
+from engine.kv.commands import SESSION_EXPIRED, STALE
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.executor.requests import KILL, READS, WAITS, WRITES, Result, Task
 from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import NEEDS_UPGRADE, NULL_ARRAY, encode_error, encode_reply, store_error
+from engine.redis.replies import (
+    CLUSTER_DOWN,
+    NEEDS_UPGRADE,
+    NULL_ARRAY,
+    OUTAGES,
+    UNKNOWN_OUTCOME,
+    encode_error,
+    encode_reply,
+    store_error,
+)
 from engine.redis.store.fallback import Fallback
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.redis.store.jobs import BYTES_MAX, Share
 from engine.redis.store.store_part import StorePart
 from engine.redis.store.task_frames import NO_SESSION, TaskFrame
+from engine.redis.store.task_sessions import TaskSessions
 from engine.replica.batching import AdaptiveBatching
 from engine.sansio import NEVER, SECOND, Nanos
 
@@ -68,9 +76,10 @@ class TaskSender:
         self._writes, self._reads = _Lane(WRITES), _Lane(READS)
         self._blocking: list[Share] = []
         self._waiting: dict[Share, TaskFrame] = {}
-        self._sessions: list[tuple[bytes, int, Nanos]] = []
-        """Unused sessions, each with its last sequence and the time of that request."""
+        self._sessions = TaskSessions(part)
         self._paused_until: Nanos = 0
+        self._is_down = False
+        """Set from a frame that has got no response until a probe has got one."""
 
     def add(self, share: Share) -> None:
         """Send jobs with the next frame."""
@@ -86,7 +95,7 @@ class TaskSender:
             self._blocking.remove(share)
             self._on_done(share, [encode_reply(NULL_ARRAY, share.jobs[0].task[1])])
         elif (frame := self._waiting.get(share)) is not None and frame.tasks:
-            frame.cancel()
+            frame.cancel(self._part.clock())
             if frame.retry_at:
                 self._forwarder.retry(frame, self._part.clock())
 
@@ -108,10 +117,16 @@ class TaskSender:
 
     def due_at(self, now: Nanos) -> Nanos:
         due_at = now if self._blocking else min(self._writes.due_at(now), self._reads.due_at(now))
+        if self._is_down and self._paused_until == NEVER:
+            return min([_timeout_at(one) for one in self._blocking], default=NEVER)
         return max(due_at, self._paused_until)
 
     def send_due(self, now: Nanos) -> None:
-        if self._part.level >= EFFECTS_LEVEL and now < self._part.probed_until:
+        if self._paused_until == NEVER:
+            for share in [one for one in self._blocking if _timeout_at(one) <= now]:
+                self._blocking.remove(share)
+                self._on_done(share, [CLUSTER_DOWN])
+        elif self._part.level >= EFFECTS_LEVEL and now < self._part.probed_until:
             self._send(now)
         else:
             self._paused_until = NEVER
@@ -119,6 +134,7 @@ class TaskSender:
 
     def _on_probed(self, error: bytes) -> None:
         now, self._paused_until = self._part.clock(), 0
+        self._is_down = error in OUTAGES
         self._forwarder.wake(self)
         if not error and self._part.level >= EFFECTS_LEVEL:
             return
@@ -140,7 +156,7 @@ class TaskSender:
         for lane in (self._writes, self._reads):
             if lane.due_at(now) <= now:
                 shares = lane.take()
-                session = self._take_session(now) if lane.kind == WRITES else NO_SESSION
+                session = self._sessions.take(now) if lane.kind == WRITES else NO_SESSION
                 on_done = partial(self._on_frame_done, lane, shares)
                 tasks, scripts = _contents(shares)
                 del tasks[lane.tasks_max :]
@@ -149,43 +165,42 @@ class TaskSender:
         blocking, self._blocking = self._blocking, []
         for share in blocking:
             (job,), on_done = share.jobs, partial(self._on_wait_done, share)
-            session = self._take_session(now)
-            frame = TaskFrame(forwarder, route, WAITS, session, (job.task,), {}, on_done)
-            if job.timeout:
-                frame.timeout_at = share.pipeline.started_at + job.timeout * 1_000_000
-            self._waiting[share] = frame
+            session, notes = self._sessions.take(now), share.pipeline.scripts
+            frame = TaskFrame(forwarder, route, WAITS, session, (job.task,), notes, on_done)
+            frame.timeout_at, self._waiting[share] = _timeout_at(share), frame
             forwarder.add(frame, now)
-
-    def _take_session(self, now: Nanos) -> tuple[bytes, int]:
-        """Return a session and its next sequence."""
-        if self._sessions:
-            session, sequence, used_at = self._sessions.pop()
-            if now - used_at <= self._part.buffer.session_idle_max * SECOND:
-                return session, sequence + 1
-            self._sessions.clear()  # the others are older
-        return commands.new_session(self._part.time, os.urandom(8)), 1
 
     # --- results ----------------------------------------------------------------------------------
 
-    def _results_of(self, frame: TaskFrame, error: bytes, now: Nanos) -> Sequence[Result]:
+    def _results_of(
+        self, frame: TaskFrame, shares: list[Share], error: bytes, now: Nanos
+    ) -> Sequence[Result]:
         if not error and (results := frame.results) is not None:
-            if frame.is_write:
-                self._sessions.append((*frame.session, now))
+            if len(frame.answer) > 2:
+                jobs = [job for share in shares for job in share.jobs]
+                pops = [jobs[position] for position, _, _ in frame.answer[2]]
+                self._sessions.on_answered(frame, pops, now)
+            elif frame.is_write:
+                self._sessions.on_answered(frame, (), now)
             return results
-        self._part.probed_until = 0
+        self._part.probed_until, self._is_down = 0, error in OUTAGES
+        if error == UNKNOWN_OUTCOME:
+            self._sessions.on_lost(frame, now)
         # A session that had run the frame within its timeout would not have expired yet.
         is_unused = (
             self._part.limits.session_timeout > 4 * FRAME_TIMEOUT or frame.unrejected_sends < 2
         )
         if not error and frame.answer[0] == SESSION_EXPIRED and is_unused:
-            self._sessions.clear()
+            self._sessions.forget_free()
             return [None] * len(frame.tasks)
+        if not error and frame.answer[0] in (SESSION_EXPIRED, STALE):
+            error = UNKNOWN_OUTCOME  # STALE: the leader has put back the elements of its answer
         return [error or encode_error(store_error(tuple(frame.answer)))] * len(frame.tasks)
 
     def _on_frame_done(
         self, lane: _Lane, shares: list[Share], frame: TaskFrame, error: bytes, now: Nanos
     ) -> None:
-        results = self._results_of(frame, error, now)
+        results = self._results_of(frame, shares, error, now)
         done = results.index(None) if results[-1] is None else lane.tasks_max
         lane.tasks_max = min(done + done // 2 + 4, TASKS_MAX)
         unsent = sum([len(share.jobs) for share in shares]) - len(results)
@@ -199,7 +214,7 @@ class TaskSender:
 
     def _on_wait_done(self, share: Share, frame: TaskFrame, error: bytes, now: Nanos) -> None:
         del self._waiting[share]
-        results = self._results_of(frame, error, now)
+        results = self._results_of(frame, [share], error, now)
         if not results or (results[0] is None and not frame.tasks):  # it was cancelled
             results = [encode_reply(NULL_ARRAY, share.jobs[0].task[1])]
         self._on_done(share, results)
@@ -213,6 +228,12 @@ class TaskSender:
                 own = [None] * len(own)
                 self._paused_until = max(self._paused_until, now + LEVEL_PAUSE)
             self._on_done(share, own)
+
+
+def _timeout_at(share: Share) -> Nanos:
+    """Return the time at which a blocking command has waited long enough."""
+    timeout = share.jobs[0].timeout
+    return min(share.pipeline.started_at + timeout * 1_000_000, NEVER) if timeout else NEVER
 
 
 def _contents(shares: list[Share]) -> tuple[list[Task], dict[bytes, bytes]]:

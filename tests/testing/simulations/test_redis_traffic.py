@@ -20,6 +20,7 @@ from engine.verify.linearizable import find_nonlinearizable_key
 REACHED = {
     "replies": 50_000,
     "elements popped": 3000,
+    "elements returned": 500,
     "messages received": 5000,
     "scripts interrupted": 500,
     "waits timed out": 200,

@@ -73,6 +73,8 @@ class StoreGroup(RaftCluster):
     """Base class of a group of replicas, with the admin requests that faults need."""
 
     store_checker: WriteChecker
+    on_undo: Callable[[Sequence[bytes], list[bytes]], None]
+    """Set by Redis traffic: see `SimulatedExecutor`."""
 
     def set_clock_rate(self, name: str, numerator: int, denominator: int) -> None:
         """Set the clock rate of a computer, and record the fastest one: leases expire by the

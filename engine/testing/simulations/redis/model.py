@@ -75,6 +75,15 @@ def _run(keys: Keys, name: bytes, key: bytes, *args: bytes) -> Reply:
             _set(keys, key, value[1:])
             _run(keys, b"RPUSH", args[0], *value[:1])
             return value[0] if value else NULL_ARRAY
+        case b"UNDO":  # of a pop from `key`, or of a move from there to a second list
+            element, *second = args
+            for target in second:
+                if element not in (moved := _get(keys, target)):
+                    return None
+                index = len(moved) - 1 - moved[::-1].index(element)
+                _set(keys, target, moved[:index] + moved[index + 1 :])
+            _set(keys, key, (element, *_get(keys, key)))
+            return None
         case b"LRANGE":
             return list(value)
         case b"HSET":

@@ -8,10 +8,13 @@ from typing import Any
 from engine.kv.state.row_table import FIRST_CONTAINER
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.executor.batch import Batch
+from engine.redis.executor.deliveries import Unconfirmed
 from engine.redis.executor.executor import Executor
 from engine.redis.executor.feeds import Feeds
 from engine.redis.executor.requests import Request
 from engine.redis.executor.shard_queue import ShardQueue
+from engine.redis.store.jobs import Job
+from engine.redis.store.task_sessions import TaskSessions
 from engine.shards.group.group_state import GroupState
 from engine.testing.simulator.mutation import MutantTable
 
@@ -50,6 +53,39 @@ def feed_skips_messages(original: Any, self: Feeds, request: Request, applied_in
     """Continue a feed at the latest entry, instead of where the gateway has stopped."""
     request.sequence = request.sequence and applied_index + 1
     return original(self, request, applied_index)
+
+
+@MUTANTS.patch(Unconfirmed, "sweep")
+def silent_gateway_keeps_element(*_: object) -> dict[bytes, int]:
+    """Put back only what a gateway says that it has not passed on."""
+    return {}
+
+
+@MUTANTS.patch(Unconfirmed, "__init__")
+def new_leader_forgets_deliveries(original: Any, self: Unconfirmed, machine: Any) -> None:
+    """Watch only the pops that this leader has answered."""
+    original(self, machine)
+    self._sweeps.clear()
+
+
+@MUTANTS.patch(Job, "was_passed_on")
+def closed_client_counts_as_served(original: Any, self: Job) -> Any:
+    """Confirm a reply as soon as it is no longer waiting for its socket."""
+    return None if original(self) is None else True
+
+
+@MUTANTS.patch(TaskSessions, "_owe")
+def idle_gateway_never_confirms(original: Any, self: Any, *arguments: Any) -> None:
+    """Leave each confirmation to the next frame, even if there is none."""
+    if arguments[2] is not None:
+        original(self, *arguments)
+
+
+@MUTANTS.patch(Batch, "_put_back")
+def element_returns_twice(original: Any, *arguments: Any) -> None:
+    """Put an element back for the gateway and again for the leader."""
+    original(*arguments)
+    original(*arguments)
 
 
 @MOVE_MUTANTS.patch(GroupState, "_serve")

@@ -8,17 +8,27 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, cast
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.server.request_handler import KvRequestHandler
+from engine.redis.datatypes.keyspace import Keyspace
+from engine.redis.executor import deliveries
+from engine.redis.executor.batch import Batch
 from engine.redis.executor.executor import Executor
+from engine.redis.executor.requests import Words
+from engine.redis.executor.shard_queue import ShardQueue
 from engine.redis.lua.process import LuaProcess, Serve
 from engine.redis.lua.protocol import LuaCall
 from engine.redis.replies import EncodedReply
 from engine.sansio import Nanos
 from engine.testing.simulator.cluster import Cluster
 from engine.testing.simulator.event_queue import MILLISECOND
+from engine.testing.simulator.mutation import Patch, apply_patches
+
+SWEEP_INTERVAL: Nanos = 50 * MILLISECOND
 
 
 class SimulatedLua(LuaProcess):
@@ -58,13 +68,27 @@ def wall_clock_ms(cluster: Cluster) -> int:
     return 10**12 + cluster.queue.now // MILLISECOND
 
 
+class SimulatedExecutor(Executor):
+    """Production executor with simulated scripts. It soon gives up on a silent gateway, and tells
+    the cluster's `on_undo` of each pop that it tries to undo."""
+
+    def __init__(self, cluster: Any, handler: KvRequestHandler) -> None:
+        super().__init__(handler)
+        self.lua = SimulatedLua(handler.replica.environment.now, cluster.counters)
+        self.sweep_interval, self._cluster = SWEEP_INTERVAL, cluster
+
+    def _advance(self, queue: ShardQueue, batch: Batch, deadline: Nanos) -> None:
+        undo = deliveries.undo
+
+        def observed(space: Keyspace, words: Words, strings: list[bytes]) -> None:
+            self._cluster.on_undo(words, strings)
+            undo(space, words, strings)
+
+        with apply_patches((Patch(cast("type", deliveries), "undo", lambda _: observed),)):
+            super()._advance(queue, batch, deadline)
+
+
 def install_executor(handler: KvRequestHandler, cluster: Cluster) -> None:
-    """Give a replica the production executor, with simulated scripts and a simulated wall clock."""
-
-    def create(handler: KvRequestHandler) -> Executor:
-        executor = Executor(handler)
-        executor.lua = SimulatedLua(handler.replica.environment.now, cluster.counters)
-        return executor
-
-    handler.create_executor = create
+    """Give a replica a `SimulatedExecutor` and a simulated wall clock."""
+    handler.create_executor = partial(SimulatedExecutor, cluster)
     handler.deadlines.wall_clock_ms = lambda: wall_clock_ms(cluster)

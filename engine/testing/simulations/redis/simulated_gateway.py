@@ -7,16 +7,18 @@ own, so that all its frames cross the network, and it looks into a running repli
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
 from engine.kv.messages import ClientRequest, ClientRequests, GetTime
 from engine.kv.server.request_handler import KvRequestHandler
+from engine.redis.executor.requests import Result
 from engine.redis.lua.process import LuaProcess
-from engine.redis.replies import EncodedReply
-from engine.redis.store import group_connections, request_buffers, task_sender
+from engine.redis.replies import OUTAGES, EncodedReply
+from engine.redis.store import group_connections, request_buffers, task_sessions
 from engine.redis.store.group_connections import GroupConnections, MemberConnections
-from engine.redis.store.jobs import Pipeline
+from engine.redis.store.jobs import Job, Pipeline
 from engine.redis.store.store_access import StoreAccess
 from engine.sansio import NEVER, Event, LinkChanged, Nanos, Ready, Send, peer
 from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
@@ -49,7 +51,8 @@ class _Dialer:
 
 class SimulatedGateway:
     """Core of a gateway process, and the replica as its `store` sees it. `on_returned` gets the
-    pipelines whose jobs are no longer in flight."""
+    pipelines whose jobs are no longer in flight. A client's `on_attempt_failed` learns of each
+    frame of a blocking command that has no answer."""
 
     sockets = SimpleNamespace(watch=lambda dialer: None, unwatch=lambda dialer: None)
 
@@ -67,7 +70,9 @@ class SimulatedGateway:
         random_os = SimpleNamespace(urandom=group.queue.rng.randbytes)
         self._patches = (
             Patch(cast("type", request_buffers), "os", lambda _: random_os),
-            Patch(cast("type", task_sender), "os", lambda _: random_os),
+            Patch(cast("type", task_sessions), "os", lambda _: random_os),
+            # So a client that does not read looks to the leader like a gateway that has died.
+            Patch(cast("type", task_sessions), "RENEW_AFTER", lambda _: NEVER),
             Patch(cast("type", group_connections), "ReconnectingDialer", lambda _: self._dial),
         )
         replica: Any = self
@@ -79,6 +84,7 @@ class SimulatedGateway:
         with apply_patches(self._patches):
             self.store = StoreAccess(replica, connections, LuaProcess(), _on_batch, on_returned)
             connections.on_client_connected(group.queue.now)
+        self.store._unless_waiting = partial(_observe, self.store._unless_waiting)  # type: ignore[method-assign]
         self.process = group.start(name, "client", self)
 
     def call(self, action: Callable[[], None]) -> None:
@@ -135,6 +141,12 @@ class SimulatedGateway:
 
     def check(self) -> None:
         """Check invariants, as every `Core` does: here there are none."""
+
+
+def _observe(original: Any, pipeline: Pipeline, job: Job, result: Result) -> Any:
+    if result in OUTAGES:
+        pipeline.client.on_attempt_failed()
+    return original(pipeline, job, result)
 
 
 def _on_batch(owners: list[Any], calls: list[Any], truncated: list[Any], error: bytes) -> None:

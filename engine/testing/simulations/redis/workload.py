@@ -1,8 +1,9 @@
 """Redis clients of simulated gateways, and the checks of what they observe.
 
-R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element is
-popped at most once; one whose push was acknowledged is not lost, unless a pop has an unknown
-outcome · R3 between two reports of a gap, a subscriber receives each acknowledged message exactly
+R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element whose
+push was acknowledged reaches a client or is in a list, unless a script that pops has an unknown
+outcome; it is never in the lists twice, reaches a second client only if it was put back, and is not
+put back without a fault · R3 between two reports of a gap, a subscriber receives each acknowledged message exactly
 once · R4 a command fails only for want of a leader or of a session · R5 once all faults have ended
 every command gets its reply, also a slow script whose key is in constant use.
 """
@@ -10,6 +11,7 @@ every command gets its reply, also a slow script whose key is in constant use.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, cast
@@ -18,7 +20,8 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.client import operations
 from engine.kv.commands import SESSION_EXPIRED
-from engine.kv.format_level import EFFECTS_LEVEL
+from engine.kv.format_level import QUEUES_LEVEL
+from engine.redis.executor.deliveries import SWEEPS_MAX
 from engine.redis.executor.requests import Result
 from engine.redis.replies import (
     CLUSTER_DOWN,
@@ -35,7 +38,7 @@ from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import check_linearizability
 from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
 from engine.testing.simulations.redis.model import KEY_PREFIX, NO_SUCH_KEY, RedisModel
-from engine.testing.simulations.redis.scripts import wall_clock_ms
+from engine.testing.simulations.redis.scripts import SWEEP_INTERVAL, wall_clock_ms
 from engine.testing.simulations.redis.simulated_gateway import SimulatedGateway
 from engine.testing.simulator.event_queue import MILLISECOND
 from engine.testing.simulator.runner import InvariantViolation
@@ -70,6 +73,10 @@ are a transaction or a script, and a plain command bypasses the executor. Elemen
 only by a pop."""
 READS = (b"GET", b"HGETALL", b"LRANGE")
 POPS = (b"LPOP", b"BLPOP")
+READS_REPLY, CLOSES, STALLS = range(3)
+"""What a client does with the reply to a pop."""
+_RETURN_TIME: Nanos = 3 * SWEEPS_MAX * SWEEP_INTERVAL
+"""Time within which a settled store puts an element back."""
 _MANY_FIELDS = [b"%d" % (number // 2) for number in range(80)]
 """More fields than are packed, or removed together with their key; with their values."""
 _TOKEN = re.compile(rb"<\d+>")
@@ -97,10 +104,13 @@ class RedisTraffic:
         self._subscribers: list[Subscriber] = []
         self.token_count = 0
         self._pushed: set[bytes] = set()
-        self._popped: set[bytes] = set()
-        self._has_unknown_pop = False
+        self._popped, self._returned = Counter[bytes](), Counter[bytes]()
+        self._may_lose = bool(self.cluster.plan.get("session_timeout"))
+        """Set if a script may have popped, or if a session can expire before its pops return."""
         self.published: dict[bytes, Nanos] = {}
         """Acknowledged messages, each with the time of its request."""
+        for group in groups:
+            group.on_undo = self._on_undo
         self._start()
 
     def _start(self) -> None:
@@ -119,25 +129,38 @@ class RedisTraffic:
     def _is_ready(self, handler: Any) -> bool:
         if self._is_sharded and not (handler.is_sharded and handler.store.configuration.groups):
             return False
-        return bool(handler.store.format_level >= EFFECTS_LEVEL)
+        return bool(handler.store.format_level >= QUEUES_LEVEL)
 
     # --- checks ----------------------------------------------------------------------------------
 
+    def _on_undo(self, words: Sequence[bytes], strings: list[bytes]) -> None:
+        """Record that a leader puts an element back, which takes effect if its entry commits."""
+        key, element = strings[0] if words[0] == b"BLPOP" else words[1], strings[-1]
+        command = b"UNDO", key, element, *(words[2:3] if words[0] == b"BLMOVE" else ())
+        tag = key.removeprefix(KEY_PREFIX).partition(b"}")[0].decode()
+        self.history.call(self.queue.now, "leader", "UNDO", tag, (command,))
+        self.history.abandon("leader")
+        self._returned[element] += 1
+        self.counters["elements returned"] += 1
+
     def on_reply(self, tag: str, commands: Commands, reply: bytes | None, called_at: Nanos) -> None:
-        """Record an operation that was executed, or may have been if `reply` is None."""
+        """Record an operation whose reply a client has read, or None for a script that may have
+        run."""
         is_pop = commands[0][0] in POPS
         if reply is None:
-            self._has_unknown_pop |= is_pop and tag == "jobs"
+            self._may_lose |= is_pop and tag == "jobs"
             return
+        if tag == "jobs" and len(elements := _TOKEN.findall(reply)) > len(set(elements)):
+            raise InvariantViolation(f"R2: an element is there twice: {elements}")
         for name, _, *args in commands:
             if name == b"PUBLISH":
                 self.published[args[0]] = called_at
             elif name == b"RPUSH" and tag == "jobs":
                 self._pushed.update(args)
         for element in _TOKEN.findall(reply) if is_pop else ():
-            if element in self._popped:
+            self._popped[element] += 1
+            if self._popped[element] > 1 + self._returned[element]:
                 raise InvariantViolation(f"R2: {element!r} is popped twice")
-            self._popped.add(element)
             self.counters["elements popped"] += 1
 
     def check_liveness(self, wait_until: Wait) -> None:
@@ -148,10 +171,11 @@ class RedisTraffic:
         first, writer, reader, *_ = self.clients
         if not self._is_sharded and not self.counters["no faults"]:
             self._pop_at_isolated_leader(first, wait_until)
+        self._pop_in_settled_store(first, wait_until)
         for tag, (read, *_) in OPERATIONS.items():
             self._complete(first, tag, read, wait_until)
-            lost = self._pushed - self._popped - set(_TOKEN.findall(first.reply or b""))
-            if tag == "jobs" and lost and not self._has_unknown_pop:
+            lost = self._pushed - self._popped.keys() - set(_TOKEN.findall(first.reply or b""))
+            if tag == "jobs" and lost and not self._may_lose:
                 raise InvariantViolation(f"R2: {sorted(lost)} are lost")
         writer.repeat("plain SET a number", first)
         reader.repeat("GET a; GET b", first)
@@ -173,10 +197,28 @@ class RedisTraffic:
             wait_until("the pop has its reply", self._all_idle)
         self._complete(client, "jobs", "LPOP a", wait_until)
 
-    def _complete(self, client: RedisClient, tag: str, operation: str, wait_until: Wait) -> None:
+    def _pop_in_settled_store(self, client: RedisClient, wait_until: Wait) -> None:
+        """Pop for a client that stalls and for one that reads, and let the leader decide."""
+        for behaviour in STALLS, READS_REPLY:
+            self._complete(client, "jobs", "RPUSH a token", wait_until)
+            self._complete(client, "jobs", "LPOP a", wait_until, behaviour)
+        before = self._returned.copy()
+        self.queue.run_until(self.queue.now + _RETURN_TIME)
+        for element in _TOKEN.findall(client.reply or b""):
+            if self.counters["no faults"] and self._returned[element] > before[element]:
+                raise InvariantViolation(f"R2: {element!r} is put back after a client has got it")
+
+    def _complete(
+        self,
+        client: RedisClient,
+        tag: str,
+        operation: str,
+        wait_until: Wait,
+        behaviour: int = READS_REPLY,
+    ) -> None:
         """Run an operation until it has a reply; the first attempt may find its session expired."""
         for _ in range(2):
-            client.submit(tag, operation, pause=2 * POLL_INTERVAL)
+            client.submit(tag, operation, 2 * POLL_INTERVAL, behaviour)
             wait_until(f"{operation} has its reply", self._all_idle)
             if client.reply is not None:
                 return
@@ -198,6 +240,13 @@ def _on_returned(pipeline: Pipeline) -> None:
         gateway.store.send_jobs(pipeline)
 
 
+class _Connection:
+    """Socket of one operation, as `Job.was_passed_on` sees it."""
+
+    def __init__(self, behaviour: int) -> None:
+        self.sent_bytes, self.is_closed = int(behaviour == READS_REPLY), behaviour == CLOSES
+
+
 class RedisClient:
     """Connection to a gateway, which sends one operation after the other."""
 
@@ -209,7 +258,8 @@ class RedisClient:
         self.reply: bytes | None = None
         """Reply to the last operation, unless it has failed."""
         self._repeated: tuple[str, RedisClient] | None = None
-        self._is_cancelled = False
+        self._is_cancelled = self._has_failed = self._is_script = False
+        self._behaviour = READS_REPLY
         self._queue.schedule_within(POLL_INTERVAL, self._send_next)
 
     # --- requests --------------------------------------------------------------------------------
@@ -218,9 +268,12 @@ class RedisClient:
         rng = self._queue.rng
         if not self._traffic.cluster.faults_ended:
             tag, pause = rng.choice(self._traffic.tags), rng.choice((0, 2, 15)) * MILLISECOND
-            self.submit(tag, rng.choice(OPERATIONS[tag]), pause)
+            (behaviour,) = rng.choices((READS_REPLY, CLOSES, STALLS), (40, 1, 1))
+            self.submit(tag, rng.choice(OPERATIONS[tag]), pause, behaviour)
 
-    def submit(self, tag: str, operation: str, pause: Nanos = 0) -> None:
+    def submit(
+        self, tag: str, operation: str, pause: Nanos = 0, behaviour: int = READS_REPLY
+    ) -> None:
         """Send one of `OPERATIONS`. A script pauses this long after each command."""
         text = operation.removeprefix("plain ").removeprefix("script ")
         self.commands = tuple(
@@ -228,6 +281,9 @@ class RedisClient:
             for command in text.split(";")
         )
         self._tag, self._called_at, self._is_cancelled = tag, self._queue.now, False
+        self._has_failed, self._is_script = False, operation.startswith("script")
+        is_pop = self.commands[0][0] in (*POPS, b"BLMOVE") and not self._is_script
+        self._behaviour = behaviour if is_pop else READS_REPLY
         self._queue.log(self.name, "requests", operation, self.commands)
         self._traffic.history.call(self._called_at, self.name, operation, tag, self.commands)
         if operation.startswith("plain"):
@@ -286,6 +342,9 @@ class RedisClient:
         task = 0, False, slot, commands, () if len(commands) > 1 else None
         job = Job(task, shard, 0, name not in READS)
         job.on_result = self._finish
+        if name in (*POPS, b"BLMOVE") and pause is None:
+            pipeline.add_pop(job)
+            job.client, job.end = _Connection(self._behaviour), 1
         if name.startswith(b"BL"):
             job.timeout = round(float(commands[0][-1]) * 1000)
             if not job.timeout:
@@ -301,17 +360,27 @@ class RedisClient:
 
     # --- results ---------------------------------------------------------------------------------
 
+    def on_attempt_failed(self) -> None:
+        """Record a blocking command that may have run; the gateway sends it again, or ends it."""
+        history, self._has_failed = self._traffic.history, True
+        self._traffic.counters["waits interrupted"] += 1
+        history.abandon(self.name)
+        history.call(self._queue.now, self.name, "again", self._tag, self.commands)
+
     def _finish(self, result: Result) -> None:
         traffic, history = self._traffic, self._traffic.history
         reply = result if isinstance(result, bytes) else b"".join(cast("list[bytes]", result))
         self._queue.log(self.name, "result", reply)
         commands, self.commands, self.reply = self.commands, (), None
-        if reply == CLUSTER_DOWN or (self._is_cancelled and reply == _NOTHING):
+        if reply == CLUSTER_DOWN or (
+            reply == _NOTHING and (self._is_cancelled or self._has_failed)
+        ):
             traffic.counters["waits cancelled"] += reply == _NOTHING
             history.fail(self.name)
         elif reply.startswith(b"-UNKNOWN") and b"internal error" not in reply:
             traffic.counters["replies unknown"] += 1
-            traffic.on_reply(self._tag, commands, None, self._called_at)
+            if self._is_script:
+                traffic.on_reply(self._tag, commands, None, self._called_at)
             history.abandon(self.name)
         elif b"\r\n-" in b"\r\n" + reply and reply != encode_reply(NO_SUCH_KEY, False):
             raise InvariantViolation(f"R4: {self.name} gets {reply!r} for {commands}")
@@ -319,7 +388,8 @@ class RedisClient:
             self.reply = reply
             traffic.counters["replies"] += 1
             traffic.counters["waits timed out"] += reply == _NOTHING
-            traffic.on_reply(self._tag, commands, reply, self._called_at)
+            if self._behaviour == READS_REPLY:
+                traffic.on_reply(self._tag, commands, reply, self._called_at)
             history.finish(self._queue.now, self.name, reply)
         if self._repeated is not None and self._repeated[1].commands:
             self._queue.schedule(POLL_INTERVAL // 8, self.repeat, *self._repeated)

@@ -1,0 +1,154 @@
+"""Elements that pops have taken, until a gateway confirms that it has passed them on.
+
+The answer to a frame with pops lists them (`requests`), and the session table keeps that answer. So
+it survives elections, snapshots and moves without further data. The session's next frame replaces
+it, and says which replies the gateway has written to their clients. If no such frame comes, the
+leader makes one itself. The elements of all other replies are put back.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, TypeAlias
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.kv.state.sessions import ROW_HEAD, ROW_HEAD_BYTES
+from engine.kv.state.state_machine import KvStateMachine
+from engine.redis.commands.command_table import BY_WORD
+from engine.redis.datatypes.keyspace import ANY_SLOT, AbortError, Keyspace
+from engine.redis.executor.requests import Result, Task, Words
+from engine.redis.replies import NULLS, CommandError
+from engine.runtime.stderr_log import ThrottledLog, log_warning
+
+POPS = frozenset(
+    ["lpop", "rpop", "blpop", "brpop", "lmpop", "blmpop", "blmove", "brpoplpush", "zpopmin", "zpopmax", "bzpopmin", "bzpopmax", "zmpop", "bzmpop"]
+)
+"""Commands whose elements are put back, if their task has no other command."""
+_POP_WORDS = frozenset(map(str.encode, POPS))
+SWEEPS_MAX = 6
+"""Sweeps after which the leader puts unconfirmed elements back. They are counted instead of the
+time, since a leader that was stalled has not read the confirmations yet."""
+
+Pop: TypeAlias = tuple[int, int, Sequence[Words]]
+"""Position of a task that has taken elements among the results, its database and its commands."""
+
+_NOTHING = frozenset({*NULLS, b"*0\r\n"})
+_WITH_POPS = re.compile(rb"\x93\x00[\x91-\x9f\xdc\xdd]")
+"""Beginning of the answer [OK, [result, …], pops]. Other answers have a revision after OK."""
+_log = ThrottledLog(log_warning)
+
+
+def find_pops(tasks: Sequence[Task], results: Sequence[Result]) -> list[Pop]:
+    """Return the tasks that have only `POPS`, and have taken something."""
+    pops = []
+    for position, result in enumerate(results):
+        task = tasks[position]
+        if type(result) is bytes:
+            is_pop = _has_elements(result) and task[3][0][0].lower() in _POP_WORDS
+        else:
+            is_pop = type(result) is list and _are_pops(task[3])
+        if is_pop:
+            pops.append((position, task[0], task[3]))
+    return pops
+
+
+def _are_pops(commands: Sequence[Words]) -> bool:
+    return bool(commands) and all(words[0].lower() in _POP_WORDS for words in commands)
+
+
+def _has_elements(reply: bytes) -> bool:
+    return reply[0] != ord("-") and (len(reply) > 5 or reply not in _NOTHING)
+
+
+def put_back(space: Keyspace, answer: bytes, passed_on: bytes) -> None:
+    """Put back the elements of an answer, the last one first. `passed_on` has a byte for each of
+    its pops; those with 0, or without a byte, are undone."""
+    if not _WITH_POPS.match(answer):
+        return
+    _, results, pops = msgpack.unpackb(answer)
+    space.begin(0, ANY_SLOT)
+    for number, (position, database, commands) in reversed(list(enumerate(pops))):
+        if any(passed_on[number : number + 1]):
+            continue
+        space.select(database)
+        replies = results[position] if type(results[position]) is list else [results[position]]
+        for words, reply in reversed(list(zip(commands, replies, strict=True))):
+            savepoint = space.savepoint()
+            try:
+                if _has_elements(reply):
+                    undo(space, words, list(_strings_of(reply)))
+            except (AbortError, CommandError) as error:
+                space.roll_back(savepoint)
+                _log.log(f"elements that no Redis client has received are lost: {error}")
+
+
+def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
+    """Undo a pop whose reply has these strings. Raises AbortError and CommandError."""
+    name = words[0].lower()
+    if name in (b"blmove", b"brpoplpush"):
+        source, target = (b"RIGHT", b"LEFT") if name == b"brpoplpush" else words[3:5]
+        # An element that has left the second list was taken care of by a client.
+        if _run(space, b"lrem", words[2], b"-1" if target.upper() == b"RIGHT" else b"1", *strings):
+            _run(space, source[:1].lower() + b"push", words[1], *strings)
+        return
+    is_named = name.startswith(b"b") or name.endswith(b"mpop")
+    key, *taken = strings if is_named else [words[1], *strings]
+    if b"z" in name:
+        _run(space, b"zadd", key, b"NX", *reversed(taken))
+    elif name.endswith(b"mpop"):
+        count_at = 2 if name == b"blmpop" else 1
+        end = words[count_at + 1 + int(words[count_at])]
+        _run(space, end[:1].lower() + b"push", key, *reversed(taken))
+    else:
+        _run(space, name[-4:-3] + b"push", key, *reversed(taken))
+
+
+def _run(space: Keyspace, *words: bytes) -> object:
+    function: Any = BY_WORD[words[0]].run
+    reply = function(space, words)
+    space.end_command()
+    return reply
+
+
+def _strings_of(reply: bytes) -> Iterator[bytes]:
+    """Yield the strings and scores in a reply of nested arrays."""
+    start = 0
+    while start < len(reply):
+        end = reply.index(b"\r\n", start)
+        kind, text, start = reply[start : start + 1], reply[start + 1 : end], end + 2
+        if kind == b"$":
+            yield reply[start : start + int(text)]
+            start += int(text) + 2
+        elif kind == b",":
+            yield text
+
+
+class Unconfirmed:
+    """Sessions of one shard whose last answer may have pops, the oldest first."""
+
+    def __init__(self, machine: KvStateMachine) -> None:
+        self.machine, rows = machine, machine.sessions.rows
+        found = [session for session, row in rows.items() if _WITH_POPS.match(row, ROW_HEAD_BYTES)]
+        found.sort(key=lambda session: ROW_HEAD.unpack_from(rows[session])[1])
+        self._sweeps = dict.fromkeys(found, 0)
+
+    def __bool__(self) -> bool:
+        return bool(self._sweeps)
+
+    def renew(self, session: bytes) -> None:
+        """Note that a session has got an answer now, which may have pops."""
+        self._sweeps.pop(session, None)
+        self._sweeps[session] = 0
+
+    def sweep(self) -> Mapping[bytes, int]:
+        """Return the sessions whose gateways are silent, with their sequences, the latest first."""
+        rows, silent = self.machine.sessions.rows, {}
+        for session, sweeps in reversed(list(self._sweeps.items())):
+            self._sweeps[session] = sweeps + 1
+            if not _WITH_POPS.match(row := rows.get(session, b""), ROW_HEAD_BYTES):
+                del self._sweeps[session]
+            elif sweeps >= SWEEPS_MAX:
+                silent[session] = ROW_HEAD.unpack_from(row)[0]
+        return silent
