@@ -57,8 +57,8 @@ class Pairs(list[tuple["Reply", "Reply"]]):
     """An array of pairs in RESP3, and one flat array in RESP2, such as members with scores."""
 
 
-class PairMap(dict[bytes, "Reply"]):
-    """A map in RESP3, and an array of pairs in RESP2."""
+class PairMap(list[tuple[bytes, "Reply"]]):
+    """A map in RESP3, and an array of pairs in RESP2. A key may occur twice."""
 
 
 class Push(list["Reply"]):
@@ -142,9 +142,9 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(value)
     elif kind is CommandError:
         out.append(encode_error(str(value)))
-    elif kind is dict:
+    elif kind is dict or (kind is PairMap and resp3):
         out.append((b"%%%d\r\n" if resp3 else b"*%d\r\n") % (len(value) * (1 if resp3 else 2)))
-        for pair in value.items():
+        for pair in value.items() if kind is dict else value:
             for item in pair:
                 _append_reply(out, item, resp3)
     elif kind is float and resp3:
@@ -154,7 +154,7 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
     elif kind is Pairs:
         _append_reply(out, list(value) if resp3 else [one for two in value for one in two], resp3)
     elif kind is PairMap:
-        _append_reply(out, dict(value) if resp3 else list(value.items()), resp3)
+        _append_reply(out, list(value), resp3)
     elif kind is NullArray:
         out.append(null_array(resp3))
     else:
