@@ -250,16 +250,18 @@ WRITE_COMMANDS = """
     lpush rpush lpushx rpushx lpop rpop lset linsert lrem ltrim lmove rpoplpush lmpop
     blpop brpop blmove brpoplpush blmpop sadd srem spop smove sinterstore sunionstore sdiffstore
     zadd zincrby zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
-    bzpopmin bzpopmax bzmpop zrangestore zunionstore zinterstore zdiffstore xadd xdel xtrim"""
+    bzpopmin bzpopmax bzmpop zrangestore zunionstore zinterstore zdiffstore xadd xdel xtrim
+    xsetid xgroup xreadgroup xack xclaim xautoclaim"""
 READ_COMMANDS = """
     exists touch type ttl pttl expiretime pexpiretime get mget strlen getrange substr hget hmget
     hgetall hkeys hvals hlen hexists hstrlen hrandfield hscan llen lindex lrange lpos smembers
     sismember smismember scard srandmember sscan sinter sunion sdiff sintercard zscore zmscore
     zcard zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore
     zrangebylex zrevrangebylex zcount zlexcount zunion zinter zdiff zintercard xlen xrange
-    xrevrange xread xinfo evalsha_ro eval_ro subscribe psubscribe unsubscribe punsubscribe
+    xrevrange xread xinfo xpending evalsha_ro eval_ro subscribe psubscribe unsubscribe punsubscribe
     pubsub script scan keys dbsize randomkey multi exec discard watch unwatch ping echo select
     auth hello acl info config command client cluster readonly readwrite asking reset quit time"""
+SUBCOMMANDS = {"xgroup": ["destroy", "x", "x"], "xinfo": ["groups", "x"]}
 GUEST_COMMANDS = {"auth", "hello", "reset", "quit"}
 
 
@@ -271,9 +273,8 @@ def test_every_command_follows_its_row(server: InProcessGateway, user: str) -> N
     refused = set()
     for name, command in COMMANDS.items():
         with connect(server, user) as client:  # no command blocks with these arguments
-            if client.call(name, *["x"] * (abs(command.arity) - 1)).startswith(
-                (b"-NOPERM", NO_AUTH)
-            ):
+            arguments = SUBCOMMANDS.get(name) or ["x"] * (abs(command.arity) - 1)
+            if client.call(name, *arguments).startswith((b"-NOPERM", NO_AUTH)):
                 refused.add(name)
     assert refused == {"": COMMANDS.keys() - GUEST_COMMANDS, "bob": writes, "alice": set()}[user]
     assert (server.machine.revision > 0) == (user == "alice")

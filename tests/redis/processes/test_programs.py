@@ -70,7 +70,7 @@ def test_program_in_database_1_leaves_database_0_alone(gateways: Addresses, name
 
 WITH_HASH_TAG = (
     "bee_queue.js", "bull.js", "bullmq.js", "celery.py", "dramatiq.py", "python_redis_lock.py",
-    "rq.py",
+    "rq.py", "taskiq.py",
 )  # fmt: skip
 
 
@@ -87,8 +87,9 @@ def test_program_works_on_a_sharded_store_with_a_hash_tag(sharded_url: str, name
     check_program(PROGRAMS / f"with_{name}", sharded_url, f"{{{name}}}")
 
 
-def test_huey_needs_no_hash_tag(sharded_url: str) -> None:
-    check_program(PROGRAMS / "with_huey.py", sharded_url)
+@pytest.mark.parametrize("name", ["faststream.py", "huey.py"])
+def test_program_works_on_a_sharded_store_without_a_hash_tag(sharded_url: str, name: str) -> None:
+    check_program(PROGRAMS / f"with_{name}", sharded_url)
 
 
 # --- while the leader is killed -------------------------------------------------------------------
