@@ -8,6 +8,7 @@ PACKAGES = {
     "zstd": ("backports.zstd>=1.0",),
     "deflate64": ("inflate64>=1.0",),
     "lua": ("lupa>=2.4",),
+    "redis": ("redis>=5",),
     "parquet": ("pyarrow>=15",),
     "text": (
         "icu4py>=1.2",

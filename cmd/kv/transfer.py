@@ -1,20 +1,26 @@
-"""`engine kv export` and `import`: keys as JSON lines."""
+"""`engine kv export` and `import`: keys as JSON lines, and to and from Redis."""
 
 from __future__ import annotations
 
+import os
+import re
 import sys
+from argparse import Namespace
 from collections.abc import Iterator
+from contextlib import contextmanager
 
-from engine.errors import EngineError, UsageError
-from engine_cmd.flags import kv_parser, print_result
+from engine.errors import EngineError, RefusedError, UsageError
+from engine_cmd.flags import kv_parser, print_json, print_progress, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 from engine_cmd.kv.values import text_bytes, write_chunks
 
 EXPORT_HELP = """\
-Write keys and values as JSON lines, with the remaining time of their leases. The keys are those of
-the printed revision, and `watch --after REVISION` has all later changes. If the store discards that
-revision during the export, the remaining keys are read as they are then, and a warning is printed.
-The same holds for a hash, list, set, sorted set or stream that changes before it is read.
+Write keys and values with their expiry, as JSON lines or as commands for Redis 7:
+  engine kv export --format redis | redis-cli --pipe
+The keys are those of the printed revision, and `watch --after REVISION` has all later changes. If
+the store discards that revision during the export, the remaining keys are read as they are then,
+and a warning is printed. The same holds for a hash, list, set, sorted set or stream that changes
+before it is read.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
@@ -22,7 +28,18 @@ Write the keys of `engine kv export`, one JSON object per line; other keys stay 
   {"key": "binary", "value": {"base64": "/w=="}, "ttl": 60}
   {"key": "user", "kind": "hash", "members": [["name", "Ada"]]}
 All lines are checked before a key is written. An import that was interrupted can be repeated.
+
+Or copy the keys of a Redis server, of all its databases unless the URL has one:
+  engine kv import redis://HOST:6379
+  REDISCLI_AUTH=PASSWORD engine kv import 'rediss://USER@HOST:6379/2?ssl_ca_certs=ca.pem'
+What the store cannot hold is named, and the exit code is then 6. Stop the server's writers first:
+each key is copied as it was at some moment of the import.
 """
+SOURCE_CHANGED = (
+    "engine: warning: Redis has executed writes or a save during the import, so the copy may lack "
+    "the latest changes; stop its writers, and import again."
+)
+OMISSIONS_IN_JSON_MAX = 1000
 NOT_CONSISTENT = (
     "engine: warning: the first revision of the export could not be read until its end, so its "
     "keys are of different moments; `engine kv backup` always copies a single one."
@@ -34,12 +51,16 @@ CHANGED_CONTAINERS = (
 
 
 def export(argv: list[str]) -> int:
-    """write keys as JSON lines"""
+    """write keys as JSON lines, or as commands for Redis"""
     parser = kv_parser("export", EXPORT_HELP)
     help_text = "private, replaced atomically, and compressed if it ends with .gz (default: stdout)"
     parser.add_argument("file", metavar="FILE", nargs="?", default="-", help=help_text)
     parser.option("--prefix", "P", "only the keys with this prefix", default="")
+    help_text = "json, or redis for `redis-cli --pipe` (default: json)"
+    parser.option("--format", "FORMAT", help_text, choices=("json", "redis"), default="json")
     flags = parse_flags(parser, argv)
+    if _is_url(flags.file):
+        raise UsageError("An export is a file: pipe that of --format redis to `redis-cli --pipe`.")
     if flags.file.endswith("/"):
         raise UsageError(f"{flags.file} is not a file name; --prefix {flags.file} selects keys.")
     from engine.kv.client.key_export import KeyExport
@@ -48,7 +69,12 @@ def export(argv: list[str]) -> int:
     sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
     with SignalQueue(), connect(flags) as store:  # after SIGTERM, the unfinished file is removed
         keys = KeyExport(store, text_bytes(flags.prefix))
-        chunks = keys.chunks()
+        if flags.format == "redis":
+            from engine.redis.transfer.command_export import CommandFormatter
+
+            chunks = keys.chunks(CommandFormatter())
+        else:
+            chunks = keys.chunks()
         if flags.file == "-":
             _print_chunks(chunks)
         else:
@@ -88,11 +114,19 @@ def _gzip(chunks: Iterator[bytes]) -> Iterator[bytes]:
     yield compressor.flush()
 
 
+def _is_url(name: str) -> bool:
+    return re.match(r"[A-Za-z][A-Za-z0-9+.-]*://", name) is not None
+
+
 def import_(argv: list[str]) -> int:
-    """write the keys of an export"""
+    """write the keys of an export, or of a Redis server"""
     parser = kv_parser("import", IMPORT_HELP)
-    parser.add_argument("file", metavar="FILE", help="JSON lines, or - for stdin")
+    parser.add_argument("file", metavar="FILE", help="JSON lines, - for stdin, or a URL of Redis")
     flags = parse_flags(parser, argv)
+    return _import_redis(flags) if _is_url(flags.file) else _import_file(flags)
+
+
+def _import_file(flags: Namespace) -> int:
     from engine.kv.client.key_import import KeyImport
     from engine.kv.client.key_records import parse_records
     from engine_cmd.text_file import TextFile
@@ -100,17 +134,60 @@ def import_(argv: list[str]) -> int:
     with connect(flags) as store, TextFile(flags.file) as file:
         keys = KeyImport(store, file.name)
         count = keys.check(parse_records(file.lines(), file.name))
-        try:
+        with _incomplete_after_error():
             keys.write(parse_records(file.lines(), file.name))
-        except EngineError as error:
-            cause = str(error).removeprefix("Nothing was done: ")
-            error.args = (f"The import is incomplete, and can be repeated: {cause}",)
-            raise
-    line = f"imported {count_keys(count - keys.expired)}"
-    if keys.expired:
-        line += f"; {keys.expired} more expired before they were written"
-    print_result(flags, {"keys": count - keys.expired, "expired": keys.expired}, line)
+    print_result(flags, *_import_result(count, keys.expired))
     return 0
+
+
+def _import_redis(flags: Namespace) -> int:
+    from engine.redis.transfer.connection import PASSWORD_VARIABLE, RedisConnection
+    from engine.redis.transfer.redis_import import Omission, RedisImport
+    from engine.redis.transfer.source import RedisSource
+
+    omissions: list[dict[str, object]] = []
+
+    def report(omission: Omission) -> None:
+        print_progress(f"engine: left out {omission}.")
+        if len(omissions) < OMISSIONS_IN_JSON_MAX:
+            omissions.append(omission.to_json())
+
+    password = os.environ.get(PASSWORD_VARIABLE)
+    with connect(flags) as store, RedisConnection(flags.file, password, flags.timeout) as redis:
+        source = RedisSource(redis)
+        keys = RedisImport(store, source, report)
+        with _incomplete_after_error():
+            keys.run()
+            has_changed = source.may_have_changed()
+    if has_changed:
+        print_progress(SOURCE_CHANGED)
+    result, line = _import_result(keys.count, keys.expired)
+    result |= {"source_changed": has_changed, "left_out": omissions}
+    if not omissions:
+        print_result(flags, result, line)
+        return 0
+    error = RefusedError(f"The copy is incomplete: {line}, and left out what is named on stderr.")
+    if not flags.json:
+        raise error
+    print_json({**result, "error": str(error), "exit_code": error.exit_code, "detail": ""})
+    return error.exit_code
+
+
+@contextmanager
+def _incomplete_after_error() -> Iterator[None]:
+    try:
+        yield
+    except EngineError as error:
+        cause = str(error).removeprefix("Nothing was done: ")
+        error.args = (f"The import is incomplete, and can be repeated: {cause}",)
+        raise
+
+
+def _import_result(count: int, expired: int) -> tuple[dict[str, object], str]:
+    line = f"imported {count_keys(count - expired)}"
+    if expired:
+        line += f"; {expired} more expired before they were written"
+    return {"keys": count - expired, "expired": expired}, line
 
 
 VERBS = (export, import_)

@@ -35,10 +35,12 @@ answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
 For a container (`engine.kv.containers`), a row of RANGE has an empty value, and the kind in the
 highest byte of its version. MEMBERS returns its rows from `row` on, within the limits of RANGE; of
-a sorted set only those by member. `at` is the Unix time in milliseconds at which the key expires,
-or 0 if it was given none. `engine.kv.state.effects` has the arguments of EFFECTS.
+a sorted set only those by member. Of a stream it returns consumer groups, up to the rows "q", only
+with `WITH_GROUPS` in the limit, since clients of 0.3 would take them for entries. `at` is the Unix
+time in milliseconds at which the key expires, or 0 if it was given none.
+`engine.kv.state.effects` has the arguments of EFFECTS.
 
-Two reads have further forms, whose answer has one more field. They are not ops of their own, since
+Some reads have further forms, whose answer has one more field. They are not ops of their own, since
 a replica drops a frame with an unknown op; one of an older release answers them without that field,
 which the client detects at once:
 
@@ -46,6 +48,7 @@ which the client detects at once:
   appended to the answer. A transaction ignores the flag, since all replicas must give it the same
   answer.
 * RANGE with the flag WITH_LEVEL appends the format level of the group, from level 3 on.
+* LEASE_GET with `WITH_TIME` in the id appends `at`. To a replica of 0.3 there is no such lease.
 * LEASES with a limit of 0 may add the list of `engine.shards.group.old_locks` to its answer.
 * LEASES lists leases in the order of granting. With `AFTER_ID + id` as its limit, it lists up to
   10 000 leases with greater ids in the order of their ids, and `id` is appended to the answer.
@@ -113,13 +116,13 @@ __all__ = [
     "LONG_TXN_OPS_MAX", "MEMBERS", "MOD", "NOT_EQUAL", "NOT_FOUND", "OK", "OPERATIONS", "PUT",
     "PUT_VERSION", "RANGE", "READ_BYTES_MAX", "REFUSED", "REVERSE", "REVISION_MAX", "ROWS_MAX",
     "SESSION_BYTES", "SESSION_EXPIRED", "SLOTS", "STALE", "TIME_MAX", "TOO_LARGE", "TOO_MANY",
-    "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_LEVEL", "WRONG_KIND", "Answer", "Command",
-    "Entry", "Operation", "append", "at_revision", "cas_revision", "cas_value", "compact",
-    "compare", "configure", "delete", "delete_range", "end_session", "get", "get_info",
-    "get_limits", "key_range", "lease_get", "lease_grant", "lease_keep_alive", "lease_revoke",
-    "leases", "leases_after", "new_session", "next_key", "operations_in", "operations_with",
-    "pack_entry", "pack_frame", "prefix_end", "put", "put_version", "request", "revision_to_read",
-    "txn", "unpack_answers", "unpack_entry",
+    "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_GROUPS", "WITH_LEVEL", "WITH_TIME",
+    "WRONG_KIND", "Answer", "Command", "Entry", "Operation", "append", "at_revision",
+    "cas_revision", "cas_value", "compact", "compare", "configure", "delete", "delete_range",
+    "end_session", "get", "get_info", "get_limits", "key_range", "lease_get", "lease_grant",
+    "lease_keep_alive", "lease_revoke", "leases", "leases_after", "new_session", "next_key",
+    "operations_in", "operations_with", "pack_entry", "pack_frame", "prefix_end", "put",
+    "put_version", "request", "revision_to_read", "txn", "unpack_answers", "unpack_entry",
 ]  # fmt: skip
 
 PUT = 2  # 1 would be equal to True
@@ -167,6 +170,8 @@ EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
 KEEP_LEASE = KEEP_VALUE = -1
 AFTER_ID = 1 << 62
 """Flag in the limit of LEASES: the other bits are the id after which the list begins."""
+WITH_GROUPS = WITH_TIME = 1 << 62
+"""Flags in the limit of MEMBERS, and in the id of LEASE_GET."""
 
 FRAME_REQUESTS_MAX = 1024
 """Maximum number of requests in a frame."""

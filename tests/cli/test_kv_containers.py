@@ -19,15 +19,16 @@ from cli.test_kv_transfer import (  # noqa: F401
     write_records,
 )
 from in_process import InProcess
-from kv.effects import AS_PYTHON, SAMPLES, effects, import_records, sample, write_string
+from kv.effects import AS_PYTHON, GROUPS, SAMPLES, effects, import_records, sample, write_string
 from store_checks import stopped_and_checked
 from support import WATCHDOG, engine
 
 from engine.errors import ConnectionFailed, JobFailed
 from engine.kv import commands
-from engine.kv.client import Store, container_import, key_records, operations
+from engine.kv.client import Store, effect_import, key_records, operations
 from engine.kv.client.json_bytes import bytes_to_json
 from engine.kv.client.key_export import KeyExport
+from engine.kv.client.key_import import KeyImport
 from engine.kv.client.response_errors import unwrap
 from engine.kv.state.limits import Limits
 from engine.mapreduce.inputs.store_source import save_keys
@@ -125,11 +126,43 @@ def test_containers_arrive_in_the_other_kind_of_store(
     assert first[-1] == sample(numbered, "hash")
 
 
-def test_string_with_a_lease_of_its_own_is_exported_as_ever(kv: InProcess, store: Store) -> None:
+@both_kinds
+def test_string_keeps_its_unix_time(kv: InProcess, store: Store) -> None:
+    write_records(
+        {"key": "k", "value": "v", "lease": 4, "ttl": 5, "expires_at_ms": AT},
+        {"key": "past", "value": "v", "lease": 5, "ttl": 5000, "expires_at_ms": 1},
+    )
+    assert kv("import", "in").out == "imported 1 key; 1 more expired before they were written\n"
+    (line,) = lines_of(kv("export").out)
+    assert list(line) == ["key", "value", "lease", "ttl", "expires_at_ms"]
+    assert (line["expires_at_ms"], line["ttl"] > 80_000) == (AT, True)
+
+
+def test_imported_expiries_are_not_limited_by_the_leases(kv: InProcess, store: Store) -> None:
+    expiries = {"ttl": 900}, {"ttl": 900, "lease": 7}, {"expires_at_ms": AT}
+    write_records(*[{"key": str(n), "value": "", **one} for n, one in enumerate(expiries)])
+    store.run(operations.configure({"leases": 0}))
+    ran = kv("import", "in")
+    store.run(operations.configure({"leases": Limits().leases}))
+    assert ran == (0, "imported 3 keys\n", "")
+    assert all(row.lease for row in store.range())
+
+
+def test_replica_without_the_new_flags_keeps_the_remaining_time(
+    kv: InProcess, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commands, "WITH_LEVEL", 0)
+    monkeypatch.setattr(commands, "WITH_TIME", 1 << 61)  # no lease has such an id
+    write_records({"key": "k", "value": "v", "expires_at_ms": AT})
+    assert kv("import", "in").code == 0
+    (line,) = lines_of(kv("export").out)
+    assert (list(line), line["ttl"] > 80_000) == (["key", "value", "lease", "ttl"], True)
+
+
+def test_string_replaces_a_container_and_the_reverse(kv: InProcess, store: Store) -> None:
     command = effects(write_string(b"k", b"v", 5_000_000, AT))
     store.run(operations.put("k", "")._replace(command=command, decode=unwrap))
     (line,) = lines_of(kv("export").out)
-    assert list(line) == ["key", "value", "lease", "ttl"]
     assert kv("lease", "show", str(line["lease"])).out.endswith(" of 5000 s, 1 keys\n")
     import_records(store, sample("k", "set"))
     import_records(store, line)
@@ -155,13 +188,13 @@ def test_incomplete_container_never_replaces_its_key(
         if fault == "connection":
             raise ConnectionFailed("No leader.")
         if fault == "deletion":
-            store.delete_prefix(container_import.TEMPORARY_PREFIX)
+            store.delete_prefix(effect_import.TEMPORARY_PREFIX)
         else:
             store.run(operations.configure({"state_bytes": 1}))
         return last_write(*arguments)
 
-    last_write = container_import._last_write
-    monkeypatch.setattr(container_import, "_last_write", fail)
+    last_write = effect_import._last_write
+    monkeypatch.setattr(effect_import, "_last_write", fail)
     monkeypatch.setattr(key_records, "PART_ROWS", 1)
     store.put("k", "old")
     write_records(sample("k", "list"))
@@ -169,7 +202,7 @@ def test_incomplete_container_never_replaces_its_key(
     store.run(operations.configure({"state_bytes": Limits().state_bytes}))
     assert "The import is incomplete" in ran.err
     assert store.get("k").value == b"old"
-    left = [row.lease > 0 for row in store.prefix(container_import.TEMPORARY_PREFIX)]
+    left = [row.lease > 0 for row in store.prefix(effect_import.TEMPORARY_PREFIX)]
     assert left == [True] * (fault == "connection")
 
 
@@ -184,6 +217,9 @@ def test_import_checks_level_and_members_first(
     ran = kv("import", "in")
     assert (ran.code, store.count()) == (6, 0)
     assert "format level 3" in ran.err
+    monkeypatch.setattr(KeyImport, "_level", lambda *_: 3)
+    write_records(string, sample("k", "stream", **GROUPS))
+    assert "line 2: consumer groups need format level 4" in kv("import", "in").err
 
 
 # --- backups --------------------------------------------------------------------------------------

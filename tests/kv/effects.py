@@ -23,6 +23,12 @@ SAMPLES: dict[str, dict[str, Any]] = {
     },
 }
 """Fields of a line of an export, for each kind."""
+GROUPS = {
+    "groups": [["g", "7-0", 2], ["new", "0-0", None]],
+    "consumers": [["g", "a", 5], ["g", {"base64": "/w=="}, 6]],
+    "pending": [["g", "1-0", "a", 4, 2], ["g", "7-0", "a", 5, 1]],
+}
+"""Consumer groups for the stream of `SAMPLES`."""
 AS_PYTHON = {
     "hash": {b"": b"empty", b"a": b"\xff"},
     "list": [b"b", b"", b"b"],

@@ -14,9 +14,9 @@ watches. `txn_json.py` reads the transactions of the command line.
 `member_follower.py` keeps the replicas of a connection current, with the knowledge of
 `known_members.py`; `idle_poller.py` runs it between the requests of a `Store`.
 
-`kinds.py` marks containers among the keys, and `members.py` reads them.
+`kinds.py` marks containers among the keys, and `members.py` and `consumer_groups.py` read them.
 
-`key_export.py`, `key_import.py` and `container_import.py` transfer keys in the format of
+`key_export.py`, `key_import.py` and `effect_import.py` transfer keys in the format of
 `key_records.py`. `json_bytes.py` and `member_json.py` convert keys, values and members for JSON.
 
 The public names are imported on first use, since the core does not need ZeroMQ.

@@ -1,22 +1,27 @@
-"""Reads the keys of a store for an export, with the remaining time of their leases."""
+"""Reads the keys of a store for an export, with their expiry."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from engine.errors import RefusedError
 from engine.kv import commands
 from engine.kv.client import members, operations
+from engine.kv.client.consumer_groups import reconcile
 from engine.kv.client.key_records import KeyRecord, format_records
-from engine.kv.client.operations import KeyValue, LeaseInfo, Page, or_none
+from engine.kv.client.operations import CheckedRequest, KeyValue, LeaseInfo, Page, or_none
+from engine.kv.client.response_errors import unwrap
 from engine.kv.client.store import Store
+from engine.kv.messages import READ
 from engine.kv.state.event_history import Compacted
 
 LOOKUPS_MAX = 1024
 """Number of leases that are looked up together."""
 SMALL_CONTAINERS, SMALL_ROWS = 64, 200
 """Number of containers that are read together, and of their rows; a larger one is read alone."""
+
+Formatter = Callable[[list[KeyRecord]], bytes]
 
 
 class KeyExport:
@@ -39,28 +44,29 @@ class KeyExport:
         self.count = 0
         """Number of keys that were exported so far."""
 
-    def chunks(self) -> Iterator[bytes]:
-        """Yield the lines of all keys in order, a page at a time."""
+    def chunks(self, formatter: Formatter = format_records) -> Iterator[bytes]:
+        """Yield all keys in order, a page at a time."""
         while True:
             found = self._page.found
             has_containers = any(row.kind != "string" for row in found)
             step = SMALL_CONTAINERS if has_containers else LOOKUPS_MAX
             for first in range(0, len(found), step):
-                yield from self._format(self._records(found[first : first + step]))
+                records = self._records(found[first : first + step])
+                yield from map(formatter, self._batches(records))
             if not self._page.more:
                 return
             self._page = self._read_page(commands.next_key(found[-1].key))
 
-    def _format(self, records: Iterator[KeyRecord]) -> Iterator[bytes]:
-        """Yield the lines of records, of which at most one large container is in memory."""
+    def _batches(self, records: Iterator[KeyRecord]) -> Iterator[list[KeyRecord]]:
+        """Yield lists of records, of which at most one large container is in memory."""
         batch = []
         for record in records:
             self.count += 1
             batch.append(record)
             if record.rows is not None:
-                yield format_records(batch)
+                yield batch
                 batch = []
-        yield format_records(batch)
+        yield batch
 
     def _read_page(self, start: bytes) -> Page:
         if self.is_consistent:
@@ -75,7 +81,7 @@ class KeyExport:
         requests = [members.page_of(key, b"", SMALL_ROWS) for key in keys]
         pages = dict(zip(keys, store.run_all(requests), strict=True))
         leased = {row.lease: row.key for row in rows if row.lease and row.key not in pages}
-        leases = look_up_leases(store, leased)
+        expiries = _look_up_expiries(store, leased)
         for row in rows:
             if row.key in pages:
                 found = pages[row.key]
@@ -86,8 +92,9 @@ class KeyExport:
                 yield from self._current_records(found)
             elif not row.lease:
                 yield KeyRecord(row.key, row.value)
-            elif row.lease in leases:
-                yield KeyRecord(row.key, row.value, row.lease, leases[row.lease].remaining)
+            elif row.lease in expiries:
+                ttl, at = expiries[row.lease]
+                yield KeyRecord(row.key, row.value, row.lease, ttl, "string", None, at)
             else:
                 # The lease has ended, but the key may have left it after the page was read.
                 current = store.run_steps(members.read_key(row.key, local=False))
@@ -96,10 +103,31 @@ class KeyExport:
 
     def _current_records(self, found: KeyValue | members.Content | None) -> Iterator[KeyRecord]:
         if isinstance(found, members.Content):
-            row, ttl = found.row, found.remaining / 1000
-            yield KeyRecord(row.key, b"", 0, ttl, row.kind, found.rows, found.expires_at)
+            row, ttl, rows = found.row, found.remaining / 1000, found.rows
+            if row.kind == "stream" and not found.is_consistent:
+                rows = reconcile(rows)
+            yield KeyRecord(row.key, b"", 0, ttl, row.kind, rows, found.expires_at)
         elif found is not None:
             yield from self._records([found])
+
+
+def _look_up_expiries(store: Store, keys: dict[int, bytes]) -> dict[int, tuple[float, int]]:
+    """Return the remaining seconds of the leases of `look_up_leases`, and their Unix time or 0."""
+
+    def decode(answer: commands.Answer, attempts: int) -> tuple[float, int] | None:
+        if answer[0] == commands.NOT_FOUND:
+            return None
+        _, _, remaining, _, at = unwrap(answer, attempts)
+        return remaining / 1000, at
+
+    lookups = [
+        CheckedRequest(READ, commands.lease_get(commands.WITH_TIME | lease), False, decode, key)
+        for lease, key in keys.items()
+    ]
+    found = {lease: one for lease, one in zip(keys, store.run_all(lookups), strict=True) if one}
+    # A replica of 0.3 or earlier finds no lease with the flag.
+    others = look_up_leases(store, {lease: keys[lease] for lease in keys.keys() - found.keys()})
+    return found | {lease: (info.remaining, 0) for lease, info in others.items()}
 
 
 def look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:

@@ -6,13 +6,17 @@ from collections.abc import Iterable, Iterator
 
 from engine.errors import RefusedError
 from engine.kernels.request_frames import slot_of
+from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.container_import import ContainerImport, check_level
+from engine.kv.client.effect_import import EffectImport, remaining_ms
 from engine.kv.client.key_export import look_up_leases
 from engine.kv.client.key_records import KeyRecord
+from engine.kv.client.members import Rows
 from engine.kv.client.operations import KeyValue, or_none
+from engine.kv.client.response_errors import unwrap
 from engine.kv.client.store import Store
-from engine.kv.containers import BY_MEMBER
+from engine.kv.containers import BY_MEMBER, CONSUMER_ROWS
+from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, QUEUES_LEVEL, refusal
 from engine.kv.sharding import shard_of
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
@@ -21,13 +25,19 @@ BATCH_KEYS = 512
 """Number of keys that are written together; each takes a session."""
 BATCH_BYTES = 1 << 20
 REQUEST_OVERHEAD_BYTES = 64
+ROW_WEIGHT = 64
+"""Bytes that a row counts for in a batch, beside its content."""
 
 NumberedRecords = Iterable[tuple[int, KeyRecord]]
 """Records with the numbers of their lines."""
 
 
+class Unsupported(RefusedError):
+    """The store cannot hold a key. The message is the reason, as part of a sentence."""
+
+
 class _NewLease:
-    """Lease of an import, with the ttl and the key of its first record."""
+    """Lease of an import, with the ttl and the key of one of its records."""
 
     __slots__ = ("id", "key", "key_count", "ttl")
 
@@ -35,7 +45,7 @@ class _NewLease:
         self.ttl = record.ttl
         self.key: bytes | None = record.key
         """Key in whose shard the lease is granted; None if its keys are in several slots."""
-        self.key_count = 0
+        self.key_count = 1
         self.id = 0
         """Id in the store; 0 until the lease is granted."""
 
@@ -46,62 +56,106 @@ class KeyImport:
     def __init__(self, store: Store, name: str) -> None:
         self._store, self._name = store, name
         self._limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
+        self._levels: dict[int, int] = {}
         self._shared: dict[int, _NewLease] = {}
-        """Leases by their numbers in the file."""
-        self._containers = ContainerImport(store)
+        """Leases of several keys, by their numbers in the file."""
+        self._effects = EffectImport(store)
         self.expired = 0
-        """Number of records whose lease ended before they were written."""
+        """Number of records that expired before they were written."""
 
     def check(self, records: NumberedRecords) -> int:
         """Check the records against the limits of the store, and return their number. Raises
         RefusedError."""
-        limits, count = self._limits, 0
-        containers: dict[int, bytes] = {}
+        count = 0
+        first_slots: dict[int, int] = {}
         for line, record in records:
             count += 1
-            room = limits.request_bytes - REQUEST_OVERHEAD_BYTES - len(record.key)
-            self._check_limit(line, "key", len(record.key), "bytes", limits.key_bytes)
-            value_limit = min(limits.value_bytes, room)
-            self._check_limit(line, "value", len(record.value), "bytes", value_limit)
-            if record.rows is not None:
-                containers[shard_of(record.key, self._store.shard_count())] = record.key
-                size = _largest_member(record)
-                self._check_limit(line, "largest member", size, "bytes", limits.value_bytes)
-            if record.lease:
-                lease = self._lease_of(record)
-                lease.key_count += 1
-                if lease.key is not None and slot_of(lease.key) != slot_of(record.key):
-                    lease.key = None
-                if not self._store.is_sharded:  # otherwise the limit is that of each shard
-                    self._check_limit(line, "lease", lease.key_count, "keys", limits.lease_keys)
-        check_level(self._store, containers.values(), self._name)
+            try:
+                self.check_record(record)
+                if record.lease in first_slots:
+                    self._share_lease(record, first_slots[record.lease])
+                elif record.lease:
+                    first_slots[record.lease] = slot_of(record.key)
+            except Unsupported as error:
+                raise RefusedError(f"{self._name}, line {line}: {error}.") from None
         return count
 
-    def _check_limit(self, line: int, what: str, size: int, unit: str, limit: int) -> None:
-        if size > limit:
-            raise RefusedError(
-                f"{self._name}, line {line}: the {what} has {size:,} {unit}, and the limit of the "
-                f"store is {limit:,}."
-            )
+    def check_record(self, record: KeyRecord) -> None:
+        """Raise Unsupported unless the store can hold a record."""
+        self.check_size(record.key, len(record.value))
+        if record.rows is not None:
+            self._check_rows(record, record.rows)
 
-    def _lease_of(self, record: KeyRecord) -> _NewLease:
-        lease = self._shared.get(record.lease) or _NewLease(record)
-        if record.lease:
-            self._shared[record.lease] = lease
-        return lease
+    def check_size(self, key: bytes, value_bytes: int) -> None:
+        """Raise Unsupported unless the store can hold a key with a value of this size."""
+        limits = self._limits
+        _check_limit("key", len(key), "bytes", limits.key_bytes)
+        room = limits.request_bytes - REQUEST_OVERHEAD_BYTES - len(key)
+        _check_limit("value", value_bytes, "bytes", min(limits.value_bytes, room))
+
+    def _check_rows(self, record: KeyRecord, rows: Rows) -> Rows:
+        size = max(map(len, rows), default=0) - len(BY_MEMBER) * (record.kind == "zset")
+        size = max(size, max(map(len, rows.values()), default=0))
+        _check_limit("largest member", size, "bytes", self._limits.value_bytes)
+        level = self._level(record.key)
+        if level < EFFECTS_LEVEL:
+            raise Unsupported(refusal(f"a {record.kind} needs format level {EFFECTS_LEVEL}, which"))
+        if level < QUEUES_LEVEL and record.kind == "stream" and max(rows) >= CONSUMER_ROWS:
+            raise Unsupported(refusal(f"consumer groups need format level {QUEUES_LEVEL}, which"))
+        return rows
+
+    def _level(self, key: bytes) -> int:
+        """Return the format level of a key's shard; any below `EFFECTS_LEVEL` is the first."""
+        shard = shard_of(key, self._store.shard_count())
+        if shard not in self._levels:
+            read = operations.page(key, None, flags=commands.COUNT_ONLY | commands.WITH_LEVEL)
+            _, _, _, _, *level = self._store.run(read._replace(decode=unwrap))
+            self._levels[shard] = level[0] if level else FIRST_LEVEL
+        return self._levels[shard]
+
+    def _share_lease(self, record: KeyRecord, first_slot: int) -> None:
+        lease = self._shared.setdefault(record.lease, _NewLease(record))
+        lease.key_count += 1
+        if slot_of(record.key) != first_slot:
+            lease.key = None
+        if not self._store.is_sharded:  # otherwise the limit is that of each shard
+            _check_limit("lease", lease.key_count, "keys", self._limits.lease_keys)
 
     def write(self, records: NumberedRecords) -> None:
         """Write the records that were checked. After an error, any part of them may be written."""
-        for mixed in _batches(records):
-            self.expired += self._containers.write([one for one in mixed if one.rows is not None])
-            batch = [record for record in mixed if record.rows is None]
-            leased = [(record, self._lease_of(record)) for record in batch if record.ttl]
-            first_records = {lease: record for record, lease in reversed(leased) if not lease.id}
-            self._reuse_leases(first_records)
-            self._grant_leases([lease for lease in first_records if not lease.id])
-            puts = [operations.put(record.key, record.value) for record in batch if not record.ttl]
-            puts += [or_none(operations.put(r.key, r.value, lease.id)) for r, lease in leased]
-            self.expired += self._store.run_all(puts).count(None)
+        for batch in _batches(records):
+            self._write_batch(batch)
+
+    def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
+        """Check and write a container whose rows arrive in pages. If they raise RefusedError, or
+        this raises Unsupported, the key is unchanged."""
+        self._effects.write_pages(record, (self._check_rows(record, one) for one in pages if one))
+
+    def _write_batch(self, batch: list[KeyRecord]) -> None:
+        puts, as_effects, leased = [], [], []
+        for record in batch:
+            ttl = remaining_ms(record)
+            if ttl < 0:
+                self.expired += 1
+            elif record.rows is None and not ttl:
+                puts.append(operations.put(record.key, record.value))
+            elif not record.lease and self._level(record.key) >= EFFECTS_LEVEL:
+                as_effects.append(record)
+            else:
+                lease = self._shared.get(record.lease) or _NewLease(record._replace(ttl=ttl / 1000))
+                leased.append((record, lease))
+        self._reuse_leases({lease: record for record, lease in reversed(leased) if not lease.id})
+        as_effects += [record for record, lease in leased if self._gets_own_lease(record, lease)]
+        leased = [pair for pair in leased if not self._gets_own_lease(*pair)]
+        self._grant_leases(list({lease: None for _, lease in leased if not lease.id}))
+        puts += [or_none(operations.put(one.key, one.value, lease.id)) for one, lease in leased]
+        self._effects.write(as_effects)
+        self.expired += self._store.run_all(puts).count(None)
+
+    def _gets_own_lease(self, record: KeyRecord, lease: _NewLease) -> bool:
+        """Return whether a key gets a lease that ends with it, as from a Redis client. The number
+        of other leases is limited."""
+        return not lease.id and lease.key_count == 1 and self._level(record.key) >= EFFECTS_LEVEL
 
     def _reuse_leases(self, first_records: dict[_NewLease, KeyRecord]) -> None:
         """Take over the lease of a key that has its value already, in two cases.
@@ -138,11 +192,11 @@ class KeyImport:
             lease.id = number
 
 
-def _largest_member(record: KeyRecord) -> int:
-    rows = record.rows or {}
-    if record.kind == "zset":
-        return max(map(len, rows)) - len(BY_MEMBER)
-    return max(max(map(len, rows)), max(map(len, rows.values())))
+def _check_limit(what: str, size: int, unit: str, limit: int) -> None:
+    if size > limit:
+        raise Unsupported(
+            f"the {what} has {size:,} {unit}, and the limit of the store is {limit:,}"
+        )
 
 
 def _batches(records: NumberedRecords) -> Iterator[list[KeyRecord]]:
@@ -154,6 +208,7 @@ def _batches(records: NumberedRecords) -> Iterator[list[KeyRecord]]:
         size += len(record.key) + len(record.value)
         if record.rows is not None:
             size += sum(map(len, record.rows)) + sum(map(len, record.rows.values()))
+            size += ROW_WEIGHT * len(record.rows)
         if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
             yield list(batch.values())
             batch, size = {}, 0

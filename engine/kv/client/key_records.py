@@ -4,11 +4,12 @@
     {"key": "alive/a", "value": {"base64": "/w=="}, "lease": 7, "ttl": 28.5}
 
 `ttl` is the remaining time in seconds. Keys with the same `lease` share one; the number has no
-other meaning. A line may also be the output of `engine kv get --json` or `range --json`.
+other meaning. A key that expires at a Unix time also has `expires_at_ms`, which alone counts. A
+line may also be the output of `engine kv get --json` or `range --json`.
 
 A container has the fields of `engine.kv.client.member_json` instead of a value, which releases
-before 0.3 refuse. It never shares a lease, and may have a Unix time instead of `ttl`. A large one
-takes consecutive lines, which differ only in `part` and their members::
+before 0.3 refuse. It never shares a lease. A large one takes consecutive lines, which differ only
+in `part` and their members::
 
     {"key": "tags", "kind": "set", "members": ["a", "b"], "expires_at_ms": 1900000000000}
     {"key": "jobs", "kind": "list", "members": ["a", …], "part": 1, "parts": 2}
@@ -22,25 +23,37 @@ from typing import Any
 
 from engine.bounded_input import parse_json
 from engine.errors import UsageError
+from engine.kv.client.consumer_groups import check_references
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
 from engine.kv.client.kinds import key_text
-from engine.kv.client.member_json import add_members, members_to_json
+from engine.kv.client.member_json import GROUP_FIELDS, add_members, members_to_json
 from engine.kv.client.members import Rows
 from engine.kv.client.operations import LEASE_SECONDS_MAX
 from engine.kv.commands import INTEGER_MAX
 from engine.record import Record
 
-_FIELDS = {"key", "value", "lease", "ttl", "created", "modified", "version", "error"}
+_FIELDS = {
+    "key",
+    "value",
+    "lease",
+    "ttl",
+    "expires_at_ms",
+    "created",
+    "modified",
+    "version",
+    "error",
+}
 """Fields of a record. The last four are those of `get --json`, and are not imported."""
-_CONTAINER_FIELDS = _FIELDS | {"kind", "members", "stream", "expires_at_ms", "part", "parts"}
+_CONTAINER_FIELDS = _FIELDS | {"kind", "members", "stream", "part", "parts", *GROUP_FIELDS}
 PART_ROWS, PART_BYTES = 5000, 1 << 19
 """Size at which a part of a container is complete."""
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class KeyRecord(Record):
-    """Key and its value. `ttl` is 0 for a permanent key; `lease` is 0 unless it may be shared. A
-    container has `rows` instead of a value, and `expires_at` in milliseconds, or 0."""
+    """Key and its value. It expires at the Unix time `expires_at` in milliseconds, or else after
+    `ttl` seconds; 0 is none. `lease` is 0 unless it may be shared. A container has `rows` instead
+    of a value."""
 
     key: bytes
     value: bytes
@@ -72,6 +85,8 @@ def format_records(records: Iterable[KeyRecord]) -> bytes:
             lines += _container_lines(key, kind, rows, ttl, expires_at)
             continue
         expiry = f', "lease": {lease}, "ttl": {ttl}' if ttl else ""
+        if expires_at:
+            expiry += f', "expires_at_ms": {expires_at}'
         key_json, value_json = _encode(bytes_to_json(key)), _encode(bytes_to_json(value))
         lines.append(f'{{"key": {key_json}, "value": {value_json}{expiry}}}\n')
     return "".join(lines).encode()
@@ -113,13 +128,11 @@ class _Parts:
         self._count, self._next = fields.get("parts", 1), 1
         if type(self._count) is not int or self._count < 1:
             raise ValueError('"parts" must be a whole number, 1 or more')
-        key, at = _parse_bytes(fields, "key"), fields.get("expires_at_ms")
-        if at is not None and (type(at) is not int or not 0 < at <= INTEGER_MAX):
-            raise ValueError('"expires_at_ms" must be a Unix time in milliseconds')
+        key = _parse_bytes(fields, "key")
         self._first = fields["key"], fields["kind"]
         self._rows: Rows = {}
-        ttl = 0 if at else _parse_expiry(fields, key)[1]
-        self.record = KeyRecord(key, b"", 0, ttl, fields["kind"], self._rows, at or 0)
+        _, ttl, at = _parse_expiry(fields, key)
+        self.record = KeyRecord(key, b"", 0, ttl, fields["kind"], self._rows, at)
 
     def add(self, fields: Any) -> bool:
         """Add the next part, and return whether it is the last one."""
@@ -134,7 +147,10 @@ class _Parts:
             )
         add_members(self._rows, fields)
         self._next += 1
-        return bool(self._next > self._count)
+        is_last: bool = self._next > self._count
+        if is_last and self.record.kind == "stream":
+            check_references(self._rows)
+        return is_last
 
     def missing_part(self) -> ValueError:
         key = key_text(self.record.key)
@@ -167,11 +183,17 @@ def _parse_record(fields: Any) -> KeyRecord:
         unknown = min(fields.keys() - _FIELDS)
         raise ValueError(f"unknown field {unknown!r:.60}; a record has key, value, ttl and lease")
     key, value = _parse_bytes(fields, "key"), _parse_bytes(fields, "value")
-    return KeyRecord(key, value, *_parse_expiry(fields, key), "string", None, 0)
+    lease, ttl, at = _parse_expiry(fields, key)
+    return KeyRecord(key, value, lease, ttl, "string", None, at)
 
 
-def _parse_expiry(fields: dict[str, Any], key: bytes) -> tuple[int, float]:
-    lease, ttl = fields.get("lease"), fields.get("ttl")
+def _parse_expiry(fields: dict[str, Any], key: bytes) -> tuple[int, float, int]:
+    """Return `lease`, `ttl` and `expires_at` of a record."""
+    lease, ttl, at = fields.get("lease"), fields.get("ttl"), fields.get("expires_at_ms")
+    if at is not None:
+        if type(at) is not int or not 0 < at <= INTEGER_MAX:
+            raise ValueError('"expires_at_ms" must be a Unix time in milliseconds')
+        return 0, 0.0, at
     if lease is not None and (type(lease) is not int or lease < 0):
         raise ValueError('"lease" must be a whole number, 0 or more')
     if ttl is None:
@@ -180,10 +202,10 @@ def _parse_expiry(fields: dict[str, Any], key: bytes) -> tuple[int, float]:
                 f'the key {key[:60].decode(errors="replace")!r} has a lease but no "ttl", and '
                 "would become permanent; `engine kv export` writes the remaining time"
             )
-        return 0, 0.0
+        return 0, 0.0, 0
     if type(ttl) not in (int, float) or not 0 < ttl <= LEASE_SECONDS_MAX:
         raise ValueError(f'"ttl" must be a positive number of seconds, at most {LEASE_SECONDS_MAX}')
-    return lease or 0, ttl
+    return lease or 0, ttl, 0
 
 
 def _parse_bytes(fields: dict[str, Any], name: str) -> bytes:

@@ -7,7 +7,12 @@
     zset     [member, score]           the score is a number, "inf" or "-inf"
     stream   [id, [field, value, …]]   the id is "MILLISECONDS-SEQUENCE"
 
-A stream also has "stream": {"last_id": id, "entries_added": number, "max_deleted_id": id}.
+A stream also has "stream": {"last_id": id, "entries_added": number, "max_deleted_id": id}. Its
+consumer groups are in three further lists, with Unix times in milliseconds::
+
+    groups      [group, last delivered id, entries read or null]
+    consumers   [group, consumer, time last seen]
+    pending     [group, id, consumer, time of the last delivery, deliveries]
 """
 
 from __future__ import annotations
@@ -20,9 +25,19 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.kv import containers
+from engine.kv.client import consumer_groups
+from engine.kv.client.consumer_groups import Consumer, Group, Pending
 from engine.kv.client.json_bytes import bytes_from_json, bytes_to_json
-from engine.kv.client.members import STREAM_ID, Rows, format_stream_id, scores, stream_entries
-from engine.kv.containers import STREAM_HEAD
+from engine.kv.client.members import (
+    STREAM_ID,
+    Rows,
+    format_stream_id,
+    list_row,
+    scores,
+    stream_entries,
+)
+from engine.kv.commands import INTEGER_MAX
+from engine.kv.containers import STREAM_HEAD, UNKNOWN_READ_COUNT
 
 _STREAM_FORM = '{"last_id": "1-0", "entries_added": 1, "max_deleted_id": "0-0"}'
 
@@ -34,7 +49,27 @@ def members_to_json(kind: str, rows: Rows) -> dict[str, Any]:
         last, added, deleted = STREAM_HEAD.unpack(rows[b""])
         last, deleted = format_stream_id(last), format_stream_id(deleted)
         fields["stream"] = {"last_id": last, "entries_added": added, "max_deleted_id": deleted}
-    return fields | {"members": _FORMATTERS[kind](rows)}
+    fields["members"] = _FORMATTERS[kind](rows)
+    return fields | _groups_to_json(rows) if kind == "stream" else fields
+
+
+def _groups_to_json(rows: Rows) -> dict[str, Any]:
+    text, id_text = bytes_to_json, format_stream_id
+    lists = {
+        "groups": [
+            [text(name), id_text(last_id), None if read == UNKNOWN_READ_COUNT else read]
+            for name, last_id, read in consumer_groups.groups_in(rows)
+        ],
+        "consumers": [
+            [text(group), text(name), seen]
+            for group, name, seen in consumer_groups.consumers_in(rows)
+        ],
+        "pending": [
+            [text(group), id_text(entry_id), text(consumer), delivered, deliveries]
+            for group, entry_id, delivered, deliveries, consumer in consumer_groups.pending_in(rows)
+        ],
+    }
+    return {name: items for name, items in lists.items() if items}
 
 
 _FORMATTERS: Mapping[str, Callable[[Rows], list[Any]]] = {
@@ -72,12 +107,32 @@ def add_members(rows: Rows, fields: Mapping[str, Any]) -> None:
         rows[row] = value
     if not rows:
         raise ValueError(f"a {kind} must have a member")
+    for name in GROUP_FIELDS.keys() & fields.keys():
+        if kind != "stream":
+            raise ValueError(f'only a stream has "{name}"')
+        parse_item, form = GROUP_FIELDS[name]
+        try:
+            rows.update([parse_item(*_list(item)).row() for item in _list(fields[name])])
+        except (ValueError, OverflowError, TypeError):
+            raise ValueError(f'"{name}" must be a list of {form}') from None
+
+
+def _list(value: Any) -> list[Any]:
+    if not isinstance(value, list):
+        raise ValueError(value)
+    return value
+
+
+def _number(value: Any) -> int:
+    if type(value) is not int or not 0 <= value <= INTEGER_MAX:
+        raise ValueError(value)
+    return value
 
 
 def _pair(member: Any) -> list[Any]:
-    if not isinstance(member, list) or len(member) != 2:
+    if len(pair := _list(member)) != 2:
         raise ValueError(member)
-    return member
+    return pair
 
 
 def _hash_row(member: Any, _: Rows) -> tuple[bytes, bytes]:
@@ -86,8 +141,7 @@ def _hash_row(member: Any, _: Rows) -> tuple[bytes, bytes]:
 
 
 def _list_row(member: Any, rows: Rows) -> tuple[bytes, bytes]:
-    position = containers.FIRST_POSITION + len(rows) * containers.POSITION_STEP
-    return position.to_bytes(8), bytes_from_json(member)
+    return list_row(len(rows)), bytes_from_json(member)
 
 
 def _sorted_set_row(member: Any, _: Rows) -> tuple[bytes, bytes]:
@@ -116,11 +170,23 @@ def _stream_id(text: Any) -> bytes:
 def _stream_head(head: Any) -> bytes:
     try:
         last, deleted = _stream_id(head["last_id"]), _stream_id(head["max_deleted_id"])
-        if type(added := head["entries_added"]) is int and 0 <= added < 1 << 63:
-            return STREAM_HEAD.pack(last, added, deleted)
+        return STREAM_HEAD.pack(last, _number(head["entries_added"]), deleted)
     except (ValueError, OverflowError, TypeError, KeyError):
-        pass
-    raise ValueError(f'"stream" must be an object like {_STREAM_FORM}')
+        raise ValueError(f'"stream" must be an object like {_STREAM_FORM}') from None
+
+
+def _group(name: Any, last_id: Any, read: Any) -> Group:
+    count = UNKNOWN_READ_COUNT if read is None else _number(read)
+    return Group(bytes_from_json(name), _stream_id(last_id), count)
+
+
+def _consumer(group: Any, name: Any, seen: Any) -> Consumer:
+    return Consumer(bytes_from_json(group), bytes_from_json(name), _number(seen))
+
+
+def _pending(group: Any, entry_id: Any, consumer: Any, delivered: Any, deliveries: Any) -> Pending:
+    group, consumer = bytes_from_json(group), bytes_from_json(consumer)
+    return Pending(group, _stream_id(entry_id), _number(delivered), _number(deliveries), consumer)
 
 
 _TEXT = 'a string or {"base64": "…"}'
@@ -132,3 +198,9 @@ _PARSERS: Mapping[str, tuple[Callable[[Any, Rows], tuple[bytes, bytes]], str]] =
     "stream": (_stream_row, '[ID, [FIELD, VALUE, …]], with an ID from "0-1" to "last_id"'),
 }
 """Parser of a member of each kind, and the form that it accepts."""
+GROUP_FIELDS: Mapping[str, tuple[Callable[..., Group | Consumer | Pending], str]] = {
+    "groups": (_group, "[GROUP, ID, ENTRIES_READ or null]"),
+    "consumers": (_consumer, "[GROUP, CONSUMER, MILLISECONDS]"),
+    "pending": (_pending, "[GROUP, ID, CONSUMER, MILLISECONDS, DELIVERIES]"),
+}
+"""The same for the lists of consumer groups."""

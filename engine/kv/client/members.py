@@ -23,7 +23,13 @@ from engine.kv.client.operations import KeyValue, PreparedRequest, Text, as_byte
 from engine.kv.client.reads import Steps
 from engine.kv.client.response_errors import unwrap
 from engine.kv.commands import Answer
-from engine.kv.containers import BY_MEMBER, unpack_score
+from engine.kv.containers import (
+    BY_MEMBER,
+    CONSUMER_ROWS,
+    FIRST_POSITION,
+    POSITION_STEP,
+    unpack_score,
+)
 from engine.kv.messages import LOCAL, READ
 from engine.record import Record
 
@@ -34,7 +40,8 @@ REPLACEMENTS_MAX = 5
 STREAM_ID = struct.Struct(">QQ")
 
 Rows = dict[bytes, bytes]
-"""Rows of `engine.kv.containers` with their values, in order; of a sorted set only `BY_MEMBER`."""
+"""Rows of `engine.kv.containers` with their values, in order, except for those that repeat
+others: `BY_SCORE` and `OWNED_ROWS`."""
 
 
 class Content(Record):
@@ -62,7 +69,7 @@ def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) ->
         row = KeyValue(*with_kind((key, b"", *head), 1, 4))
         return Content(row, container, remaining, at, dict(zip(rows, values, strict=True)), more)
 
-    command = commands.MEMBERS, key, first, limit
+    command = commands.MEMBERS, key, first, limit | commands.WITH_GROUPS
     return PreparedRequest(LOCAL if local else READ, command, False, decode)
 
 
@@ -119,11 +126,17 @@ def scores(rows: Rows) -> dict[bytes, float]:
 
 def stream_entries(rows: Rows) -> list[tuple[str, list[bytes]]]:
     """Return the ID of each entry of a stream, with its fields and values in turn."""
-    return [(format_stream_id(row), msgpack.unpackb(value)) for row, value in rows.items() if row]
+    entries = (row for row in rows if b"" < row < CONSUMER_ROWS)
+    return [(format_stream_id(row), msgpack.unpackb(rows[row])) for row in entries]
 
 
 def format_stream_id(packed: bytes) -> str:
     return "{}-{}".format(*STREAM_ID.unpack(packed))
+
+
+def list_row(index: int) -> bytes:
+    """Return the row of an element of a new list."""
+    return (FIRST_POSITION + index * POSITION_STEP).to_bytes(8)
 
 
 _AS_PYTHON: Mapping[str, Callable[[Rows], Any]] = {

@@ -12,9 +12,12 @@ from engine.kv import commands
 from engine.kv.commands import Answer
 from engine.kv.containers import (
     BY_SCORE,
+    CONSUMER_ROWS,
     ID_BYTES,
+    OWNED_ROWS,
     PACKED,
     SORTED_SET,
+    STREAM,
     STRING,
     end_of_rows,
     unpack_rows,
@@ -133,6 +136,9 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
         table, prefix, packed = OrderedHashTable(), bytes(ID_BYTES), unpack_rows(container)
         table.extend([prefix + name for name in packed], list(packed.values()))
     end = prefix + BY_SCORE if head.kind == SORTED_SET else end_of_rows(prefix)
+    if head.kind == STREAM:
+        end = prefix + (OWNED_ROWS if limit & commands.WITH_GROUPS else CONSUMER_ROWS)
+    limit &= ~commands.WITH_GROUPS
     total = table.count(prefix + row, end)
     rows: list[bytes] = []
     values: list[bytes] = []
@@ -154,10 +160,11 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
 
 
 def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Answer:
-    lease = state.leases.get_active(arguments[0], state.time)
+    lease = state.leases.get_active(arguments[0] & ~commands.WITH_TIME, state.time)
     if lease is None:
         return commands.NOT_FOUND, state.revision
-    return commands.OK, state.revision, *_lease_row(state, lease)[1:]
+    at = (state.row_table.own_lease(lease.id) or 0,) if arguments[0] & commands.WITH_TIME else ()
+    return commands.OK, state.revision, *_lease_row(state, lease)[1:], *at
 
 
 def leases(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:

@@ -9,16 +9,17 @@ from itertools import count
 from typing import Any
 
 import pytest
-from kv.effects import SAMPLES, effects, numbered_rows, sample, write_rows
+from kv.effects import GROUPS, SAMPLES, effects, numbered_rows, sample, write_rows
 from kv.machine_requests import read, run_request
 from kv.state.test_effects import apply, machine  # noqa: F401
 
 from engine.errors import RefusedError, UsageError
 from engine.kv import commands as c
 from engine.kv.client import KeyValue, key_records, operations
+from engine.kv.client.consumer_groups import owned_rows, reconcile
 from engine.kv.client.key_records import format_records, parse_records
-from engine.kv.client.members import read_members
-from engine.kv.containers import LIST
+from engine.kv.client.members import page_of, read_members
+from engine.kv.containers import LIST, STREAM
 from engine.kv.state.state_machine import KvStateMachine
 
 
@@ -99,14 +100,44 @@ def parse(*records: Any) -> list[key_records.KeyRecord]:
 @pytest.mark.parametrize("kind", SAMPLES)
 def test_lines_keep_members_and_expiry(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     lines = [sample("a", kind), sample("b", kind, ttl=2.5), sample("c", kind, expires_at_ms=77)]
+    lines += [sample("d", kind, **GROUPS)] * (kind == "stream")
     records = parse(*lines)
     assert list(map(json.loads, format_records(records).splitlines())) == lines
     monkeypatch.setattr(key_records, "PART_ROWS", 1)
     parts = list(map(json.loads, format_records(records).splitlines()))
     assert parse(*parts) == records
     for lost in range(len(parts)):
-        with pytest.raises(UsageError, match=r"part \d of \d of the key '.' is missing"):
+        with pytest.raises(UsageError, match=r"part \d+ of \d+ of the key '.' is missing"):
             parse(*parts[:lost], *parts[lost + 1 :])
+
+
+def test_groups_are_read_only_on_request(machine: KvStateMachine) -> None:  # noqa: F811
+    """Clients of 0.3 would take their rows for entries."""
+    plain, grouped = (
+        one.rows for one in parse(*[sample("q", "stream", **g) for g in ({}, GROUPS)])
+    )
+    apply(machine, effects(write_rows(b"q", 2, grouped | owned_rows(grouped), STREAM)))
+    assert list(read(machine, (c.MEMBERS, b"q", b"", 0))[0][-2]) == list(plain)
+    assert run_request(machine, page_of(b"q", b"")).rows == grouped
+    assert [name for name, _ in run(machine, lambda _: None)] == ["1-0", "7-0"]
+
+
+def test_stream_of_several_moments_is_exported_as_a_valid_one() -> None:
+    """After the head, `g` has got a new consumer and a new entry."""
+    head = {**SAMPLES["stream"]["stream"], "last_id": "1-0", "max_deleted_id": "0-0"}
+    first, later = parse(
+        sample("q", "stream", stream=head, members=[]),
+        sample("q", "stream", **GROUPS),
+    )
+    rows = {row: value for row, value in later.rows.items() if not row.endswith(b"ga")}
+    record = later._replace(rows=reconcile(rows | {b"": first.rows[b""]}))
+    line = json.loads(format_records([record]))
+    assert parse(line) == [record]
+    assert (line["members"], line["groups"]) == (
+        [["1-0", ["f", "v"]]],
+        [["g", "1-0", None], GROUPS["groups"][1]],
+    )
+    assert line["pending"] == GROUPS["pending"][:1]
 
 
 @pytest.mark.parametrize(
@@ -125,6 +156,11 @@ def test_lines_keep_members_and_expiry(kind: str, monkeypatch: pytest.MonkeyPatc
         (sample("k", "stream", members=[["8-0", ["f", "v"]]]), 'to "last_id"'),
         (sample("k", "stream", members=[["1-" + "9" * 20, ["f", "v"]]]), "member 1"),
         (sample("k", "stream", members=[["1-0", ["f"]]]), "member 1"),
+        (sample("k", "set", groups=[]), 'only a stream has "groups"'),
+        (sample("k", "stream", groups=[["g", "1-0"]]), r'"groups" must be a list of \[GROUP, ID'),
+        (sample("k", "stream", pending=[["g", "1-0", "a", -1, 1]]), '"pending" must be'),
+        (sample("k", "stream", **{**GROUPS, "groups": []}), "lacks 'g', which has a consumer"),
+        (sample("k", "stream", **{**GROUPS, "consumers": []}), "lacks 'a' of the group 'g'"),
         (sample("k", "set", expires_at_ms=1.5), "Unix time"),
         (sample("k", "set", lease=4), "would become permanent"),
         (sample("k", "set", parts="2"), '"parts" must be a whole number'),

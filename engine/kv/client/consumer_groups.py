@@ -1,0 +1,116 @@
+"""Consumer groups among the rows of a stream that a client reads or imports.
+
+As with the rows by score of a sorted set, `OWNED_ROWS` are not read: an import derives them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from engine.kv import containers
+from engine.kv.client.kinds import key_text
+from engine.kv.client.members import Rows
+from engine.kv.containers import (
+    CONSUMER_ROWS,
+    CONSUMER_VALUE,
+    GROUP_ROWS,
+    GROUP_VALUE,
+    PENDING_ROWS,
+    STREAM_HEAD,
+    UNKNOWN_READ_COUNT,
+)
+from engine.record import Record
+
+
+class Group(Record):
+    """Consumer group with the last ID that it has delivered."""
+
+    name: bytes
+    last_id: bytes
+    entries_read: int
+
+    def row(self) -> tuple[bytes, bytes]:
+        return containers.group_row(self.name), GROUP_VALUE.pack(self.last_id, self.entries_read)
+
+
+class Consumer(Record):
+    """Consumer with the Unix time in milliseconds at which it was last seen."""
+
+    group: bytes
+    name: bytes
+    seen: int
+
+    def row(self) -> tuple[bytes, bytes]:
+        return containers.consumer_row(self.group, self.name), CONSUMER_VALUE.pack(self.seen)
+
+
+class Pending(Record):
+    """Entry that is not acknowledged, with the Unix time in milliseconds of its last delivery."""
+
+    group: bytes
+    entry_id: bytes
+    delivered: int
+    deliveries: int
+    consumer: bytes
+
+    def row(self) -> tuple[bytes, bytes]:
+        value = containers.pack_pending(self.delivered, self.deliveries, self.consumer)
+        return containers.pending_row(self.group, self.entry_id), value
+
+
+def _with_prefix(rows: Rows, prefix: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield the group, the rest of the row and the value of the rows with a prefix."""
+    for row, value in rows.items():
+        if row.startswith(prefix):
+            _, group, rest = containers.split_group_row(row)
+            yield group, rest, value
+
+
+def groups_in(rows: Rows) -> Iterator[Group]:
+    for name, _, value in _with_prefix(rows, GROUP_ROWS):
+        yield Group(name, *GROUP_VALUE.unpack(value))
+
+
+def consumers_in(rows: Rows) -> Iterator[Consumer]:
+    for group, name, value in _with_prefix(rows, CONSUMER_ROWS):
+        yield Consumer(group, name, *CONSUMER_VALUE.unpack(value))
+
+
+def pending_in(rows: Rows) -> Iterator[Pending]:
+    for group, entry_id, value in _with_prefix(rows, PENDING_ROWS):
+        yield Pending(group, entry_id, *containers.unpack_pending(value))
+
+
+def owned_rows(rows: Rows) -> Rows:
+    """Return the rows that list the pending entries under their consumers."""
+    pending = pending_in(rows)
+    return {containers.owned_row(one.group, one.consumer, one.entry_id): b"" for one in pending}
+
+
+def check_references(rows: Rows) -> None:
+    """Raise ValueError if the group of a consumer, or the consumer of an entry, is missing."""
+    for consumer in consumers_in(rows):
+        if containers.group_row(consumer.group) not in rows:
+            raise ValueError(f'"groups" lacks {key_text(consumer.group)}, which has a consumer')
+    for one in pending_in(rows):
+        if containers.consumer_row(one.group, one.consumer) not in rows:
+            raise ValueError(
+                f'"consumers" lacks {key_text(one.consumer)} of the group {key_text(one.group)}, '
+                "which has a pending entry"
+            )
+
+
+def reconcile(rows: Rows) -> Rows:
+    """Return a valid stream, given rows of different moments. It ends at the last ID of its head,
+    which was read first. A group may deliver an entry again, but skips none."""
+    last_id = STREAM_HEAD.unpack(rows[b""])[0]
+    groups = {
+        one.name: one if one.last_id <= last_id else Group(one.name, last_id, UNKNOWN_READ_COUNT)
+        for one in groups_in(rows)
+    }
+    pending = [one for one in pending_in(rows) if one.group in groups and one.entry_id <= last_id]
+    consumers = [Consumer(one.group, one.consumer, one.delivered) for one in pending]
+    consumers += [one for one in consumers_in(rows) if one.group in groups]
+    entries = {row: value for row, value in rows.items() if row <= last_id}
+    items: list[Consumer | Group | Pending] = [*consumers, *groups.values(), *pending]
+    return entries | dict([item.row() for item in items])
