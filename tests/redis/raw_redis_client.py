@@ -101,10 +101,10 @@ def require_program(name: str, package: str = "redis") -> str:
 
 
 @contextmanager
-def redis_server(folder: Path) -> Iterator[str]:
+def redis_server(folder: Path, *options: str) -> Iterator[str]:
     """Run a real Redis server and return the path of its socket."""
     path = str(folder / "redis")
-    command = [require_program("redis-server"), "--port", "0", "--unixsocket", path]
+    command = [require_program("redis-server"), *options, "--port", "0", "--unixsocket", path]
     command += ["--save", ""]
     process = subprocess.Popen(
         command, cwd=folder, stdout=subprocess.DEVNULL, stdin=subprocess.DEVNULL
