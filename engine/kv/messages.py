@@ -272,6 +272,21 @@ RESTART_PENDING = "restart_pending"
 """Figure that is 1 while an operator has reserved the restart of the replica."""
 
 
+@register_message(199)
+class GetRedisAddress(Record):
+    """Request for the address of a replica for Redis clients, answered with `RedisAddress`."""
+
+
+@register_message(200)
+class RedisAddress(Record):
+    """Response with the address at which replica `member` serves Redis clients, "" if it does not,
+    and whether it leads its group."""
+
+    member: int
+    leads: bool
+    address: str
+
+
 # --- replicas -------------------------------------------------------------------------------------
 
 

@@ -11,11 +11,11 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from engine.kv.commands import SLOTS
+from engine.kv.messages import GetRedisAddress, RedisAddress
 from engine.kv.sharding import slots_of
 from engine.record import Record
 from engine.redis.store.group_connections import GroupConnections
 from engine.sansio import SECOND, Nanos
-from engine.shards.messages import GetRedisAddress, RedisAddress
 
 if TYPE_CHECKING:
     from engine.replica.replica_process import ReplicaProcess

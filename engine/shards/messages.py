@@ -199,21 +199,6 @@ class GroupDetails(Record):
     refusal: str
 
 
-@register_message(199)
-class GetRedisAddress(Record):
-    """Request for the address of a replica for Redis clients, answered with `RedisAddress`."""
-
-
-@register_message(200)
-class RedisAddress(Record):
-    """Response with the address at which replica `member` serves Redis clients, "" if it does not,
-    and whether it leads its group."""
-
-    member: int
-    leads: bool
-    address: str
-
-
 @register_message(206)
 class OldLocks(Record):
     """Keys of locks from before the store `store` was sharded, for each shard of which the sender

@@ -91,8 +91,8 @@ KINDS = {
     "engine.labs.primary_backup": ("112-117", "118-127"),
     "engine.raft": ("128-134 140", "135-139 141-143"),
     "engine.replica": ("144-158 204-205 210-215", "208-209"),
-    "engine.kv": ("159-181 183 201-202 216-217", "182 218-219"),
-    "engine.shards": ("184-200 203 206-207 220-223 225-226", "224 227-228"),
+    "engine.kv": ("159-181 183 199-202 216-217", "182 218-219"),
+    "engine.shards": ("184-198 203 206-207 220-223 225-226", "224 227-228"),
     "engine.replicated": ("76-79 229", ""),
 }
 """Kinds of messages, by the package that defines them. A released kind keeps its meaning. A package

@@ -34,8 +34,10 @@ from engine.kv.messages import (
     ClientRequest,
     ClientRequests,
     ClientResponse,
+    GetRedisAddress,
     GetTime,
     GetWatchStatus,
+    RedisAddress,
     StateDigest,
     Time,
     Watch,
@@ -128,6 +130,8 @@ class KvRequestHandler(RequestHandler):
         self.corruption_checker = CorruptionChecker()
         self.disk_recovery = DiskRecovery()
         self.watchers: WatchServer = Watchers(state_machine)
+        self.redis_address = ""
+        """Address for Redis clients, if the replica has one; its gateway sets it."""
         self.maintenance = Maintenance(self)
         self.levels = LevelNegotiation(self)
         self.admission = Admission(self)
@@ -265,6 +269,9 @@ class KvRequestHandler(RequestHandler):
         elif type(request) is GetWatchStatus:
             status = self.watchers.get_status(link, request.number)
             self.send(link, WatchStatus(node_id, request.number, *status))
+        elif type(request) is GetRedisAddress:
+            leads = self.replica.raft.leader == node_id
+            self.send(link, RedisAddress(node_id, leads, self.redis_address))
         elif isinstance(request, (ClientRequest, ClientRequests)):
             frames = request.frames if isinstance(request, ClientRequests) else (request.frame,)
             if type(link) is ReaderLink:  # `add_requests` lets the writes of clients pass

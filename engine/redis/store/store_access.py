@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 from engine.kernels.request_frames import slot_of
 from engine.kernels.resp import CommandBatch, RequestBuffer
 from engine.kv.commands import SLOTS
-from engine.kv.messages import READ, WRITE
+from engine.kv.messages import READ, WRITE, RedisAddress
 from engine.kv.sharding import UNSHARDED
 from engine.redis.cluster_nodes import ClusterNodes
 from engine.redis.commands.pending_command import ResponseReceiver
@@ -36,7 +36,6 @@ from engine.redis.store.request_buffers import idle_seconds, new_request_buffer
 from engine.redis.store.store_part import BatchCallback, StorePart
 from engine.redis.store.task_sender import TaskSender
 from engine.sansio import SECOND, Nanos
-from engine.shards.messages import RedisAddress
 
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler

@@ -59,12 +59,10 @@ from engine.shards.messages import (
     Admission,
     FetchShard,
     GetGroupDetails,
-    GetRedisAddress,
     GetShards,
     GetTakeovers,
     GroupShards,
     OldLocks,
-    RedisAddress,
     RequestSharding,
     ShardPart,
     TakeoverStates,
@@ -120,8 +118,6 @@ class ShardRequestHandler(ControllerRequestHandler):
         """Store that each client expects, until it is certain to be this one."""
         self.listed_controllers: Callable[[], Iterable[str]] = tuple
         """Returns the endpoints of the controller in the cluster file, if there is one."""
-        self.redis_address = ""
-        """Address for Redis clients, if the replica has one; its gateway sets it."""
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -161,7 +157,7 @@ class ShardRequestHandler(ControllerRequestHandler):
         return ""
 
     def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
-        state, node_id = self.group_state, self.replica.raft.node_id
+        state = self.group_state
         if isinstance(request, (GetTime, Watch, GetWatchStatus)):
             return self._handle_shard_request(link, request)
         elif type(request) is GetGroups:
@@ -179,8 +175,6 @@ class ShardRequestHandler(ControllerRequestHandler):
         elif type(request) is GetGroupDetails and state is not None:
             refusal = self._mover.follower.refusal if self._mover is not None else ""
             self.send(link, group_answers.group_details(state, request.number, refusal))
-        elif type(request) is GetRedisAddress:
-            self.send(link, RedisAddress(node_id, self._is_leader, self.redis_address))
         else:
             return super().handle_request(link, request)
         return []
