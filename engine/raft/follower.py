@@ -50,7 +50,7 @@ class Follower(Role):
         self._redraw_at: Nanos = 0
         """Election timeout after a message of the leader, and the time until which it is used."""
         self.leader_commit: int | None = None
-        """Commit index in the leader's last message, which shows how far this member lags."""
+        """Greatest commit index in the leader's messages, which shows how far this member lags."""
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
         """Last reply, as it would have been in a busy group, if it said that the group is idle."""
@@ -58,7 +58,7 @@ class Follower(Role):
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
             self._on_leader_message(message.sender)
-            self.leader_commit = message.commit
+            self.leader_commit = max(self.leader_commit or 0, message.commit)
             self._handle_append(link, message)
         elif type(message) is InstallSnapshot:
             self._on_leader_message(message.sender)
@@ -97,9 +97,16 @@ class Follower(Role):
         """Reset the election timer after granting a vote, to give the candidate time (figure 2)."""
         self._reset_election_timer()
 
-    def on_loop_stalled(self) -> None:
+    def on_loop_stalled(self, delay: Nanos) -> None:
         """Reset the election timer: messages from the leader may still be waiting."""
         self._reset_election_timer()
+
+    def busy_heartbeats(self) -> list[Send]:
+        raft = self.raft
+        if (link := raft.link(raft.leader)) is None:
+            return []
+        heartbeat = AppendEntries(raft.term, raft.leader, raft.node_id, 0, 0, 0, 0, ())
+        return [Send(link, raft.append_reply(heartbeat, True, 0))]
 
     def on_link_change(self, link: Link, up: bool) -> None:
         """Campaign soon when the connection to the leader breaks, which detects a crash earlier

@@ -38,7 +38,7 @@ from engine.raft.messages import (
 from engine.raft.progress import PROBE, SNAPSHOT, STREAM, Progress
 from engine.raft.read_index import ReadIndexQueue
 from engine.raft.role import Role
-from engine.sansio import NEVER, Link, Nanos
+from engine.sansio import NEVER, Link, Nanos, Send
 from engine.storage.entries import COMMAND, CONFIG, NOOP, Entry
 
 if TYPE_CHECKING:
@@ -341,6 +341,21 @@ class Leader(Role):
         """Return whether a quorum has replied recently, so that it would not elect another
         leader."""
         return self.raft.membership.has_quorum(self.is_alive)
+
+    def on_loop_stalled(self, delay: Nanos) -> None:
+        """Count the delay for no follower's silence: its replies may still be waiting."""
+        now = self.raft.now
+        for progress in self.progress.values():
+            if (silence := progress.silence(now)) > 0:
+                progress.quiet_until = now - max(0, silence - delay)
+
+    def busy_heartbeats(self) -> list[Send]:
+        raft, links = self.raft, self.raft.membership.links
+        return [
+            Send(links[member], AppendEntries(raft.term, raft.node_id, member, 0, 0, 0, 0, ()))
+            for member in raft.membership.all_voters
+            if member != raft.node_id
+        ]
 
     def on_timer(self) -> None:
         raft = self.raft

@@ -153,7 +153,7 @@ class Raft:
         self.now = now
         if not self._started:
             self._started = True
-            self.role.on_loop_stalled()  # start the election timer at the first clock reading
+            self.role.on_loop_stalled(0)  # start the election timer at the first clock reading
         for event in events:
             if type(event) is Received:
                 message: Any = event.message  # trusted here; `ValidatingRaft` checks it
@@ -176,7 +176,7 @@ class Raft:
             elif type(event) is LeaderMissed:
                 self.role.on_leader_missed()
             elif type(event) is LoopStalled:
-                self.role.on_loop_stalled()
+                self.role.on_loop_stalled(event.delay)
         self.role.on_timer()
 
     def _receive(self, link: Link, message: Message) -> None:

@@ -41,7 +41,8 @@ class Progress:
         self.last_response_at = now
         """Time of the last response from the follower."""
         self.quiet_until: Nanos = now
-        """Time until which an idle follower needs no heartbeat, and sends nothing."""
+        """Time until which an idle follower needs no heartbeat, and sends nothing. Silence
+        before it does not count, so it also moves with a stall of the leader."""
         self.connected_at = now
         """Time when the follower was last connected."""
         self.last_sent_at: Nanos = now - (1 << 40)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from engine.raft.messages import NOT_LEADER, Message, Request
-from engine.sansio import Link, Nanos
+from engine.sansio import Link, Nanos, Send
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -52,8 +52,14 @@ class Role:
     def on_disk_space_changed(self) -> None:
         """Handle a disk that became full, or has space again."""
 
-    def on_loop_stalled(self) -> None:
+    def on_loop_stalled(self, delay: Nanos) -> None:
         """Handle an iteration of the event loop that started late."""
+
+    def busy_heartbeats(self) -> list[Send]:
+        """Return the messages that show this member to be alive while it is too busy for a step.
+        They refer to no entry and no read, so they may be sent at any later time, and repeatedly.
+        They change only with the role, the leader, the members and `Raft.disk_full`."""
+        return []
 
     def on_exit(self) -> None:
         """Release resources when the role ends."""

@@ -79,6 +79,7 @@ class ReplicaProcess(ReplicaServer):
         self._links: dict[int, Link] | None = None
         self._role: Role | None = None
         self._leader = 0
+        self._disk_full = False
         self._may_busy_poll = True
 
     def monitor(self, health: Health) -> None:
@@ -122,21 +123,29 @@ class ReplicaProcess(ReplicaServer):
         return RaftServer.filter_events(self, self.request_handler.translate_events(events, now))
 
     def apply_ready(self, ready: Ready) -> None:
-        ReplicaServer.apply_ready(self, ready)
         raft, membership = self.raft, self.raft.membership
         if self._links is not membership.links:
             self._links = membership.links
             peers = [membership.links[member].principal for member in membership.peers]
             self.sockets.keep_connected(peers)
+            self._set_heartbeats()
         if raft.role is not self._role or raft.leader != self._leader:
             self.elections_won += raft.role is not self._role and type(raft.role) is Leader
             self._role, self._leader = raft.role, raft.leader
             self.event_log.on_leader_change()
+            self._set_heartbeats()
+        elif raft.disk_full != self._disk_full:
+            self._set_heartbeats()
+        ReplicaServer.apply_ready(self, ready)
         if raft.snapshots.retained is not self._retained:
             self._retained = raft.snapshots.retained
             self.event_log.on_snapshot(from_leader=self.applied_index < self._retained[0].last)
         if raft.disk_full:
             self.event_log.on_disk_full(raft.now)
+
+    def _set_heartbeats(self) -> None:
+        self._disk_full = self.raft.disk_full
+        self.sockets.set_heartbeats(self.raft.role.busy_heartbeats())
 
     def _check(self, now: Nanos) -> None:
         """Report the health, and log what has changed since the last check."""

@@ -2,7 +2,8 @@
 
 The event loop writes, a separate thread syncs (`engine.kernels.fsync_thread`), and another one does
 long work (`background_thread`). So a disk that takes a second for a sync delays only what waits for
-that sync: heartbeats leave in time.
+that sync: heartbeats leave in time. While the loop itself computes for long, a third thread sends
+them (`set_heartbeats`).
 """
 
 from __future__ import annotations
@@ -12,13 +13,17 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from engine.kernels.fsync_thread import FsyncThread
-from engine.kernels.zmq_frames import FrameSocket
+from engine.kernels.zmq_frames import FrameSocket, HeartbeatThread
 from engine.runtime.background_thread import BackgroundThread
 from engine.runtime.environment import ClientListener, SocketEnvironment
 from engine.runtime.histogram import DurationHistogram
-from engine.sansio import Event, Job, Nanos, Send, Synced, Write
+from engine.sansio import SECOND, Event, Job, Nanos, Send, Synced, Write
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.wal import WriteAheadLog
+
+HEARTBEAT_INTERVAL: Nanos = SECOND // 50
+WORK_TIME_MAX: Nanos = 30 * SECOND
+"""Time after which an iteration that still computes is taken for an endless loop."""
 
 
 class DurableEnvironment(SocketEnvironment):
@@ -49,6 +54,7 @@ class DurableEnvironment(SocketEnvironment):
         """Durations of the syncs of the log; of those that end between two polls, the longest."""
         self._longest_fsync: Nanos = 0
         self._background_thread = BackgroundThread(work)
+        self._heartbeats = HeartbeatThread(HEARTBEAT_INTERVAL, WORK_TIME_MAX // HEARTBEAT_INTERVAL)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
         (self._fsync_signal,) = self._fsync_thread.pollables()
@@ -97,7 +103,16 @@ class DurableEnvironment(SocketEnvironment):
         """Start the sync of pending writes, then wait as `SocketEnvironment` does."""
         if not self._sync_started:
             self._start_sync()
+        self._heartbeats.end_work()
         SocketEnvironment.wait(self, deadline)
+        self._heartbeats.begin_work()
+
+    def set_heartbeats(self, sends: Iterable[Send]) -> None:
+        """Set the messages to connected peers that are repeated while the loop computes for long
+        between two waits. None is sent while it is blocked or stopped, or after `WORK_TIME_MAX`."""
+        messages = {send.link.principal: send.message for send in sends}
+        for address, dialer in self._peers.items():
+            dialer.set_heartbeat(self._heartbeats, messages.get(address))
 
     def _start_sync(self) -> None:
         self._sync_started = True
@@ -130,6 +145,7 @@ class DurableEnvironment(SocketEnvironment):
 
     def close(self, linger_ms: int = 0) -> None:
         """Sync what was written, end the threads, close the log and the sockets."""
+        self._heartbeats.close()
         self._background_thread.close()
         self._fsync_thread.close()
         self.log.close()

@@ -14,10 +14,12 @@ from engine.errors import ConnectionFailed, EngineError
 from engine.sansio import POLL_FRAMES_MAX, Event, LinkChanged, Nanos, Received, earliest, peer
 from engine.wire.addresses import host_name_in, with_host
 from engine.wire.connection import Connection, too_many_connections
+from engine.wire.frames import encode_frame
 from engine.wire.handshake import Welcome
 from engine.wire.monitored_socket import FULL
 
 if TYPE_CHECKING:
+    from engine.kernels.zmq_frames import HeartbeatThread
     from engine.wire.curve_client import CurveClient
     from engine.wire.host_names import HostName
 
@@ -49,6 +51,7 @@ class ReconnectingDialer(Connection):
         self._hello_sent_at: Nanos = 0
         self._reconnect_at: Nanos | None = None
         self._events: list[Event] = []
+        self._heartbeat: tuple[HeartbeatThread, object] | None = None
         self._host: HostName | None = None
         self._name_check_at = self._next_address_at = 0
         self._name_check_interval = NAME_CHECK_MIN
@@ -147,11 +150,33 @@ class ReconnectingDialer(Connection):
         lost."""
         return self.link is not None and self._send_message(value)
 
+    def set_heartbeat(self, thread: HeartbeatThread, message: object) -> None:
+        """Set the message that the thread sends while there is a link; None for no message."""
+        self._stop_heartbeat()
+        self._heartbeat = None if message is None else (thread, message)
+        if self._heartbeat is not None and self.link is not None:
+            thread.set_frame(self._frames, encode_frame(message, self.cluster, self._link_number))
+
+    def _stop_heartbeat(self) -> None:
+        """Take the socket back from that thread, until the next welcome."""
+        if self._heartbeat is not None:
+            self._heartbeat[0].set_frame(self._frames, b"")
+
+    def _disconnect(self) -> None:
+        self._stop_heartbeat()
+        super()._disconnect()
+
+    def close(self, linger_ms: int = 0) -> None:
+        self._stop_heartbeat()
+        super().close(linger_ms)
+
     def _on_welcome(self, cluster: int, number: int, welcome: Welcome) -> None:
         super()._on_welcome(cluster, number, welcome)
         if self.link is not None:
             self.last_error = None
             self._events.append(LinkChanged(self.peer, True))
+            if self._heartbeat is not None:
+                self.set_heartbeat(*self._heartbeat)
 
     def _on_refused(self, error: EngineError, *, link_unknown: bool = False) -> None:
         self._drop_link()
@@ -162,6 +187,7 @@ class ReconnectingDialer(Connection):
             self.last_error = error
 
     def _drop_link(self) -> None:
+        self._stop_heartbeat()
         if self.link is not None:
             self._events.append(LinkChanged(self.peer, False))
         self.link, self._link_number, self._trusted = None, 0, self._token is None

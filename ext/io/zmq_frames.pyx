@@ -1,5 +1,6 @@
 """Fast receive, send and poll for pyzmq sockets, through the libzmq that pyzmq has loaded."""
 
+cimport cython
 from cpython.exc cimport PyErr_CheckSignals
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -33,6 +34,16 @@ cdef extern from "zmq_frames.h":
     short POLLIN
     int EAGAIN, EINTR
 
+cdef extern from "heartbeat_thread.h":
+    ctypedef struct heartbeats:
+        pass
+    int heartbeats_start(heartbeats *h, long long interval, long long beats_max)
+    void heartbeats_lock(heartbeats *h)
+    void heartbeats_unlock(heartbeats *h)
+    int heartbeats_set(heartbeats *h, void *socket, const char *frame, size_t size)
+    long long heartbeats_turn(heartbeats *h, bint is_working)
+    void heartbeats_stop(heartbeats *h)
+
 cdef extern from "Python.h":
     PyObject *PyDict_GetItem(object table, object key)  # borrowed
 
@@ -63,8 +74,10 @@ cdef bytes _bytes(frames_message *m):
     return PyBytes_FromStringAndSize(<char *> frames_data(m), frames_size(m))
 
 
+@cython.final
 cdef class FrameSocket:
     cdef void *_handle
+    cdef heartbeats *_shared  # set while another thread may use the socket
     cdef readonly object socket  # keeps the underlying socket alive
     cdef bint _routed, _identify_peers
     cdef bint _touched  # used since the last poll, so its descriptor's readiness may be consumed
@@ -94,12 +107,20 @@ cdef class FrameSocket:
         """Return whether a message is waiting. This clears the readiness of the descriptor."""
         cdef int events
         self._open()
+        heartbeats_lock(self._shared)
         events = frames_events(self._handle)
+        heartbeats_unlock(self._shared)
         if events < 0:
             raise OSError(-events, frames_why(-events).decode())
         self._touched = events & 1
         self.idle = not self._touched
         return self._touched
+
+    cdef inline int _receive(self, frames_message *part) noexcept:
+        heartbeats_lock(self._shared)
+        cdef int error = frames_receive(part, self._handle)
+        heartbeats_unlock(self._shared)
+        return error
 
     cdef int _drop_rest(self) except -1:
         """Drop the remaining parts of a message that has more than one frame."""
@@ -108,7 +129,7 @@ cdef class FrameSocket:
         self.malformed += 1
         while more:
             frames_init(&part)
-            if frames_receive(&part, self._handle):
+            if self._receive(&part):
                 frames_close(&part)
                 return 0
             more = frames_more(&part)
@@ -126,7 +147,7 @@ cdef class FrameSocket:
         self._touch()
         while frames_max > 0 and bytes_max > 0:
             frames_init(&part)
-            error = frames_receive(&part, self._handle)
+            error = self._receive(&part)
             if error:
                 frames_close(&part)
                 if error == EAGAIN:
@@ -141,7 +162,7 @@ cdef class FrameSocket:
                     continue
                 frames_close(&part)
                 frames_init(&part)
-                error = frames_receive(&part, self._handle)
+                error = self._receive(&part)
                 if error:  # parts of one message arrive together
                     frames_close(&part)
                     raise OSError(error, frames_why(error).decode())
@@ -192,7 +213,9 @@ cdef class FrameSocket:
             raise MemoryError
         memcpy(frames_data(&part), PyBytes_AS_STRING(head), first)
         memcpy(frames_data(&part) + first, PyBytes_AS_STRING(body), second)
+        heartbeats_lock(self._shared)
         error = frames_send(&part, self._handle, 0)
+        heartbeats_unlock(self._shared)
         if error:
             frames_close(&part)
         return error
@@ -253,6 +276,58 @@ cdef bint _same(bytes one, bytes other):
         size == PyBytes_GET_SIZE(other)
         and memcmp(PyBytes_AS_STRING(one), PyBytes_AS_STRING(other), size) == 0
     )
+
+
+@cython.no_gc_clear
+cdef class HeartbeatThread:
+    cdef heartbeats _state
+    cdef set _sockets  # None unless the thread runs
+
+    def __cinit__(self, long long interval, long long beats_max):
+        _find()
+        cdef int error = heartbeats_start(&self._state, interval, beats_max)
+        if error:
+            raise OSError(error, "cannot start a thread")
+        self._sockets = set()
+
+    def __dealloc__(self):
+        self._close()
+
+    def set_frame(self, FrameSocket socket not None, bytes frame not None):
+        if self._sockets is None:
+            return
+        if frame:
+            socket._open()
+            if socket._routed:
+                raise ValueError("the socket is routed")
+            self._sockets.add(socket)
+            socket._shared = &self._state
+        if heartbeats_set(&self._state, socket._handle, frame, len(frame)):
+            raise MemoryError
+        if not frame:
+            self._sockets.discard(socket)
+            socket._shared, socket._touched = NULL, True
+
+    def begin_work(self):
+        heartbeats_turn(&self._state, True)
+
+    def end_work(self):
+        cdef long long beats = heartbeats_turn(&self._state, False)
+        if beats:
+            for socket in self._sockets or ():
+                (<FrameSocket> socket)._touched = True
+        return beats
+
+    def close(self):
+        self._close()
+
+    cdef int _close(self) except -1:
+        if self._sockets is not None:
+            heartbeats_stop(&self._state)
+            for socket in self._sockets:
+                (<FrameSocket> socket)._shared, (<FrameSocket> socket)._touched = NULL, True
+            self._sockets = None
+        return 0
 
 
 cpdef long long next_pause(long long pause, bint contended) noexcept:

@@ -20,7 +20,7 @@ import pytest
 import zmq
 from support import ci_or_full, eventually
 
-from engine.kernels.zmq_frames import FrameSocket, Poller, next_pause
+from engine.kernels.zmq_frames import FrameSocket, HeartbeatThread, Poller, next_pause
 from engine.wire import envelope
 from engine.wire.envelope import PREFIX_BYTES
 
@@ -473,3 +473,45 @@ def test_identified_frames_carry_user_and_descriptor(pair: SocketPair) -> None:
     assert (route, frame, user) == (pair.route, b"one", b"")
     with socket.socket(fileno=os.dup(int(way))) as connection:
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) == 0
+
+
+# --- heartbeats -----------------------------------------------------------------------------------
+
+INTERVAL = 1_000_000
+
+
+def test_heartbeats_leave_between_other_frames_while_the_loop_computes(pair: SocketPair) -> None:
+    thread, frames, sent = HeartbeatThread(INTERVAL, 3), Counter[bytes](), 0
+    thread.set_frame(pair.there, b"earlier")
+    thread.set_frame(pair.there, b"alive")
+    for iteration in (1, 2):
+        thread.begin_work()
+        while frames[b"alive"] < 3 * iteration:
+            sent += not pair.there.send(None, b"other", b"")
+            pair.there.receive(1, 1)
+            frames.update(frame for _, frame in pair.here.receive(100, 1 << 20)[1])
+        sum(range(2_000_000))  # beyond the limit
+        assert thread.end_work() == 3
+    thread.close()
+    frames.update(frame for _, frame in pair.receive(sent - frames[b"other"])[1])
+    assert frames == {b"alive": 6, b"other": sent}
+
+
+def test_blocked_loop_sends_no_heartbeats(pair: SocketPair) -> None:
+    """A second thread sends its heartbeats to measure out the time for which this one blocks."""
+
+    def compute() -> None:
+        clock = HeartbeatThread(INTERVAL, 100)
+        clock.set_frame(pair.there, b"tick")
+        clock.begin_work()
+        ticks = 0
+        while ticks < 100:
+            ticks += len(pair.here.receive(100, 1 << 20)[1])
+        clock.close()
+
+    thread, other = HeartbeatThread(INTERVAL, 1000), threading.Thread(target=compute)
+    other.start()
+    thread.begin_work()
+    other.join()
+    assert thread.end_work() < 50
+    thread.close()
