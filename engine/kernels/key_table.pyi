@@ -66,7 +66,7 @@ class OrderedHashTable:
 
     def bisect(self, key: bytes) -> int:
         """Return the number of keys that are less than this one. Positions take microseconds for
-        each million keys before them, which the next three methods avoid."""
+        each million keys before them, which the next methods avoid."""
 
     def count(self, start: bytes, end: bytes) -> int:
         """Return the number of keys from `start` to before `end`."""
@@ -76,6 +76,21 @@ class OrderedHashTable:
 
     def keys_from(self, start: bytes, skipped: int, keys_max: int) -> list[bytes]:
         """Return keys from `start` on, without the first `skipped` ones."""
+
+    def column(
+        self, start: bytes, skipped: int, count: int, offset: int, length: int, bytes_max: int
+    ) -> tuple[list[bytes], int]:
+        """Return up to `length` bytes from `offset` on of the keys that `keys_from` returns, or for
+        a negative offset from the start of their records, and the size of all these. If that is
+        above `bytes_max`, the list is incomplete."""
+
+    def find(self, start: bytes, skipped: int, count: int, record: bytes) -> list[int]:
+        """Return the positions, counted from `start`, of the keys of `keys_from` that have this
+        record."""
+
+    def greatest_number(self, start: bytes, count: int) -> int:
+        """Return the greatest little-endian u64 with which a record of `count` keys from `start` on
+        begins, or 0."""
 
     def keys(self, first: int = 0, last: int = ..., reverse: bool = False) -> list[bytes]:
         """Return the keys at positions [first, last), in ascending or descending order."""

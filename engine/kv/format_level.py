@@ -10,7 +10,8 @@ what is new in a level has no effect on any replica before the group has reached
     2      0.3       the entry below, longer transactions, and the identities of groups
                      (`engine.shards.group.log_commands`)
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
-    4      0.4       consumer groups of streams, and expiring keys beyond the limit of leases
+    4      0.4       consumer groups of streams, ranges of rows in effects, and expiring keys beyond
+                     the limit of leases
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.
@@ -28,7 +29,7 @@ import struct
 from collections.abc import Sequence
 
 from engine.errors import RefusedError
-from engine.kv.commands import OPERATIONS, Command, operations_in
+from engine.kv.commands import EFFECTS, OPERATIONS, Command, operations_in
 
 FIRST_LEVEL = 1
 EFFECTS_LEVEL = 3
@@ -76,7 +77,13 @@ def required_level(requests: Sequence[Command]) -> int:
     for request in requests:
         for command in operations_in(request[2:]):
             level = max(level, OPERATIONS[command[0]].level)
+            if command[0] == EFFECTS and _has_optional_fields(*command[2:4]):
+                level = max(level, QUEUES_LEVEL)
     return level
+
+
+def _has_optional_fields(counts: Sequence[Command], writes: Sequence[Command]) -> bool:
+    return any(len(count) > 3 for count in counts) or any(len(write) > 7 for write in writes)
 
 
 def refusal(what: str) -> str:

@@ -69,12 +69,15 @@ def _has_only(value: Any, *kinds: type) -> bool:
     return type(value) is tuple and set(map(type, value)).issubset(kinds)
 
 
-def _rows_of(*kinds: type) -> Check:
-    """Return the check of a list of lists, whose fields have these types."""
+def _rows_of(*shapes: tuple[type, ...]) -> Check:
+    """Return the check of a list of lists, whose fields have the types of one of these shapes."""
     return lambda value: (
         type(value) is tuple
-        and all(type(row) is tuple and tuple(map(type, row)) == kinds for row in value)
+        and all(type(row) is tuple and tuple(map(type, row)) in shapes for row in value)
     )
+
+
+_ranges = _rows_of((bytes, bytes, bytes), (bytes, bytes, type(None)))
 
 
 def _guards(value: object) -> bool:
@@ -84,10 +87,12 @@ def _guards(value: object) -> bool:
 
 
 def _write(write: object) -> bool:
-    if type(write) is not tuple or len(write) != 7:
+    if type(write) is not tuple or len(write) not in (7, 8):
         return False
-    key, kind, value, ttl, at, rows, values = write
+    key, kind, value, ttl, at, rows, values = write[:7]
     if not (type(key) is bytes and type(kind) is int and _lease(ttl) and _non_negative(at)):
+        return False
+    if len(write) > 7 and not (kind > 0 and _bytes(value) and is_container_id(value)):
         return False
     if kind <= 0:
         return kind >= commands.KEEP_VALUE and _bytes_or_nil(value) and rows == values == ()
@@ -96,7 +101,8 @@ def _write(write: object) -> bool:
     if value.startswith(PACKED):
         return rows == values == () and _has_packed_rows(value)
     has_rows = _has_only(rows, bytes) and _has_only(values, bytes, type(None))
-    return is_container_id(value) and has_rows and len(rows) == len(values)
+    has_ranges = len(write) == 7 or _ranges(write[7])
+    return is_container_id(value) and has_rows and len(rows) == len(values) and has_ranges
 
 
 def _has_packed_rows(value: bytes) -> bool:
@@ -113,7 +119,7 @@ def _writes(value: object) -> bool:
     return len({write[0] for write in value}) == len(value)
 
 
-_answer_rows = _rows_of(bytes, int, bytes)
+_answer_rows = _rows_of((bytes, int, bytes))
 
 
 def _answers(value: Any) -> bool:
@@ -130,10 +136,10 @@ _CHECKS: dict[str, Check] = {
     "limits": _limits,
     "compares": _compares,
     "guards": _guards,
-    "counts": _rows_of(bytes, bytes, int),
+    "counts": _rows_of((bytes, bytes, int), (bytes, bytes, int, int)),
     "writes": _writes,
     "answers": _answers,
-    "messages": _rows_of(bytes, bytes),
+    "messages": _rows_of((bytes, bytes)),
 }
 """Checks of the arguments that are not plain integers, by their names in `commands.OPERATIONS`."""
 

@@ -15,7 +15,7 @@ from key_table_api cimport (
     table_record, table_remove, table_seek, table_skip, table_spot, table_spot_at
 )
 from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 from msgpack_buffer cimport array, binary, little, put_array, put_bytes
 
 cdef extern from "key_slots.h":
@@ -42,6 +42,10 @@ cdef table_entry *_find(OrderedHashTable table, bytes key) noexcept:
 
 cdef table_spot _seek(OrderedHashTable table, bytes key) noexcept:
     return table_seek(&table.impl.order, _at(key), PyBytes_GET_SIZE(key))
+
+
+cdef table_spot _skip(OrderedHashTable table, bytes key, size_t skipped) noexcept:
+    return table_skip(&table.impl.order, _seek(table, key), min(skipped, table.impl.count))
 
 
 cdef int _put(OrderedHashTable table, bytes key, bytes record) except -1:
@@ -251,14 +255,62 @@ cdef class OrderedHashTable:
     def keys_from(self, bytes start not None, size_t skipped, size_t keys_max):
         cdef list found = []
         cdef table_entry *entry
-        cdef table_spot spot = _seek(self, start)
-        spot = table_skip(&self.impl.order, spot, min(skipped, self.impl.count))
+        cdef table_spot spot = _skip(self, start, skipped)
         for _ in range(keys_max):
             entry = table_next(&self.impl.order, &spot)
             if entry == NULL:
                 break
             found.append(_key(entry))
         return found
+
+    def column(
+        self, bytes start not None, size_t skipped, size_t count, Py_ssize_t offset,
+        size_t length, size_t bytes_max
+    ):
+        cdef list found = []
+        cdef table_entry *entry
+        cdef const uint8_t *at
+        cdef size_t size, total = 0
+        cdef table_spot spot = _skip(self, start, skipped)
+        for _ in range(count):
+            entry = table_next(&self.impl.order, &spot)
+            if entry == NULL:
+                break
+            at, size = table_record(entry), entry.record_size
+            if offset >= 0:
+                size = entry.key_size - min(<size_t> offset, <size_t> entry.key_size)
+                at = table_key(entry) + entry.key_size - size
+            size = min(size, length)
+            total += size
+            if total > bytes_max:
+                break
+            found.append(PyBytes_FromStringAndSize(<const char *> at, size))
+        return found, total
+
+    def find(self, bytes start not None, size_t skipped, size_t count, bytes record not None):
+        cdef list found = []
+        cdef table_entry *entry
+        cdef size_t n, size = PyBytes_GET_SIZE(record)
+        cdef table_spot spot = _skip(self, start, skipped)
+        for n in range(count):
+            entry = table_next(&self.impl.order, &spot)
+            if entry == NULL:
+                break
+            if entry.record_size == size and not memcmp(table_record(entry), _at(record), size):
+                found.append(skipped + n)
+        return found
+
+    def greatest_number(self, bytes start not None, size_t count):
+        cdef uint64_t greatest = 0
+        cdef table_entry *entry
+        cdef table_spot spot = _seek(self, start)
+        for _ in range(count):
+            entry = table_next(&self.impl.order, &spot)
+            if entry == NULL:
+                break
+            if entry.record_size >= 8:
+                greatest = max(greatest, little(table_record(entry), 8))
+        return greatest
 
     def keys(self, size_t first=0, size_t last=<size_t> -1, bint reverse=False):
         cdef list found = []

@@ -9,7 +9,7 @@ from msgpack_buffer cimport Buffer, space, take
 
 cdef enum:
     LINE_MAX = 1 << 16
-    ARGS_MAX = 1 << 16
+    ARGS_MAX = 1 << 20
     PLAIN_MAX = 8 << 20   # maximum bytes of a fast-path command, which must fit in a frame
     UNAUTHENTICATED_ARGS = 10       # limits before AUTH, as in Redis
     UNAUTHENTICATED_BULK = 16384

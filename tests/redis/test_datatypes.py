@@ -244,8 +244,8 @@ def test_a_blocking_command_names_the_keys_that_it_waits_for(store):
 @pytest.mark.parametrize(
     ("line", "error"),
     [
-        ("srandmember s -1000000000000000000", "may read at most 250,000 members"),
-        ("hrandfield h -1000000000000000000 withvalues", "may read at most 250,000 members"),
+        ("srandmember s -1000000000000000000", "may read at most 2,000,000 members"),
+        ("hrandfield h -1000000000000000000 withvalues", "may read at most 2,000,000 members"),
         ("hrandfield h -100000 withvalues", "bytes: work in parts"),
         ("setrange k 500000000 x", "the value is longer than the store allows"),
         ("sunionstore t s", "may change at most 3 members"),

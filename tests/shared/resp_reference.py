@@ -9,7 +9,7 @@ from engine.kernels.resp import ProtocolError, RequestBuffer, RespStream
 from engine.redis.replies import encode_store_error
 
 BULK_MAX = 300
-LINE_MAX, ARGS_MAX = 1 << 16, 1 << 16
+LINE_MAX, ARGS_MAX = 1 << 16, 1 << 20
 
 
 def reference_parse(data: bytes) -> tuple[list[Any], str]:

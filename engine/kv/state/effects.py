@@ -6,8 +6,9 @@ all that the commands have read is unchanged, and if no session has seen their r
 
     arguments = guards counts writes answers messages growth
     guards    = [[key, …], [mod, …]]          last revision of each key that was read; 0 if absent
-    counts    = [[start, end, count], …]      number of keys in each range that was listed
-    writes    = [[key, kind, value, ttl, at, [row, …], [value|nil, …]], …]
+    counts    = [[start, end, count, revision?], …]    number of keys in each range that was listed
+    writes    = [[key, kind, value, ttl, at, [row, …], [value|nil, …], ranges?], …]
+    ranges    = [[start, end, value|nil], …]
     answers   = [[session, sequence, answer], …]
     messages  = [[channel, message], …]
 
@@ -16,6 +17,10 @@ is 0 for no lease, -1 to keep the lease, or else the milliseconds of a new one t
 key; with `at`, that one also ends at this Unix time. Rows are those of `engine.kv.containers`, and
 nil deletes one; a packed container has none here. All writes share one revision. `growth` is the
 number of bytes that they add, for the quota. Messages are published, and not stored.
+
+The optional fields need format level 4. No key of a listed range may have been created after
+`revision`. The `ranges` of rows are removed before the other rows are written: see
+`engine.kv.state.row_table.RowRange`.
 """
 
 from __future__ import annotations
@@ -24,6 +29,7 @@ from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE, Answer
 from engine.kv.format_level import QUEUES_LEVEL
 from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.row_table import RowRange
 from engine.kv.state.sessions import NEW
 from engine.kv.state.store_state import Arguments, StoreState
 
@@ -49,9 +55,11 @@ def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
 def guards_hold(state: StoreState, guards: Arguments, counts: Arguments) -> bool:
     """Return whether the keys and ranges are as they were read."""
     table = state.key_table
-    for start, end, count in counts:
+    for start, end, count, *revision in counts:
         first, last = table.positions(start, end)
         if last - first != count:
+            return False
+        if revision and table.records.greatest_number(start, count) > revision[0]:
             return False
     return list(map(table.mod, guards[0])) == list(guards[1])
 
@@ -72,7 +80,7 @@ def _lacks_leases(state: StoreState, writes: Arguments) -> bool:
 def _write(state: StoreState, writes: Arguments) -> None:
     revision, table, row_table = state.revision + 1, state.key_table, state.row_table
     kept = {write[2] for write in writes if write[1] > 0}  # a renamed container keeps its rows
-    for key, kind, value, ttl, at, rows, values in writes:
+    for key, kind, value, ttl, at, rows, values, *ranges in writes:
         if value is None or (kind == KEEP_VALUE and key not in table.records):
             state.remove(revision, key, kept)
             continue
@@ -86,6 +94,8 @@ def _write(state: StoreState, writes: Arguments) -> None:
             state.put(revision, key, old_value, lease, old_kind, (old_value,))
             continue
         state.put(revision, key, value, lease, kind, kept)
+        for start, end, wanted in ranges[0] if ranges else ():
+            row_table.remove_range(RowRange(value, kind, start, end, wanted))
         for row, row_value in zip(rows, values, strict=True):
             if row_value is not None:
                 row_table.write(value + row, row_value)

@@ -259,10 +259,10 @@ class LeaseTable:
         """Assert the invariants. `leased` has the sorted keys whose records name each lease."""
         places = sorted([_place(*row) for row in self.rows.items()])
         assert self._order.keys() == places, "the order of the leases differs from their deadlines"
-        databases = Counter(_database(key) for keys in leased.values() for key in keys)
-        assert +self._database_keys == databases, "the keys with a lease are counted wrongly"
         attached = {lease: sorted(self.attached_keys(lease)) for lease in self._keys}
         assert attached == leased, "the attached keys differ from the records"
+        databases = Counter(_database(key) for keys in leased.values() for key in keys)
+        assert +self._database_keys == databases, "the keys with a lease are counted wrongly"
         assert attached.keys() <= self.rows.keys(), "a key has outlived its lease"
         own = [lease for lease in self.rows if lease < ALL_SHARDS_LEASE]
         assert max(own, default=0) <= self.greatest_id, "the id of a lease may be chosen again"

@@ -10,11 +10,14 @@ Those records have keys below 0x80, big-endian::
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
 
+from engine.kernels.key_table import OrderedHashTable
 from engine.kv.commands import prefix_end
-from engine.kv.containers import ID_BYTES, end_of_rows
+from engine.kv.containers import BY_MEMBER, BY_SCORE, ID_BYTES, SORTED_SET, end_of_rows
 from engine.kv.state.key_table import KeyTable
+from engine.record import Record
 
 DEADLINE, GARBAGE, OWN_LEASE = b"D", b"G", b"L"
 FIRST_CONTAINER = b"\x80"
@@ -23,6 +26,46 @@ DROP_ROWS_MAX = 32
 SWEEP_ROWS_MAX = 2000
 """Number of rows of garbage that one entry removes, which takes about a millisecond."""
 _ANY_SIZE = 1 << 62
+_PAGE_ROWS, _PAGE_BYTES = 2048, 1 << 20
+_SCORE_AT, _MEMBER_AT = ID_BYTES + 1, ID_BYTES + 9
+
+
+class RowRange(Record):
+    """Rows of a container from `start` to before `end`; with a `value`, only those that have it. In
+    a sorted set, both rows of a member belong to the range if one does."""
+
+    container: bytes
+    kind: int
+    start: bytes
+    end: bytes
+    value: bytes | None
+
+    def pages(self, table: OrderedHashTable) -> Iterator[list[bytes]]:
+        """Yield the keys of these rows in parts. The caller removes each before the next."""
+        start, end = self.container + self.start, self.container + self.end
+        count = min(table.count(start, end), _PAGE_ROWS)
+        while True:
+            keys, values, _ = table.scan(start, count, _PAGE_BYTES)
+            del keys[bisect_left(keys, end) :]
+            if not keys:
+                return
+            start = keys[-1] + b"\0"
+            if self.value is not None:
+                keys = [key for key, own in zip(keys, values, strict=False) if own == self.value]
+            elif self.kind == SORTED_SET:
+                keys = list(dict.fromkeys(keys + self._other_rows(table, keys, values)))
+            yield keys
+
+    def _other_rows(
+        self, table: OrderedHashTable, keys: list[bytes], values: list[bytes]
+    ) -> list[bytes]:
+        if self.start >= BY_SCORE:
+            prefix = self.container + BY_MEMBER
+            others = [prefix + key[_MEMBER_AT:] for key in keys]
+        else:
+            prefix, rows = self.container + BY_SCORE, zip(keys, values, strict=False)
+            others = [prefix + score + key[_SCORE_AT:] for key, score in rows]
+        return list(filter(table.__contains__, others))
 
 
 class RowTable(KeyTable):
@@ -45,6 +88,12 @@ class RowTable(KeyTable):
         """Add the rows that a container has in another table."""
         for key in other.keys_between(container, end_of_rows(container)):
             self.write(key, other.records[key])
+
+    def remove_range(self, rows: RowRange) -> None:
+        remove = self.remove if self.snapshots else self.records.__delitem__
+        for keys in rows.pages(self.records):
+            for key in keys:
+                remove(key)
 
     # --- garbage ----------------------------------------------------------------------------------
 

@@ -14,12 +14,19 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from engine.kernels.flat_replies import encode_items
 from engine.kv.containers import KIND_NAMES
 from engine.redis.commands.key_pages import KeyPage, KeyPosition, count_keys, read_keys
 from engine.redis.databases import key_prefix, key_ranges
 from engine.redis.datatypes.arguments import parse_integer
 from engine.redis.datatypes.patterns import check_pattern, key_bounds, matching_keys
-from engine.redis.replies import SYNTAX_ERROR, CommandError, EncodedReply
+from engine.redis.replies import (
+    REPLY_BYTES_MAX,
+    REPLY_TOO_LONG,
+    SYNTAX_ERROR,
+    CommandError,
+    EncodedReply,
+)
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -32,9 +39,7 @@ GREATEST_CURSOR = (1 << 53) - 1
 COUNT_MAX = 1000
 SCAN_PAGES_MAX = 32
 """Maximum number of shards that one SCAN reads while it has found fewer keys than requested."""
-KEYS_PAGE_SIZE = 1000
-KEYS_SCANNED_MAX = 100_000
-KEYS_FOUND_MAX = 20_000
+KEYS_PAGE_SIZE = 2000
 
 
 class ScanCommands:
@@ -125,22 +130,23 @@ class ScanCommands:
         pattern = check_pattern(args[1])
         bounds = key_ranges(client.database, *key_bounds(pattern))
         found: list[bytes] = []
-        scanned = 0
+        count = size = 0
 
         def on_page(page: KeyPage | CommandError | EncodedReply) -> None:
-            nonlocal scanned
+            nonlocal count, size
             if not isinstance(page, KeyPage):
                 self._gateway.finish_command(client, page)
                 return
-            scanned += len(page.keys)
-            found.extend(_matching(client, pattern, page, None))
-            if scanned > KEYS_SCANNED_MAX or len(found) > KEYS_FOUND_MAX:
-                limits = f"more than {KEYS_SCANNED_MAX} keys, or {KEYS_FOUND_MAX} matches"
-                self._gateway.finish_command(client, CommandError(f"ERR {limits}: use SCAN"))
+            keys = _matching(client, pattern, page, None)
+            found.append(encode_items(keys, False) or b"")
+            count, size = count + len(keys), size + len(found[-1])
+            header = b"*%d\r\n" % count
+            if size > REPLY_BYTES_MAX - len(header):
+                self._gateway.finish_command(client, CommandError(f"{REPLY_TOO_LONG}: use SCAN"))
             elif page.following and not client.stream.closed:
                 read_keys(page.following, bounds, KEYS_PAGE_SIZE, on_page)
             else:
-                self._gateway.finish_command(client, found)
+                self._gateway.finish_command(client, EncodedReply(b"".join([header, *found])))
 
         client.busy = True
         position = KeyPosition(self._gateway.store.scanned_parts())

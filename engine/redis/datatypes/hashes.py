@@ -40,17 +40,17 @@ def hmget(space: Keyspace, args: Args) -> Reply:
 
 def hgetall(space: Keyspace, args: Args) -> Reply:
     fields = space.container(args[1], HASH)
-    return {} if fields is None else dict(zip(*fields.items(0, len(fields)), strict=True))
+    return {} if fields is None else dict(zip(*fields.items(0, len(fields), True), strict=True))
 
 
 def hkeys(space: Keyspace, args: Args) -> Reply:
     fields = space.container(args[1], HASH)
-    return [] if fields is None else fields.rows(0, len(fields))
+    return [] if fields is None else fields.rows(0, len(fields), True)
 
 
 def hvals(space: Keyspace, args: Args) -> Reply:
     fields = space.container(args[1], HASH)
-    return [] if fields is None else fields.items(0, len(fields))[1]
+    return [] if fields is None else fields.values(0, len(fields), True)
 
 
 def hlen(space: Keyspace, args: Args) -> Reply:

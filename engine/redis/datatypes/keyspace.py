@@ -4,6 +4,9 @@ Changed keys are kept in a dictionary. Changed rows are written into the state's
 which finds ranks and ranges in C, and are taken out again by `suspend`. The caller must do that
 before anything else uses the state.
 
+A removed range of rows is kept in a table of its own until then, and takes a few bytes in the
+effects.
+
 Containers that the batch creates or unpacks are *drafts*, whose rows are in a table of the
 keyspace. Those that are small in the end are packed.
 """
@@ -18,25 +21,52 @@ from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.request_frames import slot_of
 from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE
-from engine.kv.containers import ID_BYTES, PACKED, STRING, end_of_rows, pack_rows, unpack_rows
+from engine.kv.containers import (
+    ID_BYTES,
+    PACKED,
+    SORTED_SET,
+    STRING,
+    end_of_rows,
+    pack_rows,
+    unpack_rows,
+)
 from engine.kv.format_level import QUEUES_LEVEL
 from engine.kv.state.effects import guards_hold
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
 from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.row_table import RowRange
 from engine.kv.state.store_state import StoreState
 from engine.kv.state.usage import LEASE_OVERHEAD
 from engine.record import Record
 from engine.redis.databases import key_prefix, key_ranges
-from engine.redis.replies import CROSS_SLOT, WRONG_TYPE, CommandError, store_error
+from engine.redis.datatypes.patterns import key_bounds, matching_keys
+from engine.redis.replies import (
+    CROSS_SLOT,
+    TASK_BYTES_MAX,
+    TASK_REPLY_TOO_LONG,
+    WRONG_TYPE,
+    CommandError,
+    store_error,
+)
 from engine.sansio import Int64
 
 KEYS_MAX = 20_000
 CHANGES_MAX = 100_000
-ROWS_READ_MAX = 250_000
+"""Keys that one transaction may use and rows that it may change below format level 4: replicas of
+earlier releases send no heartbeats while they apply it."""
 BYTES_MAX = 8 << 20
-"""Limits of one transaction: keys that it uses, rows that it changes and reads, and the bytes that
-it writes. They bound the time for which a replica does nothing else."""
+ROWS_READ_MAX = 2_000_000
 READ_BYTES_MAX = 64 << 20
+"""Limits of what one transaction writes and reads, which bound its time and memory. No reply has
+room for that many rows."""
+PASSED_PER_READ = 16
+"""Number of rows or keys that a search passes for each one that counts as read."""
+REPLY_ITEM_BYTES = 6
+"""Bytes that a string needs in a reply beside its content, at least."""
+RANGE_ROWS_MIN = 32
+"""Number of rows from which on their removal is written as a range."""
+_PAGE_KEYS = 4096
+_ANY_LENGTH = 1 << 62
 WRITE_OVERHEAD, ROW_OVERHEAD = 48, 10
 """Bytes that a key and a row need in the effects, beside their content."""
 ANY_SLOT, NO_SLOT = -1, -2
@@ -78,6 +108,22 @@ class _Entry(Record):
 _DELETED = _Entry(_ABSENT, None, None)
 
 
+class _Removal:
+    """Removal of a range of rows that can be undone. `count` is their number."""
+
+    def __init__(self, rows: RowRange) -> None:
+        self.rows, self.count, self._removed = rows, 0, OrderedHashTable()
+
+    def run(self, table: OrderedHashTable) -> None:
+        for keys in self.rows.pages(table):
+            _move_rows(keys, table, self._removed)
+        self.count = len(self._removed)
+
+    def undo(self, table: OrderedHashTable) -> None:
+        while self._removed:
+            _move_rows(self._removed.scan(b"", _PAGE_KEYS, BYTES_MAX)[0], self._removed, table)
+
+
 class Container:
     """Rows of one container, in order; see `engine.kv.containers`. `len` is their number."""
 
@@ -108,32 +154,77 @@ class Container:
         return self._space.change_row(self._name, table, key, None) if key in table else None
 
     def remove_ranks(self, first: int, last: int) -> None:
-        """Remove the rows with the ranks from `first` to before `last`."""
-        for row in self.rows(first, last):
-            self.remove(row)
+        """Remove the rows with the ranks from `first` to before `last`, except in a sorted set."""
+        if not self.remove_as_range(first, last):
+            for row in self.rows(first, last):
+                self.remove(row)
+
+    def remove_as_range(self, first: int, last: int, value: bytes | None = None) -> bool:
+        """Remove a `RowRange` by its ranks, whose size then counts for no limit. Returns False if
+        the caller has to remove the rows one by one: they are few, or the store cannot do this."""
+        space, table = self._space, self._table
+        if last - first < RANGE_ROWS_MIN or table is not space.state.row_table.records:
+            return False
+        if not space.has_ranges:
+            if value is None:  # before the work is done
+                space.check_changes((last - first) * (2 if self.kind == SORTED_SET else 1))
+            return False
+        (start,), (end,) = (
+            table.keys_from(self._id, first, 1),
+            table.keys_from(self._id, last - 1, 1),
+        )
+        rows = RowRange(self._id, self.kind, start[ID_BYTES:], end[ID_BYTES:] + b"\0", value)
+        space.remove_range(self._name, rows)
+        return True
 
     def rank(self, row: bytes) -> int:
         """Return the number of rows that are less than this one."""
         return self._table.count(self._id, self._id + row)
 
-    def rows(self, first: int, last: int) -> list[bytes]:
-        """Return the rows with the ranks from `first` to before `last`, which must exist."""
+    def rows(
+        self, first: int, last: int, is_reply: bool = False, start: int = 0, length: int = -1
+    ) -> list[bytes]:
+        """Return the rows with the ranks from `first` to before `last`, which must exist, or
+        `length` bytes of each from `start` on. `is_reply` lets a long reply be refused early."""
+        self._space.count_read(max(0, last - first), 0)
+        return self.column(first, last, is_reply, ID_BYTES + start, length)
+
+    def values(self, first: int, last: int, is_reply: bool = False) -> list[bytes]:
+        """Return the values of the same rows as `rows`."""
+        self._space.count_read(max(0, last - first), 0)
+        return self.column(first, last, is_reply, -1, -1)
+
+    def items(
+        self, first: int, last: int, is_reply: bool = False
+    ) -> tuple[list[bytes], list[bytes]]:
+        """Return `rows` and `values`."""
+        return self.rows(first, last, is_reply), self.column(first, last, is_reply, -1, -1)
+
+    def column(
+        self, first: int, last: int, is_reply: bool, offset: int, length: int
+    ) -> list[bytes]:
+        """Return a part of each of some rows that were counted as read already: see
+        `OrderedHashTable.column`."""
         if last <= first:
             return []
-        self._space.count_read(last - first, 0)
-        keys = self._table.keys_from(self._id, first, last - first)
-        self._space.count_read(0, sum(map(len, keys)))
-        return [key[ID_BYTES:] for key in keys]
+        space, count = self._space, last - first
+        room = space.reply_room - REPLY_ITEM_BYTES * count if is_reply else READ_BYTES_MAX
+        length = _ANY_LENGTH if length < 0 else length
+        parts, size = self._table.column(self._id, first, count, offset, length, max(0, room))
+        if size > room and is_reply and space.reply_room == TASK_BYTES_MAX:
+            raise AbortError(TASK_REPLY_TOO_LONG)
+        space.count_read(0, size if size <= room else READ_BYTES_MAX + 1)
+        found: list[bytes] = parts
+        return found
 
-    def items(self, first: int, last: int) -> tuple[list[bytes], list[bytes]]:
-        """Return the same rows as `rows`, and their values."""
-        if last <= first:
-            return [], []
-        self._space.count_read(last - first, 0)
-        (start,) = self._table.keys_from(self._id, first, 1)
-        keys, values, _ = self._table.scan(start, last - first, READ_BYTES_MAX + 1)
-        self._space.count_read(0, sum(map(len, keys)) + sum(map(len, values)))
-        return [key[ID_BYTES:] for key in keys], values
+    def find(self, first: int, last: int, value: bytes) -> list[int]:
+        """Return the ranks from `first` to before `last` whose rows have this value."""
+        self._space.count_read((last - first) // PASSED_PER_READ, 0)
+        return self._table.find(self._id, first, last - first, value)
+
+    def has_values_within(self, first: int, last: int, size: int) -> bool:
+        """Return whether the values of some rows have at most this size together."""
+        return self._table.column(self._id, first, last - first, -1, _ANY_LENGTH, size)[1] <= size
 
     def edge(self, *, last: bool) -> bytes | None:
         """Return the first or the last row, or None if there is none."""
@@ -154,7 +245,13 @@ class Keyspace:
         self.state, self.now, self._time, self.next_id = state, now, time, next_id
         self.guards: dict[bytes, int] = {}
         """Stored revision of each key that was used, by its name with the database."""
-        self.counts: list[tuple[bytes, bytes, int]] = []
+        self.has_ranges: bool = state.level >= QUEUES_LEVEL
+        """Set if the effects may stand for many rows and keys by their ranges."""
+        self.removed_rows: Int64 = 0
+        """Number of rows in removed ranges, all of which `suspend` and `resume` move."""
+        self.reply_room: Int64 = READ_BYTES_MAX
+        """Limit of the running command's reply: `TASK_BYTES_MAX` unless a script gets it."""
+        self.counts: list[tuple[Any, ...]] = []
         self.messages: list[tuple[bytes, bytes]] = []
         self.written: dict[bytes, _Entry] = {}
         self.awaited: Sequence[bytes] = ()
@@ -164,7 +261,10 @@ class Keyspace:
         self._table: OrderedHashTable = state.row_table.records
         self._stored: dict[bytes, _Entry] = {}
         self._key_undo: list[tuple[bytes, _Entry | None]] = []
-        self._row_undo: list[tuple[OrderedHashTable, bytes, bytes | None]] = []
+        self._row_undo: list[tuple[OrderedHashTable, bytes, Any]] = []
+        """Table, key and old value of each changed row, or a `_Removal` in place of the value."""
+        self._redo: list[tuple[bytes, Any]] | None = None
+        """Steps that `_undo_in_order` has undone, the last one first."""
         self._draft_table = OrderedHashTable()
         self._drafts: dict[bytes, int] = {}
         """Size that each draft had when it was unpacked, by its ID."""
@@ -268,20 +368,42 @@ class Keyspace:
         """Use the keys of another database."""
         self.database, self.prefix = database, key_prefix(database)
 
-    def keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the keys from `start` to before `end` in order; b"" is past the last one."""
+    def keys(self, pattern: bytes) -> list[bytes]:
+        """Return the keys that match a glob, in order."""
         if self.slot != ANY_SLOT:
             raise CommandError("ERR a script cannot list the keys of a sharded store")
-        table, names = self.state.key_table, set[bytes]()
+        found: list[bytes] = []
+        start, end = key_bounds(pattern)
         for low, high in key_ranges(self.database, start, end):
-            first, last = table.positions(low, high)
-            _check("use", last - first, KEYS_MAX, "keys")
-            self.count_read(last - first, 0)
+            found += self._stored_keys(pattern, low, high)
+            written = [name for name in self.written if low <= name < (high or name + b"\0")]
+            if written:
+                changed = {name[len(self.prefix) :]: name for name in written}
+                found = [key for key in found if key not in changed]
+                added = [key for key, name in changed.items() if self.written[name].kind != _ABSENT]
+                found = sorted(found + matching_keys(pattern, added))
+        return found
+
+    def _stored_keys(self, pattern: bytes, low: bytes, high: bytes) -> list[bytes]:
+        """Return the matching keys in a range of the state, and guard that range."""
+        state, found = self.state, []
+        first, last = state.key_table.positions(low, high)
+        self.count_read((last - first) // PASSED_PER_READ, 0)
+        self._count_written(len(low) + len(high) + WRITE_OVERHEAD)
+        if self.has_ranges:
+            self.counts.append((low, high, last - first, state.revision))
+        else:
+            _check_old("use", last - first, KEYS_MAX, "keys")
             self.counts.append((low, high, last - first))
-            names.update(table.keys_at(first, last))
-            names.update([name for name in self.written if low <= name < (high or name + b"\0")])
-        found = [name for name in sorted(names) if self._entry(name).kind != _ABSENT]
-        return [name[len(self.prefix) :] for name in found]
+        for page in range(first, last, _PAGE_KEYS):
+            names = state.key_table.records.keys(page, min(page + _PAGE_KEYS, last))
+            for name in () if self.has_ranges else names:
+                self._entry(name)
+            keys = [name[len(self.prefix) :] for name in names] if self.prefix else names
+            keys = matching_keys(pattern, keys)
+            self.count_read(len(keys), sum(map(len, keys)))
+            found += keys
+        return found
 
     def publish(self, channel: bytes, message: bytes) -> None:
         """Publish a message together with the writes."""
@@ -301,7 +423,8 @@ class Keyspace:
         entry = self.written.get(name) or self._stored.get(name)
         if entry is not None:
             return entry
-        _check("use", len(self.guards) - self._guards_before + 1, KEYS_MAX, "keys")
+        if not self.has_ranges:
+            _check_old("use", len(self.guards) - self._guards_before + 1, KEYS_MAX, "keys")
         self._count_written(len(name) + ROW_OVERHEAD)
         records = self.state.key_table.records
         record = records.read_prefix(name, HEAD_BYTES_MAX)
@@ -368,7 +491,8 @@ class Keyspace:
         else:
             self.check_value(max(len(value), len(key) - 3 * ID_BYTES))
         self._count_written(len(key) + len(value or b"") + ROW_OVERHEAD)
-        _check("change", len(self._row_undo) - self._rows_before + 1, CHANGES_MAX, "members")
+        if not self.has_ranges:
+            self.check_changes(1)
         if name != self._touched:
             self._touched = name
             self._write(name, self._entry(name))
@@ -376,6 +500,22 @@ class Keyspace:
         self._row_undo.append((table, key, old))
         _set_row(table, key, value)
         return old
+
+    def check_changes(self, count: int) -> None:
+        """Raise AbortError unless that many further rows may change below format level 4."""
+        changes = len(self._row_undo) - self._rows_before + count
+        _check_old("change", changes, CHANGES_MAX, "members (half as many of sorted sets)")
+
+    def remove_range(self, name: bytes, rows: RowRange) -> None:
+        """Remove rows of the stored container at `name`."""
+        self._count_written(len(rows.start) + len(rows.end) + len(rows.value or b"") + ROW_OVERHEAD)
+        self._write(name, self._entry(name))
+        self._shrunk.add(name)
+        removal = _Removal(rows)
+        removal.run(self._table)
+        if removal.count:
+            self._row_undo.append((self._table, rows.container, removal))
+            self.removed_rows += removal.count
 
     def count_read(self, rows: Int64, size: Int64) -> None:
         """Count rows and bytes that the transaction reads."""
@@ -426,7 +566,11 @@ class Keyspace:
                 self.written[name] = old
         while len(self._row_undo) > rows:
             table, key, value = self._row_undo.pop()
-            _set_row(table, key, value)
+            if isinstance(value, _Removal):
+                self.removed_rows -= value.count
+                value.undo(table)
+            else:
+                _set_row(table, key, value)
         del self.messages[messages:]
         self._shrunk.clear()
         self._touched = None
@@ -470,12 +614,31 @@ class Keyspace:
         if self._suspended is None:
             table, self._suspended = self._table, {}
             self._row_growth = table.total_bytes - self._row_bytes
+            if self.removed_rows:
+                self._undo_in_order(self._suspended)
+                return self._suspended
             first = {key: old for one, key, old in reversed(self._row_undo) if one is table}
             for key, stored in first.items():
                 if (value := table.get(key)) != stored:
                     self._suspended[key] = value
                     _set_row(table, key, stored)
         return self._suspended
+
+    def _undo_in_order(self, changed: dict[bytes, bytes | None]) -> None:
+        """Suspend changes among which are ranges. A row that has its stored value again counts as
+        changed too, since one of them may cover it in the state."""
+        table, undo = self._table, [step for step in self._row_undo if step[0] is self._table]
+        for _, key, old in undo:
+            if not isinstance(old, _Removal):
+                changed[key] = table.get(key)
+        self._redo = []
+        for _, key, old in reversed(undo):
+            if isinstance(old, _Removal):
+                self._redo.append((key, old))
+                old.undo(table)
+            else:
+                self._redo.append((key, table.get(key)))
+                _set_row(table, key, old)
 
     def is_current(self) -> bool:
         """Return whether all that was read is unchanged, after the state was used by others."""
@@ -488,8 +651,12 @@ class Keyspace:
     def resume(self) -> None:
         """Put the changed rows back into a state that `is_current`."""
         rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
-        for key, value in (rows or {}).items():
-            _set_row(self._table, key, value)
+        redo, self._redo = self._redo, None
+        for key, step in (rows or {}).items() if redo is None else reversed(redo):
+            if isinstance(step, _Removal):
+                step.run(self._table)
+            else:
+                _set_row(self._table, key, step)
 
     def writes(self) -> Sequence[tuple[Any, ...]]:
         """Suspend the keyspace, and return the writes for `engine.kv.state.effects`."""
@@ -498,6 +665,11 @@ class Keyspace:
             rows, values = changes.setdefault(key[:ID_BYTES], ([], []))
             rows.append(key[ID_BYTES:])
             values.append(value)
+        ranges: dict[bytes, list[tuple[bytes, bytes, bytes | None]]] = {}
+        for _, container, old in self._row_undo if self.removed_rows else ():
+            if isinstance(old, _Removal):
+                removed = old.rows
+                ranges.setdefault(container, []).append((removed.start, removed.end, removed.value))
         writes: list[tuple[Any, ...]] = []
         for name, (kind, value, expiry) in self.written.items():
             ttl = at = 0
@@ -515,7 +687,8 @@ class Keyspace:
                 writes.append((name, kind, stored, ttl, at, new_rows, new_values))
             else:
                 changed = changes.get(value, ((), ())) if kind else ((), ())
-                writes.append((name, kind, value, ttl, at, *changed))
+                write = name, kind, value, ttl, at, *changed
+                writes.append((*write, ranges[value]) if kind and value in ranges else write)
         return writes
 
 
@@ -533,6 +706,17 @@ def _set_row(table: OrderedHashTable, key: bytes, value: bytes | None) -> None:
         del table[key]
     else:
         table[key] = value
+
+
+def _move_rows(keys: list[bytes], source: OrderedHashTable, target: OrderedHashTable) -> None:
+    for key in keys:
+        target[key] = source[key]
+        del source[key]
+
+
+def _check_old(verb: str, count: Int64, limit: Int64, unit: str) -> None:
+    if count > limit:
+        _check(verb, count, limit, f"{unit} until `engine kv upgrade` has reached all replicas")
 
 
 def _check(verb: str, count: Int64, limit: Int64, unit: str) -> None:

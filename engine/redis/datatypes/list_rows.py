@@ -14,7 +14,7 @@ from engine.redis.datatypes.keyspace import Container
 
 POSITION_BYTES, ROW_BYTES_MAX = 8, 16
 _STEP = POSITION_STEP << 8 * (ROW_BYTES_MAX - POSITION_BYTES)
-_FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 4, 1024
+_FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 16, 1 << 16
 
 
 def push(elements: Container, values: Sequence[bytes], *, right: bool) -> None:
@@ -74,10 +74,8 @@ def _row(number: int) -> bytes:
     return number.to_bytes(ROW_BYTES_MAX).rstrip(b"\0").ljust(POSITION_BYTES, b"\0")
 
 
-def find(
-    elements: Container, value: bytes, *, from_right: bool, limit: int = 0
-) -> Iterator[tuple[int, bytes]]:
-    """Yield the index and the row of each element with this value; with a limit, among that many.
+def find(elements: Container, value: bytes, *, from_right: bool, limit: int = 0) -> Iterator[int]:
+    """Yield the index of each element with this value; with a limit, among that many.
 
     Pages grow, so the work is proportional to the distance from the end at which the search begins.
     """
@@ -86,9 +84,6 @@ def find(
     while done < limit:
         size = min(size, limit - done)
         first = length - done - size if from_right else done
-        rows, values = elements.items(first, first + size)
-        if value in values:
-            for offset in reversed(range(size)) if from_right else range(size):
-                if values[offset] == value:
-                    yield first + offset, rows[offset]
+        found = elements.find(first, first + size, value)
+        yield from reversed(found) if from_right else found
         done, size = done + size, min(size * 2, _PAGE_ROWS_MAX)

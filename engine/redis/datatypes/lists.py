@@ -27,10 +27,12 @@ from engine.redis.datatypes.command import (
     wrong_argument_count,
 )
 from engine.redis.datatypes.keys import NO_SUCH_KEY, future_expiry, replace_container
-from engine.redis.datatypes.keyspace import Container, Keyspace
+from engine.redis.datatypes.keyspace import RANGE_ROWS_MIN, Container, Keyspace
 from engine.redis.replies import NULL_ARRAY, OK, CommandError, Reply
 
 _ENDS = (b"LEFT", b"RIGHT")
+_COPIED_MAX = 50_000
+"""Number of elements up to which LTRIM may copy those that stay, far below the limit of writes."""
 
 # --- the ends -------------------------------------------------------------------------------------
 
@@ -63,10 +65,9 @@ def _take(elements: Container, right: bool) -> bytes:
 
 def _take_many(elements: Container, right: bool, count: int) -> list[bytes]:
     length = len(elements)
-    count = min(count, length)
-    rows, values = elements.items(length - count, length) if right else elements.items(0, count)
-    for row in rows:
-        elements.remove(row)
+    first, last = (max(0, length - count), length) if right else (0, min(count, length))
+    values = elements.values(first, last, True)
+    elements.remove_ranks(first, last)
     return values[::-1] if right else values
 
 
@@ -141,7 +142,7 @@ def lindex(space: Keyspace, args: Args) -> Reply:
     if (elements := space.container(args[1], LIST)) is None:
         return None
     index = parse_integer(args[2])
-    _, values = elements.items(*index_range(index, index, len(elements)))
+    values = elements.values(*index_range(index, index, len(elements)))
     return values[0] if values else None
 
 
@@ -157,8 +158,9 @@ def lset(space: Keyspace, args: Args) -> Reply:
 
 def lrange(space: Keyspace, args: Args) -> Reply:
     start, stop = parse_integer(args[2]), parse_integer(args[3])
-    elements = space.container(args[1], LIST)
-    return [] if elements is None else elements.items(*index_range(start, stop, len(elements)))[1]
+    if (elements := space.container(args[1], LIST)) is None:
+        return []
+    return elements.values(*index_range(start, stop, len(elements)), True)
 
 
 def ltrim(space: Keyspace, args: Args) -> Reply:
@@ -167,12 +169,15 @@ def ltrim(space: Keyspace, args: Args) -> Reply:
         return OK
     length = len(elements)
     first, last = index_range(start, stop, length)
-    if first == last or last - first < length // 100:  # less work than removing all the others
+    is_few = last - first < length // 100  # copying them is less work than removing the others
+    if is_few and space.has_ranges:
+        is_few = last - first <= _COPIED_MAX and elements.has_values_within(first, last, 1 << 20)
+    if first == last or is_few:
         expiry = future_expiry(space, args[1])
         replace_container(space, args[1], LIST, elements.items(first, last), expiry)
     else:
-        for row in elements.rows(0, first) + elements.rows(last, length):
-            elements.remove(row)
+        elements.remove_ranks(last, length)
+        elements.remove_ranks(0, first)
     return OK
 
 
@@ -184,9 +189,12 @@ def lrem(space: Keyspace, args: Args) -> Reply:
     if (elements := space.container(args[1], LIST)) is None:
         return 0
     matches = list_rows.find(elements, args[3], from_right=count < 0)
-    found = list(islice(matches, min(abs(count), len(elements)) or None))
-    for _, row in found:
-        elements.remove(row)
+    found = sorted(islice(matches, min(abs(count), len(elements)) or None))
+    if len(found) < RANGE_ROWS_MIN or not elements.remove_as_range(
+        found[0], found[-1] + 1, args[3]
+    ):
+        for index in reversed(found):
+            elements.remove_ranks(index, index + 1)
     return len(found)
 
 
@@ -194,7 +202,7 @@ def linsert(space: Keyspace, args: Args) -> Reply:
     after = parse_choice(args[2], (b"BEFORE", b"AFTER"))
     if (elements := space.container(args[1], LIST)) is None:
         return 0
-    for index, _ in list_rows.find(elements, args[3], from_right=False):
+    for index in list_rows.find(elements, args[3], from_right=False):
         list_rows.insert(elements, index + after, args[4])
         return len(elements)
     return -1
@@ -207,7 +215,7 @@ def lpos(space: Keyspace, args: Args) -> Reply:
         length = len(elements)
         matches = list_rows.find(elements, args[2], from_right=rank < 0, limit=limit)
         skipped, wanted = min(abs(rank) - 1, length), 1 if count is None else count or length
-        found = [index for index, _ in islice(matches, skipped, skipped + min(wanted, length))]
+        found = list(islice(matches, skipped, skipped + min(wanted, length)))
     if count is not None:
         return found
     return found[0] if found else None

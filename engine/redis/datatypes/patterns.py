@@ -32,7 +32,7 @@ def matching_keys(pattern: bytes, keys: Sequence[bytes]) -> list[bytes]:
     """Return the keys that match; all of them must be within `key_bounds`."""
     if pattern[-1:] == b"*" and not GLOB_CHARACTER.search(pattern[:-1]):
         return list(keys)
-    return [key for key in keys if glob_matches(pattern, key)]
+    return list(filter(compile_glob(pattern).fullmatch, keys))
 
 
 def glob_matches(pattern: bytes, key: bytes) -> bool:

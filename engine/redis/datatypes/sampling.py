@@ -30,16 +30,15 @@ def sample_rows(
     length = last - first
     if count >= length:
         return container.items(first, last)
-    if -count > length:
-        space.count_read(min(-count - length, ROWS_READ_MAX + 1), 0)  # it counts in 64 bits
-        rows, values = container.items(first, last)
-        chosen = _random.choices(range(length), k=-count)
-        rows, values = [rows[index] for index in chosen], [values[index] for index in chosen]
-        space.count_read(0, sum(map(len, rows)) + sum(map(len, values)))
-        return rows, values
-    if abs(count) > ROWS_READ_MAX:  # refuse before the work is done
-        space.count_read(abs(count), 0)
-    ranks = range(first, last)
+    if abs(count) > ROWS_READ_MAX:  # refuse before the work is done; it counts in 64 bits
+        space.count_read(ROWS_READ_MAX + 1, 0)
+    ranks = range(length)
     chosen = _random.choices(ranks, k=-count) if count < 0 else _random.sample(ranks, count)
-    items = [container.items(rank, rank + 1) for rank in chosen]
-    return [row for (row,), _ in items], [value for _, (value,) in items]
+    if 2 * len(chosen) <= length:
+        items = [container.items(first + rank, first + rank + 1) for rank in chosen]
+        return [row for (row,), _ in items], [value for _, (value,) in items]
+    rows, values = container.items(first, last)
+    rows, values = [rows[rank] for rank in chosen], [values[rank] for rank in chosen]
+    if len(chosen) > length:
+        space.count_read(len(chosen) - length, sum(map(len, rows)) + sum(map(len, values)))
+    return rows, values

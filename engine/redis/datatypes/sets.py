@@ -33,7 +33,8 @@ def srem(space: Keyspace, args: Args) -> Reply:
 
 
 def smembers(space: Keyspace, args: Args) -> Reply:
-    return SetReply(_all(space.container(args[1], SET)))
+    members = space.container(args[1], SET)
+    return SetReply(() if members is None else members.rows(0, len(members), True))
 
 
 def _all(members: Container | None) -> list[bytes]:

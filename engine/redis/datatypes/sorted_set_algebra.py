@@ -11,7 +11,7 @@ from engine.kv.containers import BY_MEMBER, SET, SORTED_SET, pack_score, unpack_
 from engine.record import Record
 from engine.redis.datatypes.arguments import parse_float, parse_integer, syntax_error
 from engine.redis.datatypes.command import Args, Command, counted_keys
-from engine.redis.datatypes.keyspace import Container, Keyspace
+from engine.redis.datatypes.keyspace import PASSED_PER_READ, Container, Keyspace
 from engine.redis.datatypes.sorted_set_rows import (
     member_count,
     read_members,
@@ -27,7 +27,8 @@ _PAGE_ROWS = 256
 class _Source:
     """An operand, whose key may be missing."""
 
-    def __init__(self, container: Container | None) -> None:
+    def __init__(self, space: Keyspace, container: Container | None) -> None:
+        self.space = space
         self._container, self.weight, self.size = container, 1.0, 0
         if container is not None:
             self.size = len(container) if container.kind == SET else member_count(container)
@@ -95,6 +96,7 @@ def _intersection(sources: list[_Source], aggregate: _Aggregate) -> Iterator[tup
 
 def _difference(sources: list[_Source], _: _Aggregate) -> Iterator[tuple[bytes, float]]:
     first, *others = sources
+    first.space.count_read(first.size * len(others) // PASSED_PER_READ, 0)  # for the misses
     for member, score in first.members():
         if all(source.score(member) is None for source in others):
             yield member, score
@@ -118,7 +120,7 @@ def _parse(space: Keyspace, args: Args, position: int, options: tuple[bytes, ...
     if index > len(args):
         raise syntax_error()
     sources = [
-        _Source(space.container(key, SET if space.kind(key) == SET else SORTED_SET))
+        _Source(space, space.container(key, SET if space.kind(key) == SET else SORTED_SET))
         for key in args[position + 1 : index]
     ]
     aggregate, with_scores, limit = _AGGREGATES[b"SUM"], False, 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from engine.kv.containers import SORTED_SET
 from engine.redis.datatypes.arguments import parse_integer, syntax_error
@@ -11,11 +12,11 @@ from engine.redis.datatypes.command import Args, Command, key_command
 from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.datatypes.sorted_set_rows import (
     FindRanks,
-    Scored,
     parse_lex_range,
     parse_rank_range,
     parse_score_range,
     read_members,
+    read_names,
     remove_members,
     store_members,
     unpack_scores,
@@ -28,9 +29,10 @@ _NO_LIMIT = -1
 
 def _select(
     space: Keyspace, words: Args, by: bytes | None, reverse: bool | None, stores: bool
-) -> tuple[list[Scored], bool]:
+) -> tuple[list[Any], bool]:
     """Return the members that the words from the key on select, and whether their scores are
-    wanted. Options decide on `by` and `reverse` where these are None."""
+    wanted; then, and with `stores`, they are `Scored`. Options decide on `by` and `reverse` where
+    these are None."""
     with_scores, offset, limit, index = False, 0, _NO_LIMIT, 3
     while index < len(words):
         option = words[index].upper()
@@ -66,14 +68,15 @@ def _select(
         return [], with_scores
     first, last = find_ranks(zset)
     count = last - first - offset if limit < 0 else min(last - first - offset, limit)
-    if reverse:
-        return read_members(zset, last - offset - count, last - offset)[::-1], with_scores
-    return read_members(zset, first + offset, first + offset + count), with_scores
+    first = last - offset - count if reverse else first + offset
+    read = read_members if with_scores or stores else read_names
+    members = read(zset, first, first + count, not stores)
+    return members[::-1] if reverse else members, with_scores
 
 
 def _range(by: bytes | None, reverse: bool | None, space: Keyspace, args: Args) -> Reply:
     members, with_scores = _select(space, args[1:], by, reverse, False)
-    return Pairs(unpack_scores(members)) if with_scores else [member for member, _ in members]
+    return Pairs(unpack_scores(members)) if with_scores else members
 
 
 def zrangestore(space: Keyspace, args: Args) -> Reply:
@@ -97,7 +100,7 @@ def _remove(parse_range: Callable[[bytes, bytes], FindRanks], space: Keyspace, a
     if 2 * (last - first) == len(zset):  # takes the same time for any size
         space.delete(args[1])
     else:
-        remove_members(zset, read_members(zset, first, last))
+        remove_members(zset, first, last)
     return last - first
 
 

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
-from engine.kv.containers import BY_MEMBER, BY_SCORE, SORTED_SET, pack_score, unpack_score
+from engine.kv.containers import BY_MEMBER, BY_SCORE, ID_BYTES, SORTED_SET, pack_score, unpack_score
 from engine.redis.datatypes.arguments import index_range, parse_integer
 from engine.redis.datatypes.keys import replace_container
 from engine.redis.datatypes.keyspace import Container, Keyspace
@@ -33,18 +33,30 @@ def member_count(zset: Container) -> int:
     return len(zset) // 2
 
 
-def read_members(zset: Container, first: int, last: int) -> list[Scored]:
+def read_names(zset: Container, first: int, last: int, is_reply: bool = False) -> list[bytes]:
+    """Return the members of a range of rows of either order, without their scores."""
+    return zset.rows(first, last, is_reply, MEMBER_START if first >= member_count(zset) else 1)
+
+
+def read_members(zset: Container, first: int, last: int, is_reply: bool = False) -> list[Scored]:
     """Return the members of a range of rows of either order."""
-    rows, scores = zset.items(first, last)
-    if rows and scores[0]:
-        return [(row[1:], score) for row, score in zip(rows, scores, strict=True)]
-    return [(row[MEMBER_START:], row[1:MEMBER_START]) for row in rows]
+    if first >= member_count(zset):
+        names = zset.rows(first, last, is_reply, MEMBER_START)
+        scores = zset.column(first, last, False, ID_BYTES + len(BY_SCORE), SCORE_BYTES)
+    else:
+        names = zset.rows(first, last, is_reply, len(BY_MEMBER))
+        scores = zset.column(first, last, False, -1, SCORE_BYTES)
+    return list(zip(names, scores, strict=True))
 
 
-def remove_members(zset: Container, members: Iterable[Scored]) -> None:
-    for member, score in members:
-        zset.remove(BY_MEMBER + member)
-        zset.remove(BY_SCORE + score + member)
+def remove_members(
+    zset: Container, first: int, last: int, members: Iterable[Scored] | None = None
+) -> None:
+    """Remove the members of a range of rows of either order, which the caller may have read."""
+    if not zset.remove_as_range(first, last):
+        for member, score in read_members(zset, first, last) if members is None else members:
+            zset.remove(BY_MEMBER + member)
+            zset.remove(BY_SCORE + score + member)
 
 
 def store_members(space: Keyspace, key: bytes, members: list[Scored]) -> int:

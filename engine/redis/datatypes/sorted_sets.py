@@ -164,12 +164,10 @@ def _take(space: Keyspace, key: bytes, highest: bool, count: int) -> list[tuple[
         return []
     end = len(zset)
     start = end // 2
-    if highest:
-        members = read_members(zset, max(end - count, start), end)[::-1]
-    else:
-        members = read_members(zset, start, min(start + count, end))
-    remove_members(zset, members)
-    return unpack_scores(members)
+    first, last = (max(end - count, start), end) if highest else (start, min(start + count, end))
+    members = read_members(zset, first, last, True)
+    remove_members(zset, first, last, members)
+    return unpack_scores(members[::-1] if highest else members)
 
 
 def _pop(highest: bool, space: Keyspace, args: Args) -> Reply:

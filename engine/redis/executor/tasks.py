@@ -6,15 +6,15 @@ A task is a generator, which yields while it waits for the Lua process.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from time import time_ns
+from time import monotonic_ns, time_ns
 
 from engine.record import Record
-from engine.redis.commands.command_table import BY_WORD, EVAL_COMMANDS, check_arity
+from engine.redis.commands.command_table import BY_WORD, EVAL_COMMANDS, check_arity, look_up
 from engine.redis.commands.scripts import find_known_script
 from engine.redis.datatypes.arguments import parse_database
 from engine.redis.datatypes.command import Args, Command, WouldBlockError, wrong_argument_count
-from engine.redis.datatypes.keyspace import AbortError, Keyspace, OtherShardError
-from engine.redis.datatypes.patterns import check_pattern, key_bounds, matching_keys
+from engine.redis.datatypes.keyspace import READ_BYTES_MAX, AbortError, Keyspace, OtherShardError
+from engine.redis.datatypes.patterns import check_pattern
 from engine.redis.executor.requests import TIMED_OUT, WAITS, Result, Scripts, Task
 from engine.redis.internal_errors import report_exception
 from engine.redis.lua.process import LuaProcess
@@ -31,6 +31,7 @@ from engine.redis.replies import (
     encode_reply,
 )
 
+NANOS_PER_REMOVED_ROW = 5000
 _NOT_IN_SCRIPTS = "ERR This Redis command is not allowed from script"
 
 
@@ -44,8 +45,8 @@ class Shortage(Record):
 class TaskRunner:
     """Runs the tasks of a batch, one after the other.
 
-    `count_subscribers` gives the reply to PUBLISH. `shortages` has an item "space" or "leases" if
-    the store has refused a batch for that reason.
+    `count_subscribers` gives the reply to PUBLISH, and `describe` those to PUBSUB and INFO.
+    `shortages` has an item "space" or "leases" if the store has refused a batch for that reason.
     """
 
     def __init__(
@@ -54,9 +55,11 @@ class TaskRunner:
         lua: LuaProcess,
         count_subscribers: Callable[[bytes], int],
         shortages: Mapping[str, Shortage],
+        describe: Callable[[Keyspace, Args], Reply] | None = None,
     ) -> None:
         self.space, self._lua, self._shortages = space, lua, shortages
-        self._count_subscribers = count_subscribers
+        self._count_subscribers, self._describe = count_subscribers, describe
+        space.reply_room = TASK_BYTES_MAX
         self.size = 0
         """Bytes of the replies and of what failed tasks have left among the guards."""
 
@@ -140,16 +143,31 @@ class TaskRunner:
             space.roll_back(savepoint)
             space.select(database)
 
+        steps, resumed_at = self._lua.run(call, self._serve_script, undo), monotonic_ns()
+        space.reply_room = READ_BYTES_MAX
         try:
-            return (yield from self._lua.run(call, self._serve_script, undo))
+            while True:
+                next(steps)
+                # A pause moves all removed rows twice, so the script gets time in proportion.
+                pause_at = resumed_at + NANOS_PER_REMOVED_ROW * space.removed_rows
+                if space.removed_rows and monotonic_ns() < pause_at:
+                    self._lua.wait_until = max(self._lua.wait_until, pause_at)
+                else:
+                    yield
+                    resumed_at = monotonic_ns()
+        except StopIteration as end:
+            reply: Reply = end.value
+            return reply
         finally:
+            steps.close()
+            space.reply_room = TASK_BYTES_MAX
             space.select(database)
 
     def _serve_script(self, args: Args, resp3: bool, is_read_only: bool) -> bytes:
         """Return the encoded reply to `redis.call`."""
         reply: Reply
         try:
-            command = BY_WORD.get(args[0].lower())
+            command = look_up(args)
             if command is None:
                 raise CommandError("ERR Unknown Redis command called from script")
             if not check_arity(command, len(args)):
@@ -158,7 +176,7 @@ class TaskRunner:
                 raise CommandError(_NOT_IN_SCRIPTS)
             if is_read_only and ("write" in command.flags or command.name == "publish"):
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-            if command.name == "xread" and _may_wait(command, args):
+            if command.name in ("xread", "xreadgroup") and _may_wait(command, args):
                 name = args[0].decode()
                 raise CommandError(
                     f"ERR {name} command is not allowed with BLOCK option from scripts"
@@ -182,9 +200,9 @@ class TaskRunner:
             self.space.select(parse_database(args[1]))
             return OK
         if name == "keys":
-            pattern = check_pattern(args[1])
-            start, end = key_bounds(pattern)
-            return matching_keys(pattern, self.space.keys(start, end))
+            return self.space.keys(check_pattern(args[1]))
+        if name in ("pubsub", "info") and self._describe is not None:
+            return self._describe(self.space, args)
         if name == "time":
             return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
         if name in ("ping", "echo"):

@@ -1,19 +1,23 @@
 """Commands on many keys that are run in parts, so that the whole is not atomic: those whose keys
-are in several slots, and an MGET whose reply is too long for one frame."""
+are in several slots or too many for one log entry, and an MGET whose reply is too long for one
+frame."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from engine.redis.datatypes.keyspace import ANY_SLOT
+from engine.kv.commands import TOO_LARGE
+from engine.redis.datatypes.keyspace import ANY_SLOT, KEYS_MAX
 from engine.redis.executor.requests import Result, Task
 from engine.redis.replies import (
     OUTAGES,
     REPLY_BYTES_MAX,
     REPLY_TOO_LONG,
     TASK_REPLY_TOO_LONG,
+    CommandError,
     encode_error,
+    store_error,
 )
 from engine.redis.store.jobs import Job, Pipeline, Slot
 
@@ -21,8 +25,25 @@ DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
 """Names of the commands that can be divided. Their arguments are all keys."""
 SHORT_MGET_KEYS = 8
 """Number of keys whose values are certain to fit one frame, within the default limits."""
+WHOLE_BYTES_MAX = 3 << 20
+"""Size of up to `KEYS_MAX` keys whose deletion is certain to fit one log entry."""
+PART_KEYS = 4096
 PARTLY_DELETED = encode_error("UNKNOWN some of the keys may have been deleted; repeat the command")
 _TOO_LONG = encode_error(TASK_REPLY_TOO_LONG)
+
+
+def is_too_long(keys: Sequence[bytes]) -> bool:
+    """Return whether a command needs several parts even if its keys are in one shard."""
+    return len(keys) > KEYS_MAX or sum(map(len, keys)) > WHOLE_BYTES_MAX
+
+
+def check_long_command(args: Sequence[bytes], size: int, limit: int) -> None:
+    """Raise CommandError for a command of `size` bytes, above the usual limit, unless it can be
+    divided. Such a one may name as many keys as KEYS returns."""
+    if args[0].lower().decode("latin-1") in DIVISIBLE and max(map(len, args)) < WHOLE_BYTES_MAX:
+        limit = REPLY_BYTES_MAX
+    if size > limit:
+        raise CommandError(store_error((TOO_LARGE, "request", size, limit)))
 
 
 class DividedCommand(Slot):
@@ -38,14 +59,27 @@ class DividedCommand(Slot):
         self._is_mget = self._name.lower() == b"mget"
         self._values, self._total, self._error = [b""] * len(self._keys), 0, b""
         self._later: list[tuple[int, Sequence[int]]] = []
-        """Halves that wait, so that no more is read than the reply may have."""
+        """Parts that wait, so that other clients get their turn, and no more is read than the reply
+        may have."""
         positions: dict[int, list[int]] = {}
         for position, key in enumerate(self._keys):
             positions.setdefault(find_shard(key), []).append(position)
         self._missing, self._is_divided = 0, len(positions) > 1
         for shard, places in positions.items():
-            self._add_job(shard, places)
-        pipeline.is_closed |= self._is_mget and len(self._keys) > SHORT_MGET_KEYS
+            first, *others = self._split(places)
+            self._add_job(shard, first)
+            self._later += [(shard, part) for part in reversed(others)]
+        self._is_divided |= bool(self._later)
+        is_long_mget = self._is_mget and len(self._keys) > SHORT_MGET_KEYS
+        pipeline.is_closed |= is_long_mget or bool(self._later)
+
+    def _split(self, positions: list[int]) -> list[list[int]]:
+        """Return the parts for the keys of one shard."""
+        keys = [self._keys[position] for position in positions]
+        if not is_too_long(keys):
+            return [positions]
+        count = max(1, min(PART_KEYS, WHOLE_BYTES_MAX // (1 + max(map(len, keys)))))
+        return [positions[start : start + count] for start in range(0, len(keys), count)]
 
     def _add_job(self, shard: int, positions: Sequence[int]) -> None:
         keys = [self._keys[position] for position in positions]

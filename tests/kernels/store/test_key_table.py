@@ -544,3 +544,22 @@ def test_hashes_equal_python_siphash() -> None:
         check=True,
     )
     assert done.stdout.strip() == str([siphash(bytes(16), name) for name in names])
+
+
+@pytest.mark.parametrize(("skipped", "count"), [(0, 0), (0, 5000), (300, 700), (4000, 1)])
+def test_columns_and_searches_equal_those_of_a_list(skipped: int, count: int) -> None:
+    rng, table = random.Random(1), OrderedHashTable()
+    for number in range(2000):
+        table[b"%d" % number] = rng.randbytes(rng.choice((0, 1, 8, 20)))
+    keys = table.keys_from(b"2", skipped, count)
+    records = [table[key] for key in keys]
+    for offset, expected in (2, [key[2:3] for key in keys]), (-1, [one[:1] for one in records]):
+        size = sum(map(len, expected))
+        assert table.column(b"2", skipped, count, offset, 1, size) == (expected, size)
+        assert table.column(b"2", skipped, count, offset, 1, size // 2)[1] >= min(
+            size, size // 2 + 1
+        )
+    empty = [skipped + index for index, record in enumerate(records) if not record]
+    assert table.find(b"2", skipped, count, b"") == empty
+    numbers = [int.from_bytes(record[:8], "little") for record in records if len(record) >= 8]
+    assert table.greatest_number(keys[0] if keys else b"z", count) == max(numbers, default=0)

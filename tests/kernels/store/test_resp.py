@@ -54,7 +54,7 @@ def test_commands_are_the_same_wherever_a_stream_is_split(data: bytes) -> None:
     [
         b"*1\r\n$4\r\nPING\r\n",
         b"*0\r\n*-1\r\nPING\r\n",
-        b"*65537\r\n",
+        b"*1048577\r\n",
         b"*99999999999999999999\r\n",
         b"*01\r\n",
         b"*-0\r\n",

@@ -3,6 +3,7 @@ an event cost nothing. The tests count steps and calls, not time."""
 
 from __future__ import annotations
 
+import gc
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -18,7 +19,6 @@ from engine.kv.messages import Watch, WatchEvents, watch_checksum
 from engine.kv.server import watchers
 from engine.kv.server.watch_index import ClientWatches, RecentChanges, Watcher, WatchIndex
 from engine.kv.server.watchers import Watchers
-from engine.kv.state import leases as leases_module
 from engine.kv.state.event_history import HistoryEvent, matches
 from engine.kv.state.leases import MILLISECOND, LeaseTable
 from engine.kv.state.state_machine import KvStateMachine
@@ -390,32 +390,12 @@ def test_leases_expire_in_deadline_order(plan: list[tuple[str, int, int]]) -> No
             leases.drop_if_empty(first.id)
 
 
-def test_keep_alive_does_not_sort_all_leases(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Finding the next lease to expire must not examine the many leases that were renewed."""
-    heap_operations = Counter[str]()
-    for name in ("heappop", "heappush", "heapify"):
-        original = getattr(leases_module, name)
-
-        def counted(heap: list[Any], *more: Any, name: str = name, original: Any = original) -> Any:
-            heap_operations[name] += len(heap) if name == "heapify" else 1
-            return original(heap, *more)
-
-        monkeypatch.setattr(leases_module, name, counted)
-    leases, second = LeaseTable(), 1000 * MILLISECOND
-    for number in range(1, WATCH_COUNT + 1):
-        leases.grant(number, 30_000, second + number * MILLISECOND // 4)
-    for iteration in range(1, 6):
-        for number in range(1, WATCH_COUNT + 1):
-            time = (1 + 10 * iteration) * second + number * MILLISECOND // 4
-            leases.keep_alive(leases.by_id[number], time)
-            if number % 100 == 0:
-                heap_operations.clear()
-                assert leases.next_to_expire() is not None
-                assert sum(heap_operations.values()) <= 200
-    heap_operations.clear()
-    leases.revoke(leases.by_id[17])
-    leases.drop_if_empty(17)
-    assert sum(heap_operations.values()) <= 2
+def test_leases_add_no_objects_for_the_garbage_collector() -> None:
+    leases, before = LeaseTable(), len(gc.get_objects())
+    for number in range(1, 10_001):
+        leases.grant(number, 86_400_000, number * 100 * MILLISECOND)
+        leases.attach(number, b"%d" % number)
+    assert len(gc.get_objects()) - before < 1000
 
 
 def test_lease_holds_one_or_several_keys() -> None:

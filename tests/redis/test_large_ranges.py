@@ -1,0 +1,192 @@
+"""Ranges of rows and keys in the effects of format level 4, compared with those of level 3, which
+name each row."""
+
+from __future__ import annotations
+
+import random
+
+import msgpack
+import pytest
+from kv.machine_requests import apply
+from simulated_store import SimulatedStore
+
+from engine.kv import commands
+from engine.kv.containers import ID_MIN
+from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL
+from engine.kv.state import row_table
+from engine.kv.state.state_machine import KvStateMachine
+from engine.redis.commands.command_table import BY_WORD
+from engine.redis.datatypes import keyspace, lists
+from engine.redis.datatypes.keyspace import AbortError, Keyspace
+from engine.redis.replies import TASK_REPLY_TOO_LONG, CommandError
+
+SIZE = 200
+FILL = [
+    "rpush l " + " ".join(f"v{number % 3}" for number in range(SIZE)),
+    "zadd z " + " ".join(f"{number * 7 % SIZE} m{number:03}" for number in range(SIZE)),
+    *[f"xadd s {number} f v" for number in range(1, SIZE + 1)],
+]
+READ = ["lrange l 0 -1", "zrange z 0 -1 withscores", "zrange z - + bylex", "xrange s - +"]
+
+
+class Store:
+    """State machine with a list, a sorted set and a stream."""
+
+    def __init__(self, level):
+        self.machine, self.next_id = KvStateMachine(), ID_MIN
+        self.machine.format_level = level
+        self.run(*FILL)
+
+    def begin(self):
+        self.next_id += 1000
+        return Keyspace(self.machine, 0, 0, self.next_id)
+
+    def commit(self, space):
+        guards = tuple(space.guards), tuple(space.guards.values())
+        self.effects = commands.EFFECTS, guards, space.counts, space.writes(), (), (), 0
+        code = apply(self.machine, self.effects)[0][0]
+        self.machine.check()
+        return code
+
+    def run(self, *lines):
+        space = self.begin()
+        replies = [call(space, line) for line in lines]
+        assert self.commit(space) == commands.OK
+        return replies
+
+
+def call(space, line):
+    words = line.encode().split()
+    try:
+        return BY_WORD[words[0]].run(space, words)
+    except CommandError as error:
+        return str(error)
+    finally:
+        space.end_command()
+
+
+def random_line(rng):
+    low, count, member = rng.randrange(SIZE), rng.randrange(30), rng.randrange(SIZE)
+    stored_score = member * 7 % SIZE
+    return rng.choice(
+        (
+            f"zremrangebyscore z {low} {low + count}",
+            f"zremrangebyrank z {low // 2} {low // 2 + count}",
+            f"zremrangebylex z [m{low:03} (m{low + count:03}",
+            f"zpop{rng.choice(('min', 'max'))} z {count}",
+            *[f"zadd z {score} m{member:03}" for score in (low, stored_score, stored_score)],
+            f"zrem z m{member:03}",
+            f"ltrim l {count} {-1 - low // 20}",
+            f"{rng.choice('lr')}pop l {count}",
+            f"{rng.choice('lr')}push l v0 v1 v2",
+            f"lrem l {count - 15} v{low % 3}",
+            f"lset l {count} v{low % 3}",
+            f"linsert l after v{low % 3} v0",
+            f"xtrim s minid {low}",
+            f"xadd s maxlen {low + 50} {SIZE}-* f v",
+            "rename z other" if count == 0 else "renamenx other z",
+        )
+    )
+
+
+def compare_levels(seed):
+    rng, old, new = random.Random(seed), Store(EFFECTS_LEVEL), Store(QUEUES_LEVEL)
+    snapshot, content = new.machine.export_chunks(), new.run(*READ)
+    for _ in range(3):
+        spaces, savepoints = (old.begin(), new.begin()), None
+        for _ in range(25):
+            line, event = random_line(rng), rng.randrange(12)
+            assert call(spaces[0], line) == call(spaces[1], line), line
+            if event == 0:
+                savepoints = [space.savepoint() for space in spaces]
+            elif event == 1 and savepoints:
+                for space, savepoint in zip(spaces, savepoints, strict=True):
+                    space.roll_back(savepoint)
+            elif event == 2:
+                spaces[1].suspend()
+                new.machine.check()
+                spaces[1].resume()
+        assert old.commit(spaces[0]) == new.commit(spaces[1]) == commands.OK
+        assert old.run(*READ) == new.run(*READ)
+    new.machine = KvStateMachine()
+    new.machine.restore(filter(None, snapshot))
+    assert new.run(*READ) == content
+
+
+@pytest.fixture
+def _short_ranges(monkeypatch):
+    monkeypatch.setattr(keyspace, "RANGE_ROWS_MIN", 2)
+    monkeypatch.setattr(lists, "RANGE_ROWS_MIN", 2)
+    monkeypatch.setattr(row_table, "_PAGE_ROWS", 7)
+
+
+@pytest.mark.usefixtures("_short_ranges")
+@pytest.mark.parametrize("seed", range(15))
+def test_ranges_have_the_effect_of_their_rows(seed):
+    compare_levels(seed)
+
+
+@pytest.mark.usefixtures("_short_ranges")
+def test_comparison_finds_effects_without_rows_that_are_back_at_their_value(monkeypatch):
+    undo = Keyspace._undo_in_order
+
+    def planted(space, changed):
+        undo(space, changed)
+        for key in [key for key, value in changed.items() if space._table.get(key) == value]:
+            del changed[key]
+
+    monkeypatch.setattr(Keyspace, "_undo_in_order", planted)
+    with pytest.raises(AssertionError):
+        list(map(compare_levels, range(15)))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ltrim l 70 -70",
+        "lrem l 0 v1",
+        "rpop l 150",
+        "zremrangebyscore z 5 150",
+        "zremrangebylex z - [m150",
+        "zpopmin z 150",
+        "xtrim s maxlen 5",
+    ],
+)
+def test_removal_needs_level_4_to_be_short_and_unlimited(monkeypatch, line):
+    old, new = Store(EFFECTS_LEVEL), Store(QUEUES_LEVEL)
+    monkeypatch.setattr(keyspace, "CHANGES_MAX", 50)
+    new.run(line)
+    assert len(msgpack.packb(new.effects)) < 200
+    frame = commands.pack_frame(1, commands.request(b"", 1, new.effects))
+    assert old.machine.apply(commands.pack_entry(1, 0, [(1, frame)])) == [b""]
+    with pytest.raises(AbortError, match=r"at most 50 members \(half as many .*kv upgrade"):
+        old.run(line)
+
+
+@pytest.mark.parametrize(
+    ("writes", "holds"),
+    [
+        ([commands.put(b"k1", b"changed"), commands.put(b"other", b"")], True),
+        ([commands.put(b"k3", b"")], False),
+        ([commands.delete(b"k1"), commands.put(b"k3", b"")], False),
+    ],
+)
+def test_listed_keys_are_guarded_as_a_range(writes, holds):
+    store = Store(QUEUES_LEVEL)
+    store.run("mset k1 v k2 v")
+    space = store.begin()
+    call(space, "rename k2 k0")
+    assert space.keys(b"k?") == [b"k0", b"k1"]
+    assert b"k1" not in space.guards
+    apply(store.machine, *writes)
+    assert space.is_current() == holds
+    assert store.commit(space) == (commands.OK if holds else commands.COMPARE_FAILED)
+
+
+@pytest.mark.parametrize("line", ["lrange l 0 -1", "hgetall h", "lpop l 10"])
+def test_long_reply_is_refused_before_it_is_encoded(monkeypatch, line):
+    store = SimulatedStore()
+    for number in range(10):
+        store.run(["rpush", "l", bytes(1 << 20)], ["hset", "h", str(number), bytes(1 << 20)])
+    monkeypatch.delattr(Keyspace, "end_command")
+    assert store.run(line) == b"-%b\r\n" % TASK_REPLY_TOO_LONG.encode()
