@@ -32,7 +32,7 @@ DEFAULT_USER = "default"
 _READER_COMMANDS = """
     subscribe psubscribe unsubscribe punsubscribe pubsub script multi exec discard watch unwatch
     ping echo select auth hello acl info config command client cluster readonly readwrite asking
-    reset quit time"""
+    reset quit time sentinel role"""
 READER_COMMANDS = frozenset(_READER_COMMANDS.split())
 """Commands that a reader may send besides those with the flag `readonly`."""
 

@@ -3,12 +3,14 @@ serves Redis clients is a node, and the leader of a group is the master of the g
 
 Each replica asks the others for their addresses, at their client endpoints, every second. As long
 as it knows no address of a group, it serves the slots of that group itself, by forwarding.
+Sentinel uses the same addresses, also in a plain store.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from engine.kv.commands import SLOTS
 from engine.kv.messages import GetRedisAddress, RedisAddress
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from engine.shards.group.request_handler import ShardRequestHandler
 
 REFRESH_INTERVAL: Nanos = SECOND
+ANY_HOST = "0.0.0.0", "::"
 SILENT_INTERVALS_MAX = 15
 """Refresh intervals without an answer after which a connected replica counts as unreachable."""
 
@@ -69,6 +72,7 @@ class ClusterNodes:
         """Endpoints of the replicas that said that they lead their group."""
         self._asked: set[str] = set()
         """Endpoints that were connected at the last refresh."""
+        self._answered = {replica.clients}
         self._silent_intervals: Counter[str] = Counter()
         self.refresh_at: Nanos = 0
 
@@ -85,11 +89,27 @@ class ClusterNodes:
     def on_address(self, server: str, message: RedisAddress) -> None:
         """Store the answer of the replica with the client endpoint `server`."""
         del self._silent_intervals[server]
+        self._answered.add(server)
         if message.address:
-            self._nodes[server] = parse_node(message.member, message.address)
+            node, host = parse_node(message.member, message.address), urlsplit(server).hostname
+            is_elsewhere = node.host in ANY_HOST and server.startswith("tcp://") and host
+            self._nodes[server] = node._replace(host=host) if is_elsewhere else node
         else:
             self._nodes.pop(server, None)
         (self._leaders.add if message.leads else self._leaders.discard)(server)
+
+    @property
+    def knows_own_group(self) -> bool:
+        """Return whether all replicas of this one's group have answered at some time."""
+        cache = self._connections.groups.get(self._connections.own_group)
+        return cache is not None and self._answered.issuperset(cache.servers)
+
+    def find(self, member: int) -> ClusterNode | None:
+        """Return the node of a member of this replica's group, if it can be reached."""
+        if member == self.myself.member:
+            return self.myself
+        nodes = self.nodes_of(self._connections.own_group)
+        return next((node for node in nodes if node.member == member), None)
 
     def nodes_of(self, group: int) -> tuple[ClusterNode, ...]:
         """Return the nodes of a group that can be reached, its leader first."""

@@ -18,27 +18,31 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.request_frames import slot_of
 from engine.kernels.resp import CommandBatch, ProtocolError
 from engine.kernels.zmq_frames import FrameSocket
-from engine.kv.commands import TOO_LARGE
 from engine.kv.messages import ClientResponse
 from engine.redis import replies
 from engine.redis.acl import Acl
-from engine.redis.cluster_nodes import ClusterNodes
-from engine.redis.commands import keyspace_commands, multi, pubsub
+from engine.redis.commands import info, keyspace_commands, multi, pubsub
 from engine.redis.commands.command_table import EVAL_COMMANDS, unknown_command
 from engine.redis.commands.connection_commands import run_connection_command
 from engine.redis.commands.pending_command import ResponseReceiver
 from engine.redis.commands.scan import ScanCommands
 from engine.redis.commands.script_commands import ScriptCommands
+from engine.redis.commands.sentinel import Sentinel
 from engine.redis.databases import key_prefix
 from engine.redis.datatypes.command import Command
-from engine.redis.datatypes.keyspace import KEYS_MAX
 from engine.redis.executor.deliveries import POPS
 from engine.redis.executor.executor import Executor
 from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
 from engine.redis.net.inline_commands import split_args
 from engine.redis.net.networking import OUTPUT_HARD_LIMIT, Client, RespListener
-from engine.redis.replies import NULLS, OUTAGES, CommandError, EncodedReply, Reply, check_limit
-from engine.redis.store.divided_command import DIVISIBLE, SHORT_MGET_KEYS, DividedCommand
+from engine.redis.replies import NULLS, OUTAGES, CommandError, EncodedReply, Reply
+from engine.redis.store.divided_command import (
+    DIVISIBLE,
+    SHORT_MGET_KEYS,
+    DividedCommand,
+    check_long_command,
+    is_too_long,
+)
 from engine.redis.store.group_connections import GroupConnections, MemberConnections
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.redis.store.jobs import Job, Pipeline, Slot, words_size
@@ -50,7 +54,6 @@ from engine.sansio import NEVER, SECOND, Event, Int64, Link, Nanos, RequestBatch
 if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.replica.replica_process import ReplicaProcess
-    from engine.shards.group.request_handler import ShardRequestHandler
 
 ROLE = "redis"
 LINK = Link(ROLE)
@@ -125,6 +128,7 @@ class Gateway:
         """Set the replica that this gateway serves for."""
         self.replica, self._is_attached = replica, True
         self._executor = cast("Executor", self.request_handler.start_executor())
+        self.request_handler.redis_address = self.announced or self.address
         self._use_store(MemberConnections(replica, self._token, self._member_endpoints))
 
     def _use_store(self, connections: GroupConnections) -> None:
@@ -132,7 +136,12 @@ class Gateway:
             self.replica, connections, self._executor.lua, self._on_batch_done, self._on_returned
         )
         self.scan_commands, self.pubsub = ScanCommands(self), pubsub.PubSub(self)
-        self._executor.count_subscribers = self.pubsub.count_subscribers
+        self._sentinel: Sentinel | None = None
+
+    def start_sentinel(self) -> Sentinel:
+        if self._sentinel is None:
+            self._sentinel = Sentinel(self, self.pubsub.publish_here)
+        return self._sentinel
 
     @property
     def request_handler(self) -> KvRequestHandler:
@@ -172,6 +181,8 @@ class Gateway:
         wake_at = self.store.next_wakeup(time.monotonic_ns())
         if self._timer_at is not None and self.listener.connection_count:
             wake_at = min(wake_at, self._timer_at)
+        if self._sentinel is not None:
+            wake_at = min(wake_at, self._sentinel.next_wakeup())
         return None if wake_at == NEVER else wake_at
 
     @property
@@ -192,6 +203,8 @@ class Gateway:
         if self._timer_at is not None and now >= self._timer_at:
             self._on_timer(now)
         self.listener.read_ready(now / SECOND)
+        if self._sentinel is not None:
+            self._sentinel.poll(now)
         self.listener.flush()  # so that the next frame can confirm these replies
         frames_to_execute = self.store.send_due(now)
         self.listener.flush()
@@ -255,10 +268,8 @@ class Gateway:
             self.listener.drop(client, graceful=True)
         self.store.connections.close()
         self._use_store(GroupConnections(self.replica, self._token))
-        address = self.announced or self.address
-        cast("ShardRequestHandler", self.request_handler).redis_address = address
         if self._redirects:
-            self.store.nodes = ClusterNodes(self.replica, self.store.connections, address)
+            self.store.nodes = self.store.watch_nodes(self.announced or self.address)
 
     # --- connections -----------------------------------------------------------------------------
 
@@ -342,9 +353,7 @@ class Gateway:
     def _process_command(self, client: Client, args: list[bytes]) -> None:
         try:
             if (size := sum(map(len, args))) > COMMAND_BYTES_MAX:
-                raise CommandError(
-                    replies.store_error((TOO_LARGE, "request", size, COMMAND_BYTES_MAX))
-                )
+                check_long_command(args, size, COMMAND_BYTES_MAX)
             self._dispatch(client, client.find_command(args), args)
         except _DeferredError:
             client.deferred, client.busy = args, True
@@ -382,6 +391,12 @@ class Gateway:
             self.pubsub.commands[name](client, args)
         elif name == "script":
             self.scripts.script(client, args)
+        elif name == "sentinel":
+            self.await_pipeline(client)
+            self.start_sentinel().run(client, args)
+        elif name == "info":
+            self.await_pipeline(client)
+            info.run_info(self, client, args)
         elif name in self.scan_commands.commands:
             self.await_pipeline(client)
             self.scan_commands.commands[name](client, args)
@@ -416,10 +431,10 @@ class Gateway:
     def _divide(self, client: Client, command: Command, args: list[bytes]) -> bool:
         """Run a command in parts if it needs that, and return whether it does."""
         store, prefix = self.store, key_prefix(client.database)
-        check_limit("a command may have", len(args) - 1, KEYS_MAX, "keys")
         if store.nodes is not None:
             store.locate(client.database, args[1:])
-        is_long = command.name == "mget" and len(args) > 1 + SHORT_MGET_KEYS
+        is_long_mget = command.name == "mget" and len(args) > 1 + SHORT_MGET_KEYS
+        is_long = is_long_mget or is_too_long(args[1:])
         if not is_long and (not store.is_sharded or store.nodes is not None):
             return False
         pipeline = self._pipeline_of(client)

@@ -8,6 +8,7 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 
 from engine.bounded_input import over_limit
+from engine.kernels.flat_replies import encode_items
 from engine.kv import commands
 from engine.kv.client.response_errors import describe_figures
 
@@ -124,11 +125,7 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(b"_\r\n" if resp3 else b"$-1\r\n")
     elif kind in _MARKERS:
         out.append(b"%b%d\r\n" % (_MARKERS[kind] if resp3 else b"*", len(value)))
-        for item in value:
-            if type(item) is bytes:
-                out.append(b"$%d\r\n%b\r\n" % (len(item), item))
-            else:
-                _append_reply(out, item, resp3)
+        _append_items(out, value, resp3)
     elif kind is SimpleString:
         out.append(b"+%b\r\n" % value.encode())
     elif kind is str:
@@ -144,9 +141,8 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(encode_error(str(value)))
     elif kind is dict or (kind is PairMap and resp3):
         out.append((b"%%%d\r\n" if resp3 else b"*%d\r\n") % (len(value) * (1 if resp3 else 2)))
-        for pair in value.items() if kind is dict else value:
-            for item in pair:
-                _append_reply(out, item, resp3)
+        pairs = value.items() if kind is dict else value
+        _append_items(out, [item for pair in pairs for item in pair], resp3)
     elif kind is float and resp3:
         out.append(b",%.17g\r\n" % value)
     elif kind is float:
@@ -159,6 +155,14 @@ def _append_reply(out: list[bytes], value: Any, resp3: bool) -> None:
         out.append(null_array(resp3))
     else:
         raise TypeError(f"{value!r} cannot be encoded as a reply")
+
+
+def _append_items(out: list[bytes], items: Sequence[Any], resp3: bool) -> None:
+    if (encoded := encode_items(items, resp3)) is not None:
+        out.append(encoded)
+    else:
+        for item in items:
+            _append_reply(out, item, resp3)
 
 
 def null_array(resp3: bool) -> bytes:

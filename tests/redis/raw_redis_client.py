@@ -7,7 +7,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +86,26 @@ class RawRedisClient:
 
     def __exit__(self, *error: object) -> None:
         self.close()
+
+
+class ReconnectingClient(RawRedisClient):
+    """A client that outlasts an outage. A reply that is lost with its connection is `-UNKNOWN`, and
+    the next command connects again."""
+
+    def __init__(self, address: Address) -> None:
+        super().__init__(address)
+        self._address, self._is_closed = address, False
+
+    def send(self, data: bytes) -> None:
+        if self._is_closed:
+            self.close()
+            self.__init__(self._address)
+        with suppress(ConnectionError):
+            super().send(data)
+
+    def reply(self) -> bytes:
+        self._is_closed = not (self._read or self._receive_more())
+        return b"-UNKNOWN\r\n" if self._is_closed else super().reply()
 
 
 def require_program(name: str, package: str = "redis") -> str:

@@ -142,13 +142,13 @@ class SimulatedClient:
     def is_done(self) -> bool:
         client = self._client
         return self.is_hung_up or not (
-            client.busy or client.stream.unread or client.stream.pending_count
+            client.busy or client.holds or client.stream.unread or client.stream.pending_count
         )
 
     def take_replies(self) -> bytes:
         """Return the replies that have arrived."""
         stream, replies = self._client.stream, b""
-        while stream.unsent and not stream.closed:
+        while stream.unsent and not (stream.closed or self._client.holds):
             replies += (some := bytes(stream.output(1 << 24)))
             stream.discard_output(len(some))
             self._client.sent_bytes += len(some)
@@ -182,8 +182,9 @@ class SimulatedStore:
         self.run = self.client.run
 
     def _start_gateway(self) -> Any:
-        listener = SimpleNamespace(address=("127.0.0.1", 1), connection_count=0)
-        for name in ("on_timer", "read_ready", "flush", "mark_writable"):
+        listener = SimpleNamespace(address=("127.0.0.1", 1), connection_count=0, clients={})
+        listener.counts, listener.clients_max = {"connections": 0, "refused": 0}, 1
+        for name in ("on_timer", "read_ready", "flush", "mark_writable", "count_buffers"):
             setattr(listener, name, lambda *_: None)
         listener.drop = lambda client, graceful=False: _drop(made, client)
         made = gateway.Gateway(listener.address, dict, listener_factory=lambda *_, **__: listener)

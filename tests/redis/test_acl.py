@@ -260,7 +260,8 @@ READ_COMMANDS = """
     zrangebylex zrevrangebylex zcount zlexcount zunion zinter zdiff zintercard xlen xrange
     xrevrange xread xinfo xpending evalsha_ro eval_ro subscribe psubscribe unsubscribe punsubscribe
     pubsub script scan keys dbsize randomkey multi exec discard watch unwatch ping echo select
-    auth hello acl info config command client cluster readonly readwrite asking reset quit time"""
+    auth hello acl info config command client cluster readonly readwrite asking reset quit time
+    role sentinel"""
 SUBCOMMANDS = {"xgroup": ["destroy", "x", "x"], "xinfo": ["groups", "x"]}
 GUEST_COMMANDS = {"auth", "hello", "reset", "quit"}
 

@@ -20,6 +20,7 @@ from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.executor.tasks import TaskRunner
 from engine.redis.internal_errors import INTERNAL_ERROR
 from engine.redis.lua import process as lua_process
+from engine.redis.store import divided_command
 from engine.redis.store.fallback import Fallback
 from engine.runtime import stderr_log
 
@@ -113,6 +114,19 @@ def test_del_may_be_longer_than_a_frame(client: RawRedisClient) -> None:
     long_keys = [key.ljust(200) for key in keys(10_000)]
     assert client.call("mset", long_keys[0], "v", long_keys[-1], "v") == OK
     assert client.call("del", *long_keys) == b":2\r\n"
+
+
+@pytest.mark.parametrize("sharded", [False, True])
+def test_command_on_too_many_keys_runs_in_parts(sharded: bool, monkeypatch: Any) -> None:
+    monkeypatch.setattr(divided_command, "KEYS_MAX", 100)
+    monkeypatch.setattr(divided_command, "PART_KEYS", 30)
+    store, names = SimulatedStore(sharded=sharded), [*keys(200), b"other"]
+    assert store.run([b"mset", *pairs(200, b"v")]) == OK
+    assert store.run([b"mget", *names]) == b"*201\r\n" + b"$1\r\nv\r\n" * 200 + b"$-1\r\n"
+    before = sum(machine.revision for machine in store.machines)
+    replies = store.run([b"exists", *names], [b"unlink", *names], [b"exists", *names])
+    assert replies == b":200\r\n:200\r\n:0\r\n"
+    assert sum(machine.revision for machine in store.machines) == before + 7
 
 
 @pytest.mark.parametrize("command", ["del", "unlink"])

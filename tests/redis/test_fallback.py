@@ -13,7 +13,7 @@ from support import ci_or_full, import_or_skip
 
 from engine.kv.commands import TXN_OPS_MAX, lease_grant, put
 from engine.kv.format_level import FIRST_LEVEL
-from engine.redis.replies import CLUSTER_DOWN, NEEDS_UPGRADE, PARTLY_WRITTEN, encode_error
+from engine.redis.replies import NEEDS_UPGRADE, PARTLY_WRITTEN, encode_error
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT
 from engine.sansio import SECOND
 
@@ -124,8 +124,9 @@ def test_lost_frame_fails_every_command_in_its_batch(store: SimulatedStore) -> N
     store.serve(*store.step())  # the format level
     assert store.step(TICK)
     store.step(FRAME_TIMEOUT)
-    assert store.client.take_replies() == CLUSTER_DOWN * 2
-    assert store.run("incr k") == b":1\r\n"
+    assert store.client.is_hung_up
+    assert store.client.take_replies() == b""
+    assert store.connect().run("incr k") == b":1\r\n"
 
 
 # --- leases and limits ----------------------------------------------------------------------------

@@ -25,7 +25,7 @@ from engine.redis.commands.scripts import script_digest
 from engine.redis.datatypes import keyspace
 from engine.redis.executor.executor import BATCH_TIME
 from engine.redis.lua import process as lua_process
-from engine.redis.store import forwarder, store_access
+from engine.redis.store import store_access
 
 WRITE = "redis.call('set', KEYS[1], 'written') "
 COUNT = "return redis.call('incr', KEYS[1])"
@@ -145,13 +145,10 @@ def test_script_learns_that_such_a_command_has_failed(client: RawRedisClient, en
         ("redis.call('set', 'b', ('x'):rep(2^20 + 1))", "longer than the store allows"),
         ("redis.call('set', 'b', ('x'):rep(2^23))", "it has 8,388,608 bytes"),
         ("redis.call('set', ('x'):rep(5000), 1)", "the key is longer than the store allows"),
-        ("for n = 1, 200 do pcall(redis.call, 'get', n) end", "at most 100 keys"),
+        ("for n = 1, 3000 do pcall(redis.call, 'get', ('k'):rep(4000) .. n) end", "too much"),
     ],
 )
-def test_script_over_a_limit_has_no_effect(
-    client: RawRedisClient, script: str, error: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(keyspace, "KEYS_MAX", 100)
+def test_script_over_a_limit_has_no_effect(client: RawRedisClient, script: str, error: str) -> None:
     assert error in client.call("eval", WRITE + script, "1", "k").decode()
     assert client.call("eval", COUNT, "1", "k") == b":1\r\n"
 
@@ -296,15 +293,13 @@ def test_process_that_cannot_start_fails_the_script(
         assert client.call("incr", "k") == b":1\r\n"
 
 
-def test_counter_of_django_redis_gets_no_error_reply_without_a_leader(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(forwarder, "FRAME_TIMEOUT", 1_000_000)
+def test_counter_of_django_redis_gets_no_error_reply_from_a_full_store() -> None:
     with InProcessGateway() as gateway, RawRedisClient(gateway.address) as client:
-        gateway.replica.raft.leader = 0
+        assert client.call("set", "k", "9") == b"+OK\r\n"
+        gateway.machine.limits = gateway.machine.limits._replace(state_bytes=1)
         increment = encode_command("eval", INCREMENT, "1", "k", "1")
         client.send(encode_command("incr", "k") + increment + encode_command("ping"))
-        assert client.reply().startswith(b"-CLUSTERDOWN")
+        assert client.reply().startswith(b"-OOM")
         assert client.read_until_closed() == b""
 
 

@@ -1,4 +1,4 @@
-"""Redis clients at gateways of 0.2 and of this release, during a rolling upgrade."""
+"""Redis clients at gateways of earlier releases and of this one, during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import count
 
+import pytest
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, gateway_addresses
 from releases.installation import CURRENT
@@ -151,3 +152,80 @@ def test_sharded_store(installation, tmp_path):
                 assert client.call("subscribe", "news") == NEEDS_UPGRADE
                 upgrade(0)
                 assert_newer_commands_work(client, addresses[0])
+
+
+# --- queues ---------------------------------------------------------------------------------------
+
+
+class QueueTraffic:
+    """A producer and a worker with acknowledgements at each gateway, and one with a plain BRPOP,
+    which holds that gateway's lock in `pauses`: 0.3 loses a pop whose gateway ends."""
+
+    def __init__(self, addresses):
+        self.done, self.rounds = threading.Event(), Counter()
+        self.pauses = {address: threading.Lock() for address in addresses}
+        self.pushed, self.received = set(), set()
+
+    def run(self, address):
+        numbers = count()
+        while not self.done.wait(0.05):
+            with suppress(OSError, AssertionError), RawRedisClient(address) as client:
+                while not self.done.wait(0.002):
+                    self._round(client, address, next(numbers))
+                    self.rounds[address] += 1
+
+    def _round(self, client, address, number):
+        for queue in "plain", "reliable":
+            job = f"{queue}.{address[1]}.{number}"
+            if client.call("lpush", queue, job).startswith(b":"):
+                self.pushed.add(job.encode())
+        if (reply := client.call("brpoplpush", "reliable", "taken", "0.01"))[:1] == b"$":
+            self.received.add(job := reply.split()[-1])
+            client.call("lrem", "taken", "1", job)
+        with self.pauses[address]:
+            self.received.add(client.call("brpop", "plain", "0.01").split()[-1])
+
+    def wait_for_jobs(self):
+        wanted = Counter({address: self.rounds[address] + 20 for address in self.pauses})
+        eventually(lambda: self.rounds >= wanted, description="jobs at all gateways")
+
+
+@pytest.mark.parametrize("release", ["0.3"])
+def test_queues_lose_nothing_in_an_upgrade_from_0_3(installation, tmp_path):
+    with cluster(tmp_path, "--redis", "0") as group, ThreadPoolExecutor(3) as pool:
+        addresses = gateway_addresses(group.supervisor.json())
+        queues = QueueTraffic(addresses.values())
+        running = [pool.submit(queues.run, address) for address in addresses.values()]
+        try:
+            queues.wait_for_jobs()
+            installation.install(CURRENT)
+            for upgraded, leader in ((1, 3), (2, 1), (3, 3)):
+                with queues.pauses[addresses[upgraded]]:
+                    group.wait_until_restarted(upgraded, group.kill(upgraded))
+                lead = "kv", "member", "lead", str(leader), "--cluster", group.dir
+                eventually(lambda lead=lead: engine(*lead).code == 0)
+                queues.wait_for_jobs()
+                if upgraded < 3:
+                    check_mixed_releases(addresses[upgraded])
+        finally:
+            queues.done.set()
+        for finished in running:
+            finished.result()
+        with RawRedisClient(addresses[1]) as client:
+            left = [client.call("lrange", one, "0", "-1") for one in ("plain", "reliable", "taken")]
+            assert queues.pushed <= queues.received | set(b"".join(left).split())
+            create = "xgroup", "create", "events", "workers", "$", "mkstream"
+            eventually(lambda: client.call(*create) == b"+OK\r\n", description="the level to rise")
+
+
+def check_mixed_releases(address):
+    """Check the new commands at a gateway of this release, while a replica has 0.3."""
+    with RawRedisClient(address) as client, RawRedisClient(address) as subscriber:
+        channel = str(address[1])
+        subscriber.call("subscribe", channel)
+        assert client.call("publish", channel, "x") == b":1\r\n"
+        assert client.call("pubsub", "numsub", channel).endswith(b":1\r\n")
+        assert b"db0:keys=" in client.call("info")
+        master = "sentinel", "get-master-addr-by-name", "mymaster"
+        eventually(lambda: client.call(*master).startswith(b"*2"))
+        assert b"upgrade" in client.call("xgroup", "create", "events", "workers", "$", "mkstream")

@@ -84,6 +84,8 @@ _COMMANDS = (
     Command("command", -1, "loading stale"),
     Command("client", -2, "noscript loading stale"),
     Command("cluster", -2, "loading stale"),
+    Command("sentinel", -2, "admin noscript loading stale"),
+    Command("role", 1, "noscript loading stale fast"),
     Command("readonly", 1, "loading stale fast"),
     Command("readwrite", 1, "loading stale fast"),
     Command("asking", 1, "fast", sharded=True),

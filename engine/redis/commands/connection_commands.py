@@ -9,19 +9,20 @@ from typing import TYPE_CHECKING
 
 from engine.redis import acl
 from engine.redis.commands import info
-from engine.redis.commands.client_commands import check_printable, run_client_command
+from engine.redis.commands.client_commands import check_printable, help_reply, run_client_command
 from engine.redis.commands.cluster_commands import run_cluster_command
 from engine.redis.commands.command_info import run_command_info
 from engine.redis.commands.command_table import unknown_subcommand
 from engine.redis.datatypes.arguments import parse_database, parse_integer
 from engine.redis.datatypes.command import wrong_argument_count
-from engine.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, SimpleString, VerbatimString
+from engine.redis.replies import OK, SYNTAX_ERROR, CommandError, Reply, SimpleString
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
     from engine.redis.net.networking import Client
 
 Args = Sequence[bytes]
+_ACL_HELP = {"WHOAMI": "Return the user of this connection.", "HELP": "Print this help."}
 
 
 def run_connection_command(gateway: CommandGateway, client: Client, name: str, args: Args) -> Reply:
@@ -90,8 +91,10 @@ def _authenticate(gateway: CommandGateway, client: Client, user: bytes, secret: 
 
 
 def _acl(_: CommandGateway, client: Client, args: Args) -> Reply:
+    if args[1].upper() == b"HELP" and len(args) == 2:
+        return help_reply("ACL", _ACL_HELP)
     if args[1].upper() != b"WHOAMI" or len(args) > 2:
-        raise unknown_subcommand("acl", args, ("WHOAMI",))
+        raise unknown_subcommand("acl", args, tuple(_ACL_HELP))
     return acl.user_name(client).encode()
 
 
@@ -137,8 +140,7 @@ def _hello(gateway: CommandGateway, client: Client, args: Args) -> Reply:
 
 
 def _info(gateway: CommandGateway, client: Client, args: Args) -> Reply:
-    sections = [section.decode("latin-1").lower() for section in args[1:]]
-    return VerbatimString(info.format_info(gateway, sections))
+    return info.format_info(gateway, args, {})
 
 
 def _config(gateway: CommandGateway, client: Client, args: Args) -> Reply:
@@ -172,7 +174,7 @@ _HANDLERS: dict[str, Callable[[CommandGateway, Client, Args], Reply]] = {
     "acl": _acl,
     "hello": _hello,
     "client": run_client_command,
-    "pubsub": lambda gateway, client, args: gateway.pubsub.describe(args),
+    "role": lambda gateway, client, args: [b"master", gateway.replica.applied_index, []],
     "info": _info,
     "config": _config,
     "command": run_command_info,

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
 from engine import __version__
+from engine.kv.format_level import QUEUES_LEVEL
 from engine.redis.databases import DATABASES
-from engine.redis.net.networking import BULK_MAX
+from engine.redis.datatypes.command import Args
+from engine.redis.executor.figures import Figures, database_figures
+from engine.redis.executor.requests import FIGURES
+from engine.redis.net.networking import BULK_MAX, KEEPALIVE_IDLE, Client
+from engine.redis.replies import Reply, VerbatimString
+from engine.redis.store.task_frames import NO_SESSION, TaskFrame
+from engine.runtime.process_activity import own_usage
+from engine.sansio import Nanos
 
 if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
@@ -18,23 +26,63 @@ REDIS_VERSION = "7.0.0"
 features."""
 
 
-def format_info(gateway: CommandGateway, names: Sequence[str]) -> bytes:
-    """Return the named sections of INFO; no name, `default`, `all` and `everything` mean all of
-    them."""
-    sections = _sections(gateway)
-    everything = not names or not {"all", "default", "everything"}.isdisjoint(names)
-    found = []
-    for name, lines in sections.items():
-        if everything or name.lower() in names:
+def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
+    """Run INFO. The leaders give the figures of the data, unless they fail to do so quickly."""
+    store, by_group = gateway.store, dict[int, Figures]()
+    connections, now = store.connections, store.clock()
+    reachable = {group for group in connections.all_groups if connections.leader_of(group, now)}
+    groups = reachable & {connections.own_group} if store.nodes else reachable
+    has_level = gateway.request_handler.store.format_level >= QUEUES_LEVEL
+    is_needed = _has_section(args, "Keyspace") or _has_section(args, "Memory")
+    if not (is_needed and has_level and groups):
+        gateway.reply(client, format_info(gateway, args, by_group))
+        return
+
+    def on_done(frame: TaskFrame, error: bytes, _: Nanos) -> None:
+        groups.remove(frame.route.group)
+        if not error and frame.results:
+            by_group[frame.route.group] = Figures(*frame.results)
+        if not groups:
+            gateway.finish_command(client, format_info(gateway, args, by_group))
+
+    client.busy, forwarder = True, store.forwarder
+    for route in map(forwarder.route_to_group, groups):
+        frame = TaskFrame(forwarder, route, FIGURES, NO_SESSION, (), {}, on_done)
+        forwarder.add(frame, now)
+
+
+def format_info(gateway: CommandGateway, args: Args, by_group: Mapping[int, Figures]) -> Reply:
+    """Return the reply to INFO. This replica's own state stands in for the figures of its group."""
+    found, own_group = [], gateway.store.connections.own_group
+    if own_group not in by_group:
+        machines = gateway.request_handler.served_machines().values()
+        by_group = {**by_group, own_group: database_figures(machines)}
+    for name, lines in _sections(gateway, by_group.values()).items():
+        if _has_section(args, name):
             body = "".join([f"{field}:{value}\r\n" for field, value in lines.items()])
             found.append(f"# {name}\r\n{body}")
-    return "\r\n".join(found).encode()
+    return VerbatimString("\r\n".join(found).encode())
 
 
-def _sections(gateway: CommandGateway) -> dict[str, dict[str, object]]:
+def _has_section(args: Args, name: str) -> bool:
+    wanted = name.lower().encode(), b"all", b"default", b"everything"
+    return len(args) == 1 or any(word.lower() in wanted for word in args[1:])
+
+
+def _databases(groups: Collection[Figures]) -> dict[str, object]:
+    lines: dict[str, object] = {}
+    for number in range(DATABASES):
+        keys, expires = map(sum, zip(*[group.databases[number] for group in groups], strict=True))
+        if keys or not number:  # programs written for 0.3 expect database 0
+            lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl=0"
+    return lines
+
+
+def _sections(gateway: CommandGateway, groups: Collection[Figures]) -> dict[str, dict[str, object]]:
     replica, counts = gateway.replica, gateway.counts
     raft, store = replica.raft, gateway.request_handler.store
-    figures, is_cluster = store.info(), gateway.store.nodes is not None
+    is_cluster = gateway.store.nodes is not None
+    resident = own_usage().get("process_resident_bytes", 0)
     members = raft.membership.current.members
     return {
         "Server": {
@@ -51,7 +99,14 @@ def _sections(gateway: CommandGateway) -> dict[str, dict[str, object]]:
             "maxclients": gateway.listener.clients_max,
             "blocked_clients": gateway.store.blocked_count,
         },
-        "Memory": {"used_memory_dataset": figures.bytes, "maxmemory_policy": "noeviction"},
+        "Memory": {
+            "used_memory": resident,
+            "used_memory_human": f"{resident / (1 << 20):.2f}M",
+            "used_memory_rss": resident,
+            "used_memory_dataset": sum([group.size for group in groups]),
+            "maxmemory": 0,
+            "maxmemory_policy": "noeviction",
+        },
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {
             "total_connections_received": counts["connections"],
@@ -78,7 +133,7 @@ def _sections(gateway: CommandGateway) -> dict[str, dict[str, object]]:
             "store_revision": store.revision,
         },
         "Cluster": {"cluster_enabled": int(is_cluster)},
-        "Keyspace": {"db0": f"keys={figures.keys},expires={figures.leases},avg_ttl=0"},
+        "Keyspace": _databases(groups),
     }
 
 
@@ -95,5 +150,6 @@ def config_values(gateway: CommandGateway) -> dict[str, str]:
         "maxmemory-policy": "noeviction",
         "port": str(gateway.listener.address[1]),
         "proto-max-bulk-len": str(BULK_MAX),
+        "tcp-keepalive": str(KEEPALIVE_IDLE),
         "timeout": "0",
     }

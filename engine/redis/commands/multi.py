@@ -23,9 +23,11 @@ NEVER_QUEUED = {"multi", "exec", "discard", "watch", "reset", "quit"}
 """Commands that are executed at once, even after MULTI."""
 FORBIDDEN_IN_MULTI = {
     "scan", "keys", "dbsize", "randomkey", "flushall", "flushdb", "hello", "auth", "script",
-    "subscribe", "psubscribe", "unsubscribe", "punsubscribe",
+    "subscribe", "psubscribe", "unsubscribe", "punsubscribe", "sentinel",
 }  # fmt: skip
+_COUNTING = "publish", "pubsub"
 QUEUED_MAX = 50_000
+_NO_WRITES = "select", "pubsub"
 QUEUED_BYTES_MAX = 8 << 20
 """Maximum bytes of all queued commands with their scripts: they must fit one frame."""
 
@@ -93,7 +95,9 @@ def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
         gateway.reply(client, [_run_here(gateway, client, *one) for one in queued])
         return
     task = client.database, client.stream.resp3, slot, [args for _, args in executed], watched
-    is_write = any("readonly" not in one.flags and one.name != "select" for one, _ in executed)
+    is_write = any(
+        "readonly" not in one.flags and one.name not in _NO_WRITES for one, _ in executed
+    )
     job = Job(task, shard, size + words_size([key for _, key, _ in watched]), is_write)
 
     def on_result(result: Result) -> None:
@@ -115,7 +119,7 @@ def _is_executed(gateway: CommandGateway, command: Command) -> bool:
     """Return whether the executor runs a queued command. SELECT runs there and here."""
     if command.name == "select":
         return gateway.store.nodes is None
-    return command.run is not None or command.name in EVAL_COMMANDS or command.name == "publish"
+    return command.run is not None or command.name in EVAL_COMMANDS or command.name in _COUNTING
 
 
 def _run_here(gateway: CommandGateway, client: Client, command: Command, args: Args) -> Reply:
@@ -138,8 +142,9 @@ def _merge_replies(
         reply = next(remaining) if _is_executed(gateway, command) else None
         if reply is None or command.name == "select":
             merged.append(_run_here(gateway, client, command, args))
-        elif command.name == "publish":
-            merged.append(gateway.pubsub.count_subscribers(args[1]))
+        elif command.name in _COUNTING:
+            reply = gateway.pubsub.complete_reply(args, reply, client.stream.resp3)
+            merged.append(EncodedReply(reply))
         else:
             merged.append(EncodedReply(reply))
     return encode_reply(merged, client.stream.resp3)

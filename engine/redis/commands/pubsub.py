@@ -10,21 +10,21 @@ from typing import TYPE_CHECKING
 from engine.kernels.request_frames import slot_of
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.commands.client_commands import help_reply
-from engine.redis.commands.command_table import unknown_subcommand
+from engine.redis.commands.sentinel import SWITCH_CHANNEL
 from engine.redis.datatypes.command import Args
 from engine.redis.datatypes.keyspace import ANY_SLOT
-from engine.redis.datatypes.patterns import PATTERN_BYTES_MAX, check_pattern, compile_glob
-from engine.redis.executor.requests import Result
+from engine.redis.datatypes.patterns import PATTERN_BYTES_MAX, compile_glob
+from engine.redis.executor.requests import COUNTS_SUBSCRIBERS, Result
+from engine.redis.executor.subscribers import CHANNELS, PATTERNS, describe_subscribers
 from engine.redis.replies import (
     NEEDS_UPGRADE,
     CommandError,
     EncodedReply,
     Push,
-    Reply,
     check_limit,
     encode_reply,
 )
-from engine.redis.store.jobs import Job, words_size
+from engine.redis.store.jobs import Job, Pipeline, words_size
 from engine.redis.store.message_feeds import MessageFeeds
 from engine.redis.store.store_part import StorePart
 
@@ -41,13 +41,14 @@ ALLOWED_IN_RESP2 = {
 }  # fmt: skip
 """Commands of a subscriber whose protocol cannot tell replies from messages."""
 HELP = {
-    "CHANNELS [<pattern>]": "Return the channels that have subscribers at this replica.",
-    "NUMPAT": "Return the number of patterns that have subscribers at this replica.",
-    "NUMSUB [<channel> ...]": "Return the number of subscribers of each channel at this replica.",
+    "CHANNELS [<pattern>]": "Return the channels that have subscribers.",
+    "NUMPAT": "Return the number of patterns that have subscribers.",
+    "NUMSUB [<channel> ...]": "Return the number of subscribers of each channel.",
     "HELP": "Print this help.",
 }
-CHANNELS, PATTERNS = 0, 1
 _PREFIXES = b"", b"p"
+_NOT_AT_THE_LEADER = b"-ERR This Redis command is not allowed from script\r\n"
+"""Reply of releases before 0.4 to PUBSUB in a task."""
 
 
 class PubSub:
@@ -67,6 +68,7 @@ class PubSub:
             "unsubscribe": partial(self._unsubscribe, CHANNELS),
             "punsubscribe": partial(self._unsubscribe, PATTERNS),
             "publish": self._publish,
+            "pubsub": self._pubsub,
         }
 
     @property
@@ -91,7 +93,7 @@ class PubSub:
                 error = NEEDS_UPGRADE
             names = () if error or client.stream.closed else args[1:]
             reply = EncodedReply(error or b"".join([self._add(kind, client, one) for one in names]))
-            self._stop_if_unused()
+            self._after_change(client)
             if client.busy:
                 gateway.finish_command(client, reply)
             else:
@@ -108,9 +110,14 @@ class PubSub:
 
     def _add(self, kind: int, client: Client, name: bytes) -> bytes:
         client.subscriptions[kind][name] = None
-        self._subscribers[kind].setdefault(name, {})[client] = None
+        clients = self._subscribers[kind].setdefault(name, {})
+        clients[client] = None
+        self._feeds.reports.set_count((kind, name), len(clients))
         if kind == PATTERNS and name not in self._globs:
             self._globs[name] = compile_glob(name)
+        is_match = self._globs[name].fullmatch if kind == PATTERNS else name.__eq__
+        if is_match(SWITCH_CHANNEL):
+            self._gateway.start_sentinel()
         return _confirmation(client, _PREFIXES[kind] + b"subscribe", name)
 
     def _unsubscribe(self, kind: int, client: Client, args: Args) -> None:
@@ -120,12 +127,13 @@ class PubSub:
             self._gateway.write(
                 client, _confirmation(client, _PREFIXES[kind] + b"unsubscribe", name)
             )
-        self._stop_if_unused()
+        self._after_change(client)
 
     def _remove(self, kind: int, client: Client, name: bytes) -> None:
         if name in client.subscriptions[kind]:
             clients = self._subscribers[kind][name]
             del client.subscriptions[kind][name], clients[client]
+            self._feeds.reports.set_count((kind, name), len(clients))
             if not clients:
                 del self._subscribers[kind][name]
                 if kind == PATTERNS:
@@ -139,38 +147,61 @@ class PubSub:
                     self._remove(kind, client, name)
             self._stop_if_unused()
 
+    def _after_change(self, client: Client) -> None:
+        """Hold back the output of a client until the leaders count its subscriptions."""
+
+        def release() -> None:
+            client.holds -= 1
+            self._gateway.listener.mark_writable(client)
+
+        client.holds += 1
+        self._feeds.reports.when_reported(release)
+        self._stop_if_unused()
+
     def _stop_if_unused(self) -> None:
         if not any(self._subscribers):
             self._feeds.stop(self._gateway.store.clock())
 
-    def describe(self, args: Args) -> Reply:
-        """Return the reply to PUBSUB. Raises CommandError."""
-        subcommand, channels = args[1].upper(), self._subscribers[CHANNELS]
-        if subcommand == b"CHANNELS" and len(args) <= 3:
-            glob = compile_glob(check_pattern(args[2]) if len(args) == 3 else b"*")
-            return list(filter(glob.fullmatch, channels))
-        if subcommand == b"NUMSUB":
-            return [one for name in args[2:] for one in (name, len(channels.get(name, ())))]
-        if subcommand == b"NUMPAT" and len(args) == 2:
-            return len(self._globs)
-        if subcommand == b"HELP" and len(args) == 2:
-            return help_reply("PUBSUB", HELP)
-        raise unknown_subcommand("pubsub", args, [usage.split()[0] for usage in HELP])
+    # --- counts -----------------------------------------------------------------------------------
 
-    # --- messages ---------------------------------------------------------------------------------
+    def _pubsub(self, client: Client, args: Args) -> None:
+        self._gateway.await_pipeline(client)
+        shard, _ = self._gateway.store.locate(0, ())
+        self._add_job(client, args, shard, is_write=False).scripts[COUNTS_SUBSCRIBERS] = b""
 
     def _publish(self, client: Client, args: Args) -> None:
         shard = self._gateway.store.shard_of_slot(slot_of(args[1]))
         self._gateway.await_other_shards(client, shard)
+        self._add_job(client, args, shard, is_write=True)
+
+    def _add_job(self, client: Client, args: Args, shard: int, *, is_write: bool) -> Pipeline:
         task = client.database, client.stream.resp3, ANY_SLOT, (args,), None
-        job, count = Job(task, shard, words_size(args), True), self.count_subscribers(args[1])
+        job = Job(task, shard, words_size(args), is_write)
 
         def on_result(result: Result) -> None:
             assert isinstance(result, bytes)
-            job.reply = b":%d\r\n" % count if result.startswith(b":") else result
+            job.reply = self.complete_reply(args, result, task[1])
 
         job.on_result = on_result
-        self._gateway.add_job(client, job)
+        return self._gateway.add_job(client, job)
+
+    def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
+        """Return the reply to PUBLISH or PUBSUB for that of the leader. One that is new, or of an
+        earlier release, may not even know the subscribers here."""
+        if args[0].lower() == b"publish":
+            own = sum([len(clients) for _, clients in self._receivers(args[1])])
+            return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply
+        if args[1].upper() == b"HELP" and len(args) == 2:
+            return encode_reply(help_reply("PUBSUB", HELP), resp3)
+        if reply != _NOT_AT_THE_LEADER:
+            return reply
+        counts = {name: len(clients) for name, clients in self._subscribers[CHANNELS].items()}
+        try:
+            return encode_reply(describe_subscribers(args, counts, self._globs), resp3)
+        except CommandError as error:
+            return encode_reply(error, resp3)
+
+    # --- messages ---------------------------------------------------------------------------------
 
     def _receivers(self, channel: bytes) -> list[tuple[tuple[bytes, ...], dict[Client, None]]]:
         """Return the subscribers of a channel, in groups whose messages begin alike."""
@@ -183,22 +214,27 @@ class PubSub:
                 found.append(((b"pmessage", pattern), by_pattern[pattern]))
         return found
 
-    def count_subscribers(self, channel: bytes) -> int:
-        """Return the number of messages that this gateway sends for one that is published."""
-        return sum([len(clients) for _, clients in self._receivers(channel)])
-
     def _deliver(self, messages: Sequence[tuple[bytes, bytes]]) -> None:
-        listener = self._gateway.listener
         for channel, text in messages:
             for head, clients in self._receivers(channel):
                 encoded = encode_reply((*head, channel, text), False)
                 for client in list(clients):
-                    client.stream.reply(b">" + encoded[1:] if client.stream.resp3 else encoded)
-                    listener.mark_writable(client)
-                    if client.stream.unsent > UNREAD_BYTES_MAX:
-                        listener.drop(client)
-                    else:
-                        listener.count_buffers(client)
+                    self._send(client, encoded)
+
+    def publish_here(self, channel: bytes, text_for: Callable[[Client], bytes]) -> None:
+        """Send a message only to the subscribers of this gateway."""
+        for head, clients in self._receivers(channel):
+            for client in list(clients):
+                self._send(client, encode_reply((*head, channel, text_for(client)), False))
+
+    def _send(self, client: Client, encoded: bytes) -> None:
+        listener = self._gateway.listener
+        client.stream.reply(b">" + encoded[1:] if client.stream.resp3 else encoded)
+        listener.mark_writable(client)
+        if client.stream.unsent > UNREAD_BYTES_MAX:
+            listener.drop(client)
+        else:
+            listener.count_buffers(client)
 
     def _drop_all(self) -> None:
         """Disconnect the subscribers: that is how Redis clients learn of missed messages."""

@@ -5,5 +5,7 @@ reading:
 * `tasks` runs one command, transaction or script on a keyspace;
 * `shard_queue` runs the requests to one shard in batches; `waiters` are those that block;
 * `executor` connects the queues to the request handler of the replica;
-* `feeds` sends published messages to gateways.
+* `deliveries` puts back the elements of pops that no client has received;
+* `feeds` sends published messages to gateways, and `subscribers` counts their subscribers;
+* `figures` counts keys.
 """

@@ -22,9 +22,10 @@ from engine.redis.executor.requests import Result, Task, Words
 from engine.redis.replies import NULLS, CommandError
 from engine.runtime.stderr_log import ThrottledLog, log_warning
 
-POPS = frozenset(
-    ["lpop", "rpop", "blpop", "brpop", "lmpop", "blmpop", "blmove", "brpoplpush", "zpopmin", "zpopmax", "bzpopmin", "bzpopmax", "zmpop", "bzmpop"]
-)
+POPS = frozenset((
+    "lpop", "rpop", "blpop", "brpop", "lmpop", "blmpop", "blmove", "brpoplpush",
+    "zpopmin", "zpopmax", "bzpopmin", "bzpopmax", "zmpop", "bzmpop",
+))  # fmt: skip
 """Commands whose elements are put back, if their task has no other command."""
 _POP_WORDS = frozenset(map(str.encode, POPS))
 SWEEPS_MAX = 6

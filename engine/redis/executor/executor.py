@@ -7,7 +7,7 @@ leads the shard then. Safety comes from the guards and sessions in the effects.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -26,12 +26,16 @@ from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.executor.batch import Batch
 from engine.redis.executor.deliveries import Unconfirmed
 from engine.redis.executor.feeds import Feeds
+from engine.redis.executor.figures import database_figures
 from engine.redis.executor.requests import (
+    COUNTS_SUBSCRIBERS,
     FEED,
+    FIGURES,
     KILL,
     PASSED_ON,
     PENDING,
     READS,
+    SUBSCRIPTIONS,
     WRITES,
     Request,
     unpack_request,
@@ -48,6 +52,8 @@ BATCH_TIME: Nanos = SECOND // 50
 SCRIPT_TIME: Nanos = SECOND // 200
 """Further time for which the loop waits for a script."""
 SWEEP_INTERVAL: Nanos = SECOND // 2
+REPORT_TIME: Nanos = SECOND
+"""Time in which the gateways report their subscribers to a new leader."""
 _UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
 """Stands for a request among the handler's writes, so that it builds an entry in its usual way."""
@@ -62,8 +68,6 @@ class Executor:
 
     def __init__(self, handler: KvRequestHandler) -> None:
         self._handler, self.lua = handler, LuaProcess()
-        self.count_subscribers: Callable[[bytes], int] = lambda channel: 0
-        """Gives the reply to PUBLISH in a script; a gateway of this replica sets it."""
         self.wake_at: Nanos = NEVER
         self.has_writes = False
         self._queues: dict[int, ShardQueue] = {}
@@ -74,6 +78,7 @@ class Executor:
         self.sweep_interval = SWEEP_INTERVAL
         self._placeholders = self._term = self._next_id = 0
         self._sweep_at: Nanos = 0
+        self._reported_at: Nanos = 0
 
     def close(self) -> None:
         self.lua.close()
@@ -88,6 +93,8 @@ class Executor:
             handler.malformed += 1
         elif reason := self._check_leadership():
             self._reject([request], reason)
+        elif request.renewed_at < self._reported_at and _counts_subscribers(request):
+            self._reject([request], NEW_LEADER)
         elif request.kind == READS and self.lua.is_busy and self._has_read(request):
             self._answer_pending([request])
         elif request.kind == READS:
@@ -96,8 +103,8 @@ class Executor:
         elif request.kind == FEED:
             if self._feeds.add(request, replica.applied_index):
                 self._answer([request])
-        elif request.kind == KILL:
-            request.answer = msgpack.packb((OK, (self.lua.kill_script(),)))
+        elif request.kind >= KILL:
+            request.answer = msgpack.packb((OK, self._run_at_once(request)))
             self._answer([request])
         else:
             queue = self._queue(shard_in(request.number))
@@ -107,6 +114,13 @@ class Executor:
             if known is None or (queue.has_writes and not self._placeholders):
                 self._request_entry()
 
+    def _run_at_once(self, request: Request) -> object:
+        if request.kind == SUBSCRIPTIONS:
+            return [self._feeds.subscribers.add_report(request)]
+        if request.kind == FIGURES:
+            return database_figures(self._handler.served_machines().values())
+        return [self.lua.kill_script()]
+
     def _has_read(self, request: Request) -> bool:
         """Return whether a frame of reads repeats one that waits for a script."""
         queue = self._queue(shard_in(request.number))
@@ -114,7 +128,7 @@ class Executor:
         return any((one.link, one.number) == (request.link, request.number) for one in known)
 
     def on_disconnect(self, link: Link) -> None:
-        self._feeds.waiting.pop(link, None)
+        self._feeds.forget(link)
         for queue in self._queues.values():
             queue.drop_abandoned(self._handler.replica.environment.now(), link)
 
@@ -127,7 +141,7 @@ class Executor:
         if self._term:
             self._term = 0
             requests = [*self._unconfirmed, *self._feeds.waiting.values()]
-            self._unconfirmed, self._feeds.waiting, self._deliveries = [], {}, {}
+            self._unconfirmed, self._feeds, self._deliveries = [], Feeds(handler.published), {}
             for queue in self._queues.values():
                 requests += queue.take_all()
                 self._release_held(queue)
@@ -140,7 +154,7 @@ class Executor:
         if handler.store.format_level < EFFECTS_LEVEL:
             return refusal("this command")
         self._term, self._next_id = raft.term, ID_MIN + raft.rng.getrandbits(62)
-        self._sweep_at = 0
+        self._sweep_at, self._reported_at = 0, handler.replica.environment.now() + REPORT_TIME
         return ""
 
     def _queue(self, shard: int) -> ShardQueue:
@@ -179,6 +193,7 @@ class Executor:
             queue.drop_abandoned(now)
             if queue.is_empty:
                 del self._queues[shard]
+        self._feeds.subscribers.forget_abandoned(now)
         known, self._deliveries = self._deliveries, {}
         for shard, machine in self._handler.served_machines().items():
             is_known = shard in known and known[shard].machine is machine
@@ -238,7 +253,8 @@ class Executor:
             space = Keyspace(machine, handler.deadlines.wall_clock_ms(), time, self._next_id)
             self._next_id += 1 << 20  # more than a batch can create
             waiters = queue.waiters if requests is queue.writes else None
-            runner = TaskRunner(space, self.lua, self.count_subscribers, queue.shortages)
+            counted = self._feeds.subscribers
+            runner = TaskRunner(space, self.lua, counted.count, queue.shortages, counted.describe)
             queue.running = Batch(runner, requests, waiters, time, clock, deadline)
             self._advance(queue, queue.running, deadline)
 
@@ -394,6 +410,10 @@ class Executor:
     def _reject(self, requests: Sequence[Request], reason: str) -> None:
         leader = self._handler.replica.raft.leader
         self._handler.reply_rejected(_origins(requests), reason, leader, unknown=False)
+
+
+def _counts_subscribers(request: Request) -> bool:
+    return request.kind == READS and COUNTS_SUBSCRIBERS in request.scripts
 
 
 def _origins(requests: Sequence[Request]) -> Frames:

@@ -6,7 +6,8 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kv.commands import OK
 from engine.kv.server.published import PublishedMessages
-from engine.redis.executor.requests import Request
+from engine.redis.executor.requests import REPORTED, Request
+from engine.redis.executor.subscribers import Subscribers
 from engine.sansio import Link
 
 
@@ -14,23 +15,31 @@ class Feeds:
     """Requests of kind `FEED`, at most one for each gateway."""
 
     def __init__(self, published: PublishedMessages) -> None:
-        self._published = published
+        self._published, self.subscribers = published, Subscribers()
         self.waiting: dict[Link, Request] = {}
 
     def add(self, request: Request, applied_index: int) -> bool:
         """Keep a request until there are messages. Returns True instead if it has its answer."""
         earlier = self.waiting.pop(request.link, None)
         is_repeated = earlier is not None and earlier.number == request.number
-        if request.sequence and self._has_news(request):
+        reported = int.from_bytes(request.scripts.get(REPORTED, b"")[:8])
+        if not self.subscribers.renew(request.link, reported, request.renewed_at):
+            index = request.sequence - 1 if request.sequence else applied_index
+            request.answer = msgpack.packb((OK, (index, True, (), False)))
+        elif request.sequence and self._has_news(request):
             self._answer(request)
         elif is_repeated or not request.sequence:
             # A gateway that is still ahead has followed another log: a deposed leader has stepped
             # down by now.
             is_complete = request.sequence <= applied_index + 1
-            request.answer = msgpack.packb((OK, (applied_index, is_complete, ())))
+            request.answer = msgpack.packb((OK, (applied_index, is_complete, (), True)))
         else:
             self.waiting[request.link] = request
         return bool(request.answer)
+
+    def forget(self, link: Link) -> None:
+        self.waiting.pop(link, None)
+        self.subscribers.forget(link)
 
     def take_answered(self) -> list[Request]:
         """Return the requests for which there are messages now."""
@@ -45,4 +54,4 @@ class Feeds:
     def _answer(self, request: Request) -> None:
         after, complete_after = request.sequence - 1, self._published.complete_after
         index, messages = self._published.after(max(after, complete_after))
-        request.answer = msgpack.packb((OK, (index, after >= complete_after, messages)))
+        request.answer = msgpack.packb((OK, (index, after >= complete_after, messages, True)))

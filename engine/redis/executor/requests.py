@@ -22,15 +22,22 @@ a repeated one gets the same results. The kinds are:
   changed. It ends the wait by sending the same sequence as `TIMED_OUT`, or as `WRITES` without a
   task. That uses up the sequence, so no late copy of the frame can take an element.
 * `FEED`: `sequence` is 1 + the index of a log entry, or 0 for the latest one. The answer is
-  [OK, [index, complete, [[channel, message], …]]] with the messages after that entry and up to
-  `index`. It waits until there are some, or until the frame is repeated.
+  [OK, [index, complete, [[channel, message], …], reported]] with the messages after that entry and
+  up to `index`. It waits until there are some, or until the frame is repeated. `reported`, which
+  0.3 does not send, is false if the leader lacks the report that the note `REPORTED` names.
 * `KILL` ends a slow script. The answer is [OK, [whether there was one]].
+* `SUBSCRIPTIONS` has [whether it is a pattern, name, subscribers] in place of each task: all that
+  the gateway has, from `sequence` 1 on, and then the changes. The answer is [OK, [whether the
+  leader has all reports up to this one]].
+* `FIGURES`: the answer is [OK, [bytes, [[keys, keys that expire], … of each database]]].
 
 Notes stand among the scripts, where 0.3 ignores them:
 
 * `CONFIRMS`: the gateway will confirm the answer, so the executor lists its pops (`deliveries`).
 * `PASSED_ON`, in a frame without tasks, has a byte for each pop in the answer to the sequence
   before. Those with 0, or without a byte, are undone. Without this note, a frame confirms all.
+* `REPORTED` is the sequence of the gateway's last `SUBSCRIPTIONS`, big-endian.
+* `COUNTS_SUBSCRIBERS`: a new leader rejects the frame until the gateways have had time to report.
 """
 
 from __future__ import annotations
@@ -44,10 +51,11 @@ from engine.kv.commands import SESSION_BYTES
 from engine.kv.validation import UNPACK_ERRORS
 from engine.sansio import SECOND, Link, Nanos
 
-WRITES, READS, WAITS, TIMED_OUT, FEED, KILL = range(6)
+WRITES, READS, WAITS, TIMED_OUT, FEED, KILL, SUBSCRIPTIONS, FIGURES = range(8)
 PENDING = 126
 """Result code of a frame that the executor has, and will answer later."""
-CONFIRMS, PASSED_ON = b"confirms", b"passed on"
+CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
+COUNTS_SUBSCRIBERS = b"counts subscribers"
 ABANDONED_AFTER: Nanos = 3 * SECOND
 """Time after which the executor forgets a frame that the gateway has not repeated."""
 
@@ -110,9 +118,11 @@ def unpack_request(link: Link, frame: bytes, now: Nanos) -> Request | None:
     if type(fields) is not tuple or tuple(map(type, fields)) != _FIELD_TYPES:
         return None
     number, kind, session, sequence, tasks, scripts = fields
-    if not (0 <= number < 1 << 63 and WRITES <= kind <= KILL and 0 <= sequence < 1 << 63):
+    if not (0 <= number < 1 << 63 and WRITES <= kind <= FIGURES and 0 <= sequence < 1 << 63):
         return None
-    if PASSED_ON in scripts and (tasks or type(scripts[PASSED_ON]) is not bytes):
+    if scripts and (
+        set(map(type, scripts.values())) != {bytes} or (tasks and PASSED_ON in scripts)
+    ):
         return None
     if kind in (WRITES, WAITS, TIMED_OUT) and (len(session) != SESSION_BYTES or not sequence):
         return None

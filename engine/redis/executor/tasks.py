@@ -45,7 +45,7 @@ class Shortage(Record):
 class TaskRunner:
     """Runs the tasks of a batch, one after the other.
 
-    `count_subscribers` gives the reply to PUBLISH, and `describe` those to PUBSUB and INFO.
+    `count_subscribers` gives the reply to PUBLISH, and `describe` that to PUBSUB.
     `shortages` has an item "space" or "leases" if the store has refused a batch for that reason.
     """
 
@@ -55,7 +55,7 @@ class TaskRunner:
         lua: LuaProcess,
         count_subscribers: Callable[[bytes], int],
         shortages: Mapping[str, Shortage],
-        describe: Callable[[Keyspace, Args], Reply] | None = None,
+        describe: Callable[[Args], Reply] | None = None,
     ) -> None:
         self.space, self._lua, self._shortages = space, lua, shortages
         self._count_subscribers, self._describe = count_subscribers, describe
@@ -201,8 +201,8 @@ class TaskRunner:
             return OK
         if name == "keys":
             return self.space.keys(check_pattern(args[1]))
-        if name in ("pubsub", "info") and self._describe is not None:
-            return self._describe(self.space, args)
+        if name == "pubsub" and self._describe is not None:
+            return self._describe(args)
         if name == "time":
             return [b"%d" % part for part in divmod(time_ns() // 1000, 1_000_000)]
         if name in ("ping", "echo"):

@@ -86,6 +86,9 @@ class Client:
         self.database = 0
         self.subscriptions: tuple[dict[bytes, None], dict[bytes, None]] = {}, {}
         """Channels and patterns."""
+        self.holds: Int64 = 0
+        """Number of subscription changes that the leaders do not count yet. The output waits for
+        them, so that a PUBLISH after their confirmation has the right count."""
         self.close_after_reply = False
         """The connection is no longer read from, and is closed once all replies are sent."""
         self.postponed_batch: CommandBatch | None = None
@@ -302,7 +305,7 @@ class RespListener:
     def _flush(self, client: Client) -> None:
         stream = client.stream
         was_full = stream.unsent > OUTPUT_SOFT_LIMIT
-        while stream.unsent:
+        while stream.unsent and not client.holds:
             try:
                 sent = client.socket.send(stream.output(SEND_BYTES))
             except (BlockingIOError, InterruptedError):
@@ -329,7 +332,7 @@ class RespListener:
     def _update_epoll(self, client: Client) -> None:
         input_full = client.stream.unread >= UNPROCESSED_INPUT_MAX and client.blocked
         mask = 0 if client.close_after_reply or input_full else select.EPOLLIN
-        if client.stream.unsent:
+        if client.stream.unsent and not client.holds:
             mask |= select.EPOLLOUT
         if mask != client.epoll_mask:
             client.epoll_mask = mask

@@ -78,6 +78,10 @@ class Forwarder:
         state = self._connections.state
         return Route(shard, self._connections.own_group if state is None else _holder(state, shard))
 
+    def route_to_group(self, group: int) -> Route:
+        """Return a route to the leader of a group, whichever shards it serves."""
+        return Route(UNSHARDED if self._connections.state is None else 0, group, is_fixed=True)
+
     def next_number(self, route: Route) -> int:
         """Return the number for a new frame."""
         self._last_number += 1

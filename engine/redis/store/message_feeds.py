@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from engine.kv.sharding import UNSHARDED
-from engine.redis.executor.requests import FEED
+from engine.redis.executor.requests import FEED, REPORTED
 from engine.redis.store.forwarder import Forwarder
 from engine.redis.store.group_connections import GroupConnections
-from engine.redis.store.in_flight_frame import Route
+from engine.redis.store.subscriber_reports import SubscriberReports
 from engine.redis.store.task_frames import TaskFrame
 from engine.sansio import NEVER, SECOND, Nanos
 
@@ -36,6 +35,8 @@ class MessageFeeds:
         self._on_messages, self._on_gap = on_messages, on_gap
         self._sequences: dict[int, int] = {}
         """Sequence of the request in flight, by group."""
+        self._frames: dict[int, TaskFrame] = {}
+        self.reports = SubscriberReports(forwarder, self._note_report)
         self._paused: dict[int, int] = {}
         """The same for groups that have left and did not answer."""
         self._callbacks: list[Callable[[bytes], None]] = []
@@ -76,14 +77,20 @@ class MessageFeeds:
 
     def _request(self, group: int, sequence: int, now: Nanos) -> None:
         self._sequences[group] = sequence
-        shard = UNSHARDED if self._connections.state is None else 0
-        route, on_done = Route(shard, group, is_fixed=True), partial(self._on_done, group)
+        route, on_done = self._forwarder.route_to_group(group), partial(self._on_done, group)
         frame = TaskFrame(self._forwarder, route, FEED, (b"", sequence), (), {}, on_done)
+        self._frames[group] = frame
+        self._note_report(group)
         self._forwarder.add(frame, now)
+
+    def _note_report(self, group: int) -> None:
+        self._frames[group].set_notes({REPORTED: self.reports.sequence_at(group).to_bytes(8)})
 
     def _on_done(self, group: int, frame: TaskFrame, error: bytes, now: Nanos) -> None:
         sequence, active = self._sequences.pop(group), self._connections.active_groups
         results = None if error else frame.results
+        takes_reports = results is not None and len(results) > 3 and now < self._needed_until
+        self.reports.on_feed(frame.route, results[3] if results and takes_reports else None)
         if now >= self._needed_until:
             self._paused[group] = _LATEST
             return

@@ -70,6 +70,7 @@ class StoreAccess:
         self.forwarder, self.clock = Forwarder(replica, connections), replica.environment.now
         self.buffer: RequestBuffer = new_request_buffer()
         self.nodes: ClusterNodes | None = None
+        self._watched: ClusterNodes | None = None
         state = connections.state
         self.is_sharded, self._shard_count = state is not None, state.shard_count if state else 0
         self._parts: dict[int, StorePart] = {}
@@ -85,7 +86,13 @@ class StoreAccess:
         if self.is_sharded and self._plain.has_work:
             return 0
         wake_at = self.forwarder.next_wakeup(now)
-        return wake_at if self.nodes is None else min(wake_at, self.nodes.refresh_at)
+        return wake_at if self._watched is None else min(wake_at, self._watched.refresh_at)
+
+    def watch_nodes(self, address: str) -> ClusterNodes:
+        """Follow the addresses of the other replicas from now on; this one has `address`."""
+        if self._watched is None:
+            self._watched = ClusterNodes(self._replica, self.connections, address)
+        return self._watched
 
     def receive(self, now: Nanos) -> None:
         """Handle what other replicas have sent."""
@@ -96,10 +103,10 @@ class StoreAccess:
             buffer.session_idle_max = idle_seconds(state.limits.session_timeout)
             buffer.session_created_at = max(state.time, self.forwarder.replicated_time)
         for event in self.forwarder.receive(now):
-            if self.nodes is not None and isinstance(event.message, RedisAddress):
-                self.nodes.on_address(event.link.principal, event.message)
-        if self.nodes is not None:
-            self.nodes.refresh(now)
+            if self._watched is not None and isinstance(event.message, RedisAddress):
+                self._watched.on_address(event.link.principal, event.message)
+        if self._watched is not None:
+            self._watched.refresh(now)
 
     def send_due(self, now: Nanos) -> list[bytes]:
         """Send the requests that are due. Returns those for this replica's own request handler."""

@@ -11,6 +11,7 @@ from engine.kv.commands import OK
 from engine.kv.messages import EXECUTE
 from engine.redis.executor.requests import (
     FEED,
+    FIGURES,
     PENDING,
     TIMED_OUT,
     WAITS,
@@ -24,6 +25,8 @@ from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RENEW_AFTER, InFli
 from engine.sansio import NEVER, SECOND, Nanos
 
 NO_SESSION = b"", 0
+FIGURES_TIMEOUT: Nanos = SECOND // 2
+"""Time for which INFO waits for a group. Libraries send it before they use a connection."""
 TIMEOUT_GRACE: Nanos = SECOND // 2
 """Time after its timeout at which a blocking command ends if no leader can be reached."""
 
@@ -57,7 +60,7 @@ class TaskFrame(InFlightFrame):
 
     def first_deadline(self, now: Nanos) -> Nanos:
         if self.kind != WAITS:
-            return now + FRAME_TIMEOUT
+            return now + (FIGURES_TIMEOUT if self.kind == FIGURES else FRAME_TIMEOUT)
         return min(max(now, self.timeout_at) + FRAME_TIMEOUT, NEVER)
 
     def on_unreachable(self, now: Nanos) -> None:
@@ -68,6 +71,10 @@ class TaskFrame(InFlightFrame):
         """End a wait without running the command. The frame has to be sent again."""
         self._rewrite(WRITES, ())
         self.deadline = min(self.deadline, now + FRAME_TIMEOUT)
+
+    def set_notes(self, notes: Scripts) -> None:
+        """Use other notes from now on, in a frame without tasks."""
+        self.frame = pack_request(self.number, self.kind, *self.session, (), notes)
 
     def _rewrite(self, kind: int, tasks: Sequence[Task]) -> None:
         self.kind, self.tasks, self.may_wait = kind, tasks, kind == WAITS

@@ -20,7 +20,17 @@ from engine.shards.deployments.local_store import group_folder
 pytestmark = pytest.mark.processes
 
 STEPS = 120
-ABOUT_THE_SERVER = {"acl", "asking", "cluster", "config", "info", "readonly", "readwrite"}
+ABOUT_THE_SERVER = {
+    "acl",
+    "asking",
+    "cluster",
+    "config",
+    "info",
+    "readonly",
+    "readwrite",
+    "role",
+    "sentinel",
+}
 """Commands whose replies describe the server, and so differ from those of Redis."""
 ONLY_IN_FIXED_SCRIPTS = {"auth", "command", "hello", "quit", "reset"}
 

@@ -16,7 +16,7 @@ import pytest
 from fixed_leader import FIXED_TIMING
 from harness import programs
 from kv.running_cluster import Cluster, cluster, complete_status
-from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
+from raw_redis_client import RawRedisClient, ReconnectingClient, encode_command, gateway_addresses
 from support import ci_or_full, engine, eventually
 
 from engine.kv.admin.cluster_control import current_leader, get_statuses
@@ -74,7 +74,7 @@ class ClientGroup:
 
     def _run_client(self, number: int, address: tuple[str, int]) -> None:
         try:
-            with RawRedisClient(address) as client:
+            with ReconnectingClient(address) as client:
                 self._run_operations(number, client, random.Random(number))
         except Exception as error:  # reported by `stop_all`
             self.errors.append(f"client {number}: {error!r}")
@@ -165,7 +165,7 @@ def test_acknowledged_writes_are_done_once_despite_leader_failure(
     assert len(text) <= len(clients.tokens) + clients.unknown_count
 
 
-def test_writes_without_a_majority_fail_with_the_known_outcome(tmp_path: Path) -> None:
+def test_commands_without_a_majority_lose_their_connections(tmp_path: Path) -> None:
     with cluster(tmp_path, "--redis", "0", "--no-restart", *FIXED_TIMING) as made:
         gateways = gateway_addresses(made.supervisor.json())
         leader = made.leader()
@@ -176,9 +176,7 @@ def test_writes_without_a_majority_fail_with_the_known_outcome(tmp_path: Path) -
                     made.kill(number)
             client.send(encode_command("set", "k", "w") + encode_command("ping"))
             other.send(encode_command("incr", "c") + encode_command("ping"))
-            assert client.reply()[:9] == b"-UNKNOWN "
-            assert other.reply()[:13] == b"-CLUSTERDOWN "
-            assert client.reply() == other.reply() == b"+PONG\r\n"
+            assert client.read_until_closed() == other.read_until_closed() == b""
 
 
 # --- misbehaving clients --------------------------------------------------------------------------

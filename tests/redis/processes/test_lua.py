@@ -10,7 +10,7 @@ import psutil
 import pytest
 from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
-from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
+from raw_redis_client import RawRedisClient, ReconnectingClient, encode_command, gateway_addresses
 from support import eventually, import_or_skip, is_running
 from test_shards import started
 
@@ -34,7 +34,7 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
     stop = threading.Event()
 
     def count(address: tuple[str, int]) -> None:
-        with RawRedisClient(address) as client:
+        with ReconnectingClient(address) as client:
             while not stop.is_set():
                 reply = client.call("eval", COUNT, "1", "count")
                 if reply.startswith(b":"):
@@ -67,7 +67,7 @@ def test_scripts_count_once_while_the_leader_is_killed(tmp_path: Path) -> None:
             finished.result()
         with RawRedisClient(addresses.popitem()[1]) as client:
             total = int(client.call("get", "count").split()[1])
-    assert set(errors) <= {b"-UNKNOWN", b"-CLUSTERDOWN"}
+    assert set(errors) <= {b"-UNKNOWN"}
     assert len(set(counts)) == len(counts)
     assert len(counts) <= total <= len(counts) + errors.count(b"-UNKNOWN")
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import socket
 import threading
 from contextlib import ExitStack, suppress
 
 import pytest
 from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster
-from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
+from raw_redis_client import RawRedisClient, ReconnectingClient, encode_command, gateway_addresses
 from shards.running_store import move_shard, sharded_store
 from store_checks import stopped_and_checked
 from support import engine, eventually
@@ -39,7 +40,9 @@ def connect(group):
     """Return a function that connects to a replica of the group, or to an address."""
     addresses = gateway_addresses(group.supervisor.json())
     with ExitStack() as stack:
-        yield lambda where: stack.enter_context(RawRedisClient(addresses.get(where, where)))
+        yield lambda where, kind=RawRedisClient: stack.enter_context(
+            kind(addresses.get(where, where))
+        )
 
 
 def block(client, other, *words):
@@ -126,7 +129,7 @@ def test_waiters_and_subscribers_outlive_the_leader(group, connect):
     leader = group.leader()
     first, second = {1, 2, 3} - {leader}
     other, waiter, reader, subscriber = (connect(first) for _ in range(4))
-    publisher = connect(second)
+    publisher = connect(second, ReconnectingClient)
     publisher.call("xadd", "events", "1-1", "old", "entry")
     block(waiter, other, "blpop", "survivor", "0")
     block(reader, other, "xread", "block", "0", "streams", "events", "$")
@@ -161,6 +164,53 @@ def test_waiters_and_subscribers_outlive_the_leader(group, connect):
     assert b"1-1" not in entries
 
 
+def test_jobs_of_a_silent_replica_return_in_their_order(group, connect):
+    leader = group.leader()
+    silent = min({1, 2, 3} - {leader})
+    other, producer, jobs = connect(silent), connect(leader), [str(n) for n in range(6)]
+    workers = [connect(silent) for _ in range(4)]
+    for worker in workers:
+        block(worker, other, "brpop", "silent", "0")
+    with group.stopped(silent):
+        producer.call("lpush", "silent", *jobs)
+        eventually(lambda: producer.call("llen", "silent") == b":6\r\n")
+        for worker in workers:
+            worker.close()
+    eventually(lambda: b"blocked_clients:0" in other.call("info", "clients"))
+    eventually(lambda: producer.call("llen", "silent") == b":6\r\n")
+    assert producer.call("rpop", "silent", "9") == encode_command(*jobs)
+
+
+def test_client_that_closes_its_end_after_a_pop_gets_its_element(connect):
+    other, client = connect(1), connect(1)
+    other.call("rpush", "half", "x")
+    client.send(encode_command("lpop", "half"))
+    client.socket.shutdown(socket.SHUT_WR)
+    if client.read_until_closed():  # not if the store was stalled for a second
+        assert other.call("llen", "half") == b":0\r\n"
+    else:
+        eventually(lambda: other.call("llen", "half") == b":1\r\n")
+
+
+def test_subscribers_of_all_replicas_are_counted(group, connect):
+    asker, subscribers = connect(1), [connect(number) for number in (1, 2, 3, 3)]
+    for count, subscriber in enumerate(subscribers, 1):
+        subscriber.call("subscribe", "counted")
+        assert asker.call("publish", "counted", "x") == b":%d\r\n" % count
+    connect(2).call("psubscribe", "coun*")
+    assert asker.call("pubsub", "numsub", "counted") == b"*2\r\n$7\r\ncounted\r\n:4\r\n"
+    assert connect(3).call("pubsub", "channels", "coun*") == encode_command("counted")
+    subscribers[1].close()
+    eventually(lambda: asker.call("publish", "counted", "x") == b":4\r\n")
+    lead = "kv", "member", "lead", str(group.leader() % 3 + 1), "--cluster", group.dir
+    assert engine(*lead).code == 0
+    eventually(lambda: asker.call("publish", "counted", "x") == b":4\r\n")
+    with group.stopped(silent := min({2, 3} - {group.leader()})):
+        left = b":%d\r\n" % (3 if silent == 2 else 2)
+        eventually(lambda: asker.call("publish", "counted", "x") == left)
+    eventually(lambda: asker.call("publish", "counted", "x") == b":4\r\n")
+
+
 def test_subscriber_that_does_not_read_is_disconnected(connect):
     slow, publisher = connect(1), connect(1)
     slow.call("subscribe", "flood")
@@ -180,7 +230,7 @@ def test_subscriber_with_resp3_may_send_other_commands(connect):
     assert old.call("ping") == encode_command("pong", "")
     new.send(encode_command("publish", "both", "x"))
     message = encode_command("message", "both", "x")
-    assert {new.reply(), new.reply()} == {b":1\r\n", b">" + message[1:]}
+    assert {new.reply(), new.reply()} == {b":2\r\n", b">" + message[1:]}
     assert old.reply() == message
 
 
@@ -220,7 +270,7 @@ def test_waiters_and_messages_follow_a_shard(sharded, connect):
         move_shard(sharded.folder, shard_of(b"{q}", SHARDS), target)
         for words in (["multi"], ["lpush", "{q}b", str(turn)], ["publish", "{q}news", "a"]):
             publisher.call(*words)
-        assert publisher.call("exec") == b"*2\r\n:1\r\n:0\r\n"
+        assert publisher.call("exec") == b"*2\r\n:1\r\n:1\r\n"
         publisher.call("publish", "{q}news", "b")
         assert waiter.reply() == pair("{q}b", str(turn))
         assert [subscriber.reply()[-3:], subscriber.reply()[-3:]] == [b"a\r\n", b"b\r\n"]

@@ -1,11 +1,12 @@
 """Redis clients of simulated gateways, and the checks of what they observe.
 
-R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element whose
-push was acknowledged reaches a client or is in a list, unless a script that pops has an unknown
-outcome; it is never in the lists twice, reaches a second client only if it was put back, and is not
-put back without a fault · R3 between two reports of a gap, a subscriber receives each acknowledged message exactly
-once · R4 a command fails only for want of a leader or of a session · R5 once all faults have ended
-every command gets its reply, also a slow script whose key is in constant use.
+R1 the operations on the keys of each hash tag are linearizable (`engine.verify`) · R2 an element
+whose push was acknowledged reaches a client or is in a list, unless a script that pops has an
+unknown outcome; it is never in the lists twice, reaches a second client only if it was put back,
+and is not put back without a fault · R3 between two reports of a gap, a subscriber receives each
+acknowledged message exactly once · R4 a command fails only for want of a leader or of a session ·
+R5 once all faults have ended every command gets its reply, also a slow script whose key is in
+constant use.
 """
 
 from __future__ import annotations

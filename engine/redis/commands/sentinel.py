@@ -1,0 +1,142 @@
+"""The part of Redis Sentinel that clients use to find their server.
+
+Every replica is a sentinel of the one service `SERVICE`, whose master is the leader of its group.
+The other replicas serve all commands too, so a client that stays at one loses only a hop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from engine.redis.cluster_nodes import ANY_HOST, ClusterNode
+from engine.redis.commands.client_commands import help_reply
+from engine.redis.commands.command_table import unknown_subcommand
+from engine.redis.datatypes.command import Args
+from engine.redis.replies import NULL_ARRAY, CommandError, Reply
+from engine.sansio import NEVER, SECOND, Nanos
+
+if TYPE_CHECKING:
+    from engine.redis.command_gateway import CommandGateway
+    from engine.redis.net.networking import Client
+
+SERVICE = b"mymaster"
+SWITCH_CHANNEL = b"+switch-master"
+ELECTION_WAIT: Nanos = 2 * SECOND
+"""Time without a leader during which a client waits for the next one. After that it gets no master
+at once, and asks another replica: this one may be cut off."""
+ADDRESS_WAIT: Nanos = SECOND // 2
+"""Time after which this replica names itself, if the leader has given no address."""
+POLL_INTERVAL: Nanos = SECOND // 50
+HELP = {
+    "GET-MASTER-ADDR-BY-NAME <name>": "Return the host and the port of the leader.",
+    "MASTER <name>": "Describe the leader.",
+    "MASTERS": f"Describe the leader, as the master of the only service, {SERVICE.decode()}.",
+    "REPLICAS <name>": "Describe the other replicas of its group.",
+    "SENTINELS <name>": "Describe the replicas of this group but this one.",
+    "HELP": "Print this help.",
+}
+_WITH_NAME = b"GET-MASTER-ADDR-BY-NAME", b"MASTER", b"REPLICAS", b"SLAVES", b"SENTINELS"
+
+
+class Sentinel:
+    """Answers SENTINEL. `publish` sends a message to this gateway's subscribers of a channel."""
+
+    def __init__(
+        self, gateway: CommandGateway, publish: Callable[[bytes, Callable[[Client], bytes]], None]
+    ) -> None:
+        self._gateway, self._publish = gateway, publish
+        self._nodes = gateway.store.watch_nodes(gateway.announced or gateway.address)
+        self._poll_at: Nanos = 0
+        self._is_reachable = False
+        self._waiting: list[tuple[Client, Args]] = []
+        self._master: ClusterNode | None = None
+        """Master that the subscribers know."""
+        self._leader, self._changed_at = gateway.replica.raft.leader, gateway.store.clock()
+
+    def run(self, client: Client, args: Args) -> None:
+        """Run SENTINEL. Raises CommandError."""
+        subcommand = args[1].upper()
+        if subcommand == b"HELP" and len(args) == 2:
+            self._gateway.reply(client, help_reply("SENTINEL", HELP))
+            return
+        if subcommand not in {2: (b"MASTERS",), 3: _WITH_NAME}.get(len(args), ()):
+            raise unknown_subcommand("sentinel", args, ("MASTERS", *map(bytes.decode, _WITH_NAME)))
+        if len(args) == 3 and args[2] != SERVICE:
+            raise CommandError(f"ERR No such master with that name: use {SERVICE.decode()}")
+        self._waiting.append((client, args))
+        client.busy, self._poll_at = True, 0
+
+    def next_wakeup(self) -> Nanos:
+        """Return the time for `poll`."""
+        if self._leader != self._gateway.replica.raft.leader:
+            return 0
+        return self._poll_at if self._waiting else NEVER
+
+    def poll(self, now: Nanos) -> None:
+        """Follow the leader, and answer the clients unless a master will soon be known."""
+        if self._leader != (leader := self._gateway.replica.raft.leader):
+            self._leader, self._changed_at = leader, now
+        elif not self._waiting and self._master is not None and self._master.member == leader:
+            return
+        self._poll_at = now + POLL_INTERVAL
+        master = self._nodes.find(leader)
+        is_reachable = master is not None or bool(leader and self._is_leader_connected(now))
+        if self._is_reachable != is_reachable:
+            self._is_reachable, self._changed_at = is_reachable, now
+        waited = now - self._changed_at
+        if master is not None and master != self._master:
+            self._announce(master)
+        if master is None and is_reachable and waited >= ADDRESS_WAIT:
+            master = self._nodes.myself
+        is_complete = self._nodes.knows_own_group or waited >= ADDRESS_WAIT
+        while self._waiting and ((master and is_complete) or waited >= ELECTION_WAIT):
+            client, args = self._waiting.pop(0)
+            self._gateway.finish_command(client, self._answer(client, args[1].upper(), master))
+
+    def _is_leader_connected(self, now: Nanos) -> bool:
+        connections = self._gateway.store.connections
+        return bool(connections.leader_of(connections.own_group, now))
+
+    def _announce(self, new: ClusterNode) -> None:
+        old, self._master = self._master, new
+        if old is not None:
+            self._publish(
+                SWITCH_CHANNEL,
+                lambda client: b" ".join([SERVICE, *_address(old, client), *_address(new, client)]),
+            )
+
+    def _answer(self, client: Client, subcommand: bytes, master: ClusterNode | None) -> Reply:
+        myself = self._nodes.myself
+        nodes = self._nodes.nodes_of(self._gateway.store.connections.own_group)
+        if subcommand == b"GET-MASTER-ADDR-BY-NAME":
+            return NULL_ARRAY if master is None else _address(master, client)
+        if subcommand == b"SENTINELS":
+            return [_describe(node, client, b"sentinel") for node in nodes if node != myself]
+        if subcommand in (b"REPLICAS", b"SLAVES"):
+            host, port = _address(master or myself, client)
+            link = {b"master-host": host, b"master-port": port, b"master-link-status": b"ok"}
+            others = [node for node in nodes if master is not None and node != master]
+            return [_describe(node, client, b"slave") | link for node in others]
+        raft, flags = self._gateway.replica.raft, b"master" if master else b"s_down,o_down,master"
+        described = _describe(master or myself, client, flags) | {
+            b"name": SERVICE,
+            b"config-epoch": b"%d" % raft.term,
+            b"num-slaves": b"%d" % max(len(nodes) - 1, 0),
+            b"num-other-sentinels": b"%d" % max(len(nodes) - 1, 0),
+            b"quorum": b"%d" % (len(raft.membership.voters) // 2 + 1),
+        }
+        return described if subcommand == b"MASTER" else [described]
+
+
+def _address(node: ClusterNode, client: Client) -> list[bytes]:
+    """Return host and port. A node that listens at all addresses of this host has the one at which
+    the client has reached it."""
+    host = client.local_address[0] if node.host in ANY_HOST else node.host
+    return [host.encode(), b"%d" % node.port]
+
+
+def _describe(node: ClusterNode, client: Client, flags: bytes) -> dict[bytes, bytes]:
+    host, port = _address(node, client)
+    name, run_id = b"%b:%b" % (host, port), node.name.encode()
+    return {b"name": name, b"ip": host, b"port": port, b"runid": run_id, b"flags": flags}
