@@ -230,7 +230,79 @@ COMMAND_SCRIPTS = {
         xinfo stream s
         xinfo stream
         xinfo bogus s
+        xsetid s 5 entriesadded 9223372036854775807
+        xadd s 6 a b
+        xinfo stream s full
     """,
+    "consumer groups": """
+        xgroup help
+        xinfo help
+        xgroup
+        xgroup help me
+        xgroup bogus
+        xgroup create s g
+        xgroup create s g $ mkstream mkstream mkstream mkstream
+        xgroup create s g $ mkstream entriesread 9223372036854775807
+        xadd s 1 a b
+        xadd s 2 a b
+        xadd s 18446744073709551615-18446744073709551615 a b
+        xreadgroup group g c count 1 streams s s > >
+        xread streams s s 1 2
+        xreadgroup group g c streams s 18446744073709551615-18446744073709551615
+        xreadgroup count 1 noack noack streams s >
+        xreadgroup group g c block -1 streams s >
+        xclaim s g d 0 1 retrycount 9223372036854775807
+        xclaim s g d 0 1
+        xclaim s g d x 1
+        xclaim s g d 0 1 idle x
+        xclaim s g d 0 1 time
+        xclaim s g d 0 1 idle -9223372036854775808
+        xautoclaim s g d x 0
+        xautoclaim s g d 0 0 count 576460752303423488
+        xpending s g idle 0 - +
+        xpending s g idle x - + 1
+        xpending s g - + 5 d ignored
+        xinfo stream s full count 0
+        xrevrange s + -
+        xdel s 2
+        xreadgroup group g c streams s 0
+        xtrim s maxlen 0
+        xinfo stream s full
+        command getkeys xgroup create s g $
+        command getkeys xgroup help x
+        command getkeys xinfo groups s
+        command getkeys xreadgroup group streams streams streams a b > >
+        eval "return redis.pcall('xgroup', 'bogus')" 0
+        eval "return redis.pcall('xgroup', 'destroy', 's')" 0
+        eval_ro "return redis.pcall('xgroup', 'destroy', 's', 'g')" 0
+        eval_ro "return redis.pcall('xgroup', 'help')" 0
+        multi
+        xreadgroup group g c block 0 streams s >
+        exec
+        multi
+        xgroup destroy s
+        exec
+    """,
+    "long pending lists": "\n".join(
+        [
+            "xgroup create s g 0 mkstream",
+            *[f"xadd s {number} a b" for number in range(1, 100)],
+            "xreadgroup group g c streams s >",
+            "xclaim s g c 0 12 99 idle 1000000",
+            "xdel s 3",
+            *[f"xautoclaim s g d 500000 {start} count 1" for start in (0, 0, 12, 13, 90)],
+            "xgroup create s other 0",
+            "xreadgroup group other c streams s >",
+            "xgroup delconsumer s g c",
+            "multi",
+            "xgroup destroy s other",
+            "xgroup create s other 0",
+            "xreadgroup group other c count 2 streams s >",
+            "xtrim s minid 60",
+            "exec",
+            "xinfo stream s full count 0",
+        ]
+    ),
     "cmsgpack": """
         eval "return cmsgpack.unpack(cmsgpack.pack({1, 'a', {2}}))" 0
         eval "local value = cmsgpack.unpack('') return value" 0

@@ -10,6 +10,7 @@ choice of replies.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from random import Random
 
 from engine.redis.commands.scripts import script_digest
@@ -70,6 +71,11 @@ WORDS = {
     "new_id": _IDS + [f"{number}-*" for number in range(12)] * 2 + [f"{_ID_MAX}-{_ID_MAX}"],
     "start": ["-"] * 12 + _IDS + [f"({entry}" for entry in _IDS] + [f"({_ID_MAX}-{_ID_MAX}"],
     "end": ["+"] * 12 + _IDS + [f"({entry}" for entry in _IDS] + ["(0-0", "(+"],
+    "entry": [*"1122334455", "1-1", "1-2", "2-1", "3-1", "9"],
+    "next_id": [f"{number}-*" for number in range(1, 6)],
+    "group": ["g"] * 12 + ["g\xff", "g\0\n", "", _LONG],
+    "consumer": ["a", "a", "a", "b", "b", "a\xff", "", _LONG],
+    "idle": ["0", "0", "0", "-1", "500000", "1500000"],  # far from the time that a test takes
     "seconds_at": [str(FAR_FUTURE + number) for number in range(3)],
     "milliseconds_at": [str(FAR_FUTURE * 1000 + number) for number in (0, 1, 499, 1500)],
     "timeout": ["0.002"],
@@ -195,7 +201,35 @@ KINDS = {
         "XREAD [COUNT index] STREAMS key id|id|$|>",
         "!XREAD BLOCK 2 [COUNT count] STREAMS key id|$",
         "XREAD [COUNT count] STREAMS {t}a {t}b id id|$",
-        "!XINFO STREAM key",
+        "XINFO STREAM key [FULL [COUNT index]]",
+        "XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]",
+    ],
+    "group": [
+        "XGROUP CREATE key group 0 MKSTREAM ; XADD same next_id a b ; XADD same next_id a value"
+        " ; XREADGROUP GROUP group consumer COUNT 1|2 STREAMS same >",
+        "XADD key [MAXLEN count] next_id member value",
+        "XDEL key {entry}",
+        "XTRIM key MINID entry",
+        "XSETID key id [ENTRIESADDED count] [MAXDELETEDID entry]",
+        "XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD index]",
+        "XGROUP SETID key group id|0|$|+ [ENTRIESREAD index]",
+        "XGROUP DESTROY|HELP key group",
+        "XGROUP CREATECONSUMER|DELCONSUMER key group consumer",
+        "XREADGROUP GROUP group consumer [COUNT index] [NOACK] STREAMS key >|>|0|entry|id|$",
+        "XREADGROUP [COUNT count] GROUP group consumer STREAMS key key >|0 >|entry",
+        "!XREADGROUP GROUP group consumer BLOCK 2 [COUNT count] STREAMS key >|>|entry",
+        "XACK key group {entry}",
+        "XPENDING key group",
+        "!XPENDING key group [IDLE idle] start end index [consumer]",
+        "XPENDING key group - + count [consumer]",
+        "!XCLAIM key group consumer idle {entry} [IDLE 1000000|-5] [FORCE] [JUSTID]",
+        "!XCLAIM key group consumer 0 {entry} [TIME 1000|-1] [RETRYCOUNT index] [LASTID id]",
+        "XCLAIM key group consumer 0 {entry} [FORCE] [RETRYCOUNT count]",
+        "!XAUTOCLAIM key group consumer idle start [COUNT count] [JUSTID]",
+        "XAUTOCLAIM key group consumer 0 start [COUNT count]",
+        "XINFO GROUPS key",
+        "XINFO CONSUMERS key group",
+        "XINFO STREAM key [FULL [COUNT index]]",
     ],
 }
 """Templates by the kind of key. The first one of each adds to it."""
@@ -250,12 +284,18 @@ class RandomCommands:
     Commands for a `sharded` store are not damaged, which would give them keys in other slots.
     """
 
-    def __init__(self, seed: int, *, sharded: bool = False) -> None:
+    def __init__(self, seed: int, *, sharded: bool = False, kinds: Sequence[str] = ()) -> None:
         self._random, self._sharded = Random(seed), sharded
-        self._kinds = self._random.choices([*KINDS, "zset"], k=2)
+        self._kinds = kinds or self._random.choices([*KINDS, "zset"], k=2)
         self._keys, self._last_key = KEYS, KEYS[0]
 
     def step(self) -> Step:
+        step = self._step()
+        if "group" in self._kinds:  # in Redis, WATCH does not notice that a group has changed
+            return [words for words in step if words[0].upper() != b"WATCH"]
+        return step
+
+    def _step(self) -> Step:
         chance = self._random.random()
         if chance < 0.04:
             return self._expand(self._random.choice(CONNECTION), may_wait=True)

@@ -68,10 +68,36 @@ def _normalise(words: Words, reply: Parsed) -> Parsed:
         time, unit = int(content), _TIME_UNITS[name]
         if time > 0 and (name.endswith(b"TTL") or time < FAR_FUTURE * unit):
             return marker, pytest.approx(time, abs=_TOLERANCE_SECONDS * unit)
-    if name == b"XINFO":
-        pairs = zip(content[::2], content[1::2], strict=True)
-        return marker, sorted(pair for pair in pairs if not pair[0][1].startswith(b"radix-tree"))
-    return reply
+    if name == b"XPENDING" and len(words) > 3:
+        return _pending_entries(reply)
+    return _stream_info(reply) if name == b"XINFO" else reply
+
+
+def _about(milliseconds: Parsed) -> Parsed:
+    return milliseconds[0], pytest.approx(int(milliseconds[1]), abs=_TOLERANCE_SECONDS * 1000)
+
+
+def _pending_entries(reply: Parsed) -> Parsed:
+    """Normalise pending entries, each of which ends with a time and a count."""
+    return reply[0], [(kind, [*one[:-2], _about(one[-2]), one[-1]]) for kind, one in reply[1]]
+
+
+def _stream_info(reply: Parsed) -> Parsed:
+    """Normalise the maps in a reply of XINFO, which a script returns in any order."""
+    marker, items = reply
+    if type(items) is not list or not items or items[0][0] == b"+":
+        return reply
+    if items[0][0] != b"$":
+        return marker, list(map(_stream_info, items))
+    fields = {}
+    for (_, name), value in zip(items[::2], items[1::2], strict=True):
+        if name in (b"idle", b"seen-time"):
+            fields[name] = _about(value)
+        elif name == b"pending" and value[0] == b"*":
+            fields[name] = _pending_entries(value)
+        elif not name.startswith(b"radix-tree"):
+            fields[name] = _stream_info(value) if name in (b"groups", b"consumers") else value
+    return marker, fields
 
 
 def _replies(client: RawRedisClient, pipelines: list[list[Words]]) -> Iterator[Parsed]:
@@ -94,6 +120,7 @@ def read_everything() -> Step:
     """Return commands that read all that random commands can have left in `KEYS`."""
     reads = [read.split() for read in (*_READ_ALL, *_READ_RANGES)]
     step = [[name, key, *options] for key in KEYS for name, *options in reads]
+    step += [[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"] for key in KEYS]
     return [*step, [b"SELECT", b"0"], *step, [b"KEYS", b"*"]]
 
 

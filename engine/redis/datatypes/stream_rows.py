@@ -95,4 +95,4 @@ def first_row(stream: Container) -> bytes:
 
 def read_entries(stream: Container, first: int, last: int) -> list[Reply]:
     """Return the entries with the ranks from `first` to before `last`."""
-    return list(map(format_entry, *stream.items(first, last)))
+    return list(map(format_entry, *stream.items(first, last, is_reply=True)))

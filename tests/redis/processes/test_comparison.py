@@ -62,9 +62,9 @@ def sharded_gateways(tmp_path_factory):
         yield [(host, int(port)) for host, port in addresses]
 
 
-def compare_sequence(redis, gateways, seed, sharded=False):
+def compare_sequence(redis, gateways, seed, **options):
     """The seed also decides on the protocol, the gateway and the length of pipelines."""
-    commands = RandomCommands(seed, sharded=sharded)
+    commands = RandomCommands(seed, **options)
     steps = [*[commands.step() for _ in range(STEPS)], read_everything()]
     comparison = Comparison(redis, gateways[seed // 2 % 2], protocol=2 + seed % 2)
     comparison.check(steps, pipeline_max=(1, 8, 100)[seed % 3])
@@ -88,6 +88,11 @@ def test_fixed_scripts(redis, gateways, name, protocol):
 @pytest.mark.parametrize("seed", range(ci_or_full(36, 1200)))
 def test_random_sequences(redis, gateways, seed):
     compare_sequence(redis, gateways, seed)
+
+
+@pytest.mark.parametrize("seed", range(20_000, 20_000 + ci_or_full(6, 240)))
+def test_random_sequences_of_consumer_groups(redis, gateways, seed):
+    compare_sequence(redis, gateways, seed, kinds=("group", "group"))
 
 
 @pytest.mark.parametrize("seed", range(10_000, 10_000 + ci_or_full(12, 240)))
