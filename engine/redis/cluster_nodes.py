@@ -92,8 +92,8 @@ class ClusterNodes:
         self._answered.add(server)
         if message.address:
             node, host = parse_node(message.member, message.address), urlsplit(server).hostname
-            is_elsewhere = node.host in ANY_HOST and server.startswith("tcp://") and host
-            self._nodes[server] = node._replace(host=host) if is_elsewhere else node
+            is_elsewhere = node.host in ANY_HOST and server.startswith("tcp://")
+            self._nodes[server] = node._replace(host=host) if host and is_elsewhere else node
         else:
             self._nodes.pop(server, None)
         (self._leaders.add if message.leads else self._leaders.discard)(server)

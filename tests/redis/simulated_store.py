@@ -71,7 +71,7 @@ class Connections(GroupConnections):
 
     def __init__(self, replica: Any) -> None:
         self._replica, self.own_endpoint, self._dialers = replica, replica.clients, {}
-        self.groups: Any = dict.fromkeys(SERVERS)
+        self.groups: Any = dict.fromkeys(SERVERS if self.state else ())
         self.connected = set(SERVERS.values())
         self.sent: list[tuple[str, int, bytes]] = []
         self.received: list[Any] = []

@@ -47,7 +47,8 @@ def failure_after_timeout(store: SimulatedStore) -> bytes:
     frame = next(iter(store.gateways[0].store.forwarder._in_flight.values()))
     store.step(FRAME_TIMEOUT)
     store.step()
-    assert store.client.is_hung_up and store.client.take_replies() == b""
+    assert store.client.is_hung_up
+    assert store.client.take_replies() == b""
     return frame.failure_reply
 
 

@@ -98,7 +98,8 @@ def test_blocking_command_ends_at_its_timeout_during_an_outage(store, timeout, h
     run_for(store, timeout - 0.1)
     assert not store.client.is_done
     run_for(store, 0.8)
-    assert store.client.take_replies() == b"*-1\r\n" and not store.client.is_hung_up
+    assert store.client.take_replies() == b"*-1\r\n"
+    assert not store.client.is_hung_up
 
 
 def test_pop_that_commits_during_an_outage_reaches_its_client(store):
@@ -253,6 +254,17 @@ def test_element_that_has_left_its_second_list_does_not_return(store):
     store.run(f"lrem {B} 1 1")
     run_for(store, 5)
     assert (length(store), length(store, B)) == (3, 0)
+
+
+def test_element_returns_only_in_its_shard_once_the_store_is_sharded():
+    plain, sharded = SimulatedStore(gateways=2), SimulatedStore(sharded=True)
+    plain.run(f"rpush {A} job")
+    pop_at_gateway_that_dies(plain, f"lpop {A}")
+    for machine in sharded.machines:
+        machine.sessions.copy_sessions(plain.machines[0].sessions)
+        machine.limits = machine.limits._replace(session_timeout=1 << 60)
+    run_for(sharded, 5)
+    assert (length(sharded), sharded.run("dbsize")) == (1, b":1\r\n")
 
 
 def test_key_of_another_kind_is_left_alone(store):

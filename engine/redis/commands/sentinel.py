@@ -117,13 +117,13 @@ class Sentinel:
             host, port = _address(master or myself, client)
             link = {b"master-host": host, b"master-port": port, b"master-link-status": b"ok"}
             others = [node for node in nodes if master is not None and node != master]
-            return [_describe(node, client, b"slave") | link for node in others]
+            return [{**_describe(node, client, b"slave"), **link} for node in others]
         raft, flags = self._gateway.replica.raft, b"master" if master else b"s_down,o_down,master"
         described = _describe(master or myself, client, flags) | {
             b"name": SERVICE,
             b"config-epoch": b"%d" % raft.term,
             b"num-slaves": b"%d" % max(len(nodes) - 1, 0),
-            b"num-other-sentinels": b"%d" % max(len(nodes) - 1, 0),
+            b"num-other-sentinels": b"%d" % (len(raft.membership.voters) - 1),  # also dead ones
             b"quorum": b"%d" % (len(raft.membership.voters) // 2 + 1),
         }
         return described if subcommand == b"MASTER" else [described]

@@ -14,10 +14,11 @@ from typing import Any, TypeAlias
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.kv.sharding import shard_of
 from engine.kv.state.sessions import ROW_HEAD, ROW_HEAD_BYTES
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.commands.command_table import BY_WORD
-from engine.redis.datatypes.keyspace import ANY_SLOT, AbortError, Keyspace
+from engine.redis.datatypes.keyspace import ANY_SLOT, AbortError, Keyspace, OtherShardError
 from engine.redis.executor.requests import Result, Task, Words
 from engine.redis.replies import NULLS, CommandError
 from engine.runtime.stderr_log import ThrottledLog, log_warning
@@ -80,13 +81,15 @@ def put_back(space: Keyspace, answer: bytes, passed_on: bytes) -> None:
             try:
                 if _has_elements(reply):
                     undo(space, words, list(_strings_of(reply)))
+            except OtherShardError:
+                space.roll_back(savepoint)
             except (AbortError, CommandError) as error:
                 space.roll_back(savepoint)
                 _log.log(f"elements that no Redis client has received are lost: {error}")
 
 
 def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
-    """Undo a pop whose reply has these strings. Raises AbortError and CommandError."""
+    """Undo a pop whose reply has these strings. Raises the errors of a keyspace."""
     name = words[0].lower()
     if name in (b"blmove", b"brpoplpush"):
         source, target = (b"RIGHT", b"LEFT") if name == b"brpoplpush" else words[3:5]
@@ -107,6 +110,9 @@ def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
 
 
 def _run(space: Keyspace, *words: bytes) -> object:
+    leases, name = space.state.leases, space.prefix + words[1]
+    if shard_of(name, leases.id_step) != leases.id_residue:
+        raise OtherShardError(name)  # a store that is sharded gives its sessions to every shard
     function: Any = BY_WORD[words[0]].run
     reply = function(space, words)
     space.end_command()
