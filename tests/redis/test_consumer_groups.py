@@ -4,6 +4,7 @@ where they meet other features."""
 from __future__ import annotations
 
 import re
+from unittest.mock import Mock
 
 import pytest
 from simulated_store import SHARDS, TICK, SimulatedStore
@@ -13,7 +14,7 @@ from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, QUEUES_LEVEL
 from engine.kv.sharding import shard_of
 from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.commands.command_table import find_command
-from engine.redis.datatypes import keyspace, stream_consumers
+from engine.redis.datatypes import keyspace, stream_consumers, streams
 from engine.redis.datatypes.keyspace import ANY_SLOT, Keyspace
 from engine.redis.replies import NEEDS_UPGRADE, NULL_ARRAY, CommandError
 from engine.sansio import SECOND
@@ -134,9 +135,9 @@ def let_pass(store, duration):
     store.run_until(lambda: store.now >= end)
 
 
-def block(store, group="g", consumer="a", gateway=1, streams="s >"):
+def block(store, group="g", consumer="a", gateway=1, keys="s >"):
     client = store.connect(gateway)
-    client.send(f"xreadgroup group {group} {consumer} block 0 streams {streams}")
+    client.send(f"xreadgroup group {group} {consumer} block 0 streams {keys}")
     let_pass(store, 10 * TICK)
     assert not client.is_done
     return client
@@ -151,6 +152,13 @@ def test_entry_goes_to_the_first_waiting_consumer_of_every_group(store):
     first, second, other = block(store), block(store, "g", "b", 0), block(store, "other")
     store.run("xadd s 1 a b", "xadd s 2 a b")
     assert [ids_in(one.run()) for one in (first, second, other)] == [[1], [2], [1]]
+
+
+def test_write_runs_one_waiting_consumer_of_a_group_that_has_nothing(store, monkeypatch):
+    waiters = [block(store, "g", f"c{number}") for number in range(5)]
+    monkeypatch.setattr(stream_consumers, "parse_read", parse := Mock(wraps=streams.parse_read))
+    store.run("xadd s 1 a b")
+    assert (ids_in(waiters[0].run()), parse.call_count) == ([1], 2)
 
 
 def test_waiting_consumer_writes_nothing(store):
@@ -182,7 +190,7 @@ def test_waiting_consumer_fails_when_its_group_is_gone(store, command, error):
 def test_woken_consumer_gets_a_limited_part_of_one_stream(store, monkeypatch):
     monkeypatch.setattr(stream_consumers, "WOKEN_COUNT", 2)
     store.run("xgroup create {s}2 g $ mkstream")
-    waiter = block(store, streams="s {s}2 > >")
+    waiter = block(store, keys="s {s}2 > >")
     store.run("multi", "xadd s 1 a b", "xadd s 2 a b", "xadd s 3 a b", "xadd {s}2 4 a b", "exec")
     assert ids_in(waiter.run()) == [1, 2]
 

@@ -75,8 +75,12 @@ class WouldBlockError(Exception):
     """A blocking command has found nothing, and has changed nothing.
 
     If it may wait, it runs again when one of `keys` is written and holds a container of `kind`,
-    with the words `args` if they are given. Otherwise `reply` is its reply.
+    with the words `args` if they are given. Otherwise `reply` is its reply. Commands with the
+    same keys and the same `condition`, if they have one, all find nothing if one of them does.
     """
 
-    def __init__(self, kind: int, keys: Args, reply: Reply, args: Args | None = None) -> None:
+    def __init__(
+        self, kind: int, keys: Args, reply: Reply, args: Args | None = None, condition: Args = ()
+    ) -> None:
         self.kind, self.keys, self.reply, self.words = kind, keys, reply, args
+        self.condition = condition

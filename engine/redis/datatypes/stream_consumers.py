@@ -85,7 +85,7 @@ def xreadgroup(space: Keyspace, args: Args) -> Reply:
             if has_waited:
                 break
     if not found and options.timeout is not None:
-        raise WouldBlockError(STREAM, keys, NULL_ARRAY)
+        raise WouldBlockError(STREAM, keys, NULL_ARRAY, condition=(b"group", options.group))
     return PairMap(found) or NULL_ARRAY
 
 

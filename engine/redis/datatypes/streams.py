@@ -318,7 +318,7 @@ def xread(space: Keyspace, args: Args) -> Reply:
             if entries := read_entries(stream, first, min(first + count, last) if count else last):
                 found.append((key, entries))
     if not found and timeout is not None:
-        raise WouldBlockError(STREAM, keys, NULL_ARRAY, words)
+        raise WouldBlockError(STREAM, keys, NULL_ARRAY, words, words[-len(keys) :])
     return PairMap(found) or NULL_ARRAY
 
 

@@ -165,6 +165,7 @@ class Batch:
             request.words = blocked.words
             self.rewritten.append(request)
         request.names = [self.space.prefix + key for key in blocked.keys]
+        request.condition = _pack((request.names, blocked.condition)) if blocked.condition else b""
         waiters.add(request, blocked.kind)
 
     def _serve_waiters(self, waiters: Waiters) -> Generator[None, None, None]:
@@ -173,8 +174,10 @@ class Batch:
         while waiters.ready:
             name = next(iter(waiters.ready))
             del waiters.ready[name]
-            kind = space.kind_of_name(name)
+            kind, unmet = space.kind_of_name(name), set[bytes]()
             for request in waiters.of(name):
+                if request.condition and request.condition in unmet:
+                    continue
                 if request.awaited not in (kind, STREAM):  # XREADGROUP fails if its stream is gone
                     if kind is None:
                         break
@@ -187,6 +190,7 @@ class Batch:
                     try:
                         result = yield from self._runner.run(task, {}, request.kind, request.names)
                     except WouldBlockError:
+                        unmet.add(request.condition)
                         continue
                     self._answer(request, [result])
                     self._has_run = True

@@ -79,8 +79,8 @@ class Request:
     """A frame at the executor. Requests are run in the order of their `ticket`."""
 
     __slots__ = (
-        "answer", "awaited", "has_pops", "kind", "link", "names", "number", "renewed_at",
-        "scripts", "sequence", "session", "tasks", "ticket", "words",
+        "answer", "awaited", "condition", "has_pops", "kind", "link", "names", "number",
+        "renewed_at", "scripts", "sequence", "session", "tasks", "ticket", "words",
     )  # fmt: skip
 
     def __init__(self, link: Link, fields: tuple[Any, ...], now: Nanos) -> None:
@@ -95,6 +95,8 @@ class Request:
         self.answer, self.has_pops = b"", False
         self.awaited: int | None = None
         """Kind of container for which it waits now."""
+        self.condition = b""
+        """Equal for waiters that all find nothing if one of them does; empty if unknown."""
         self.names: Words = ()
         """Names of the keys for which it waits or has waited."""
         self.words: Words | None = None

@@ -26,6 +26,8 @@ REACHED = {
     "waits timed out": 200,
     "waits cancelled": 100,
     "jobs sent again": 100,
+    "entries delivered": 5000,
+    "waits without a group": 200,
 }
 """Least number of events in a thousand seeds: an event that never happens is not tested."""
 

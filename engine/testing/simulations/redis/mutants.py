@@ -16,9 +16,10 @@ from engine.redis.executor.shard_queue import ShardQueue
 from engine.redis.store.jobs import Job
 from engine.redis.store.task_sessions import TaskSessions
 from engine.shards.group.group_state import GroupState
+from engine.testing.simulations.redis.group_mutants import GROUP_MUTANTS
 from engine.testing.simulator.mutation import MutantTable
 
-MUTANTS, MOVE_MUTANTS = MutantTable(), MutantTable()
+MUTANTS, MOVE_MUTANTS = MutantTable(GROUP_MUTANTS), MutantTable()
 
 
 @MUTANTS.patch(Batch, "effects")

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -38,6 +38,7 @@ from engine.redis.store.message_feeds import MessageFeeds
 from engine.sansio import SECOND, Nanos
 from engine.testing.simulations.kv.invariants import check_linearizability
 from engine.testing.simulations.kv.simulated_replica import KvNode, StoreGroup
+from engine.testing.simulations.redis.consumer_groups import GroupTraffic, Wait, has_consumer_groups
 from engine.testing.simulations.redis.model import KEY_PREFIX, NO_SUCH_KEY, RedisModel
 from engine.testing.simulations.redis.scripts import SWEEP_INTERVAL, wall_clock_ms
 from engine.testing.simulations.redis.simulated_gateway import SimulatedGateway
@@ -85,8 +86,6 @@ _NOTHING = encode_reply(NULL_ARRAY, False)
 _SESSION_EXPIRED = encode_error(store_error((SESSION_EXPIRED,)))
 
 Commands = tuple[tuple[bytes, ...], ...]
-Wait = Callable[[str, Callable[[], bool]], None]
-"""Runs the simulation until a condition holds, and raises with its description at a deadline."""
 
 
 def has_redis_traffic(seed: int) -> bool:
@@ -103,6 +102,7 @@ class RedisTraffic:
         self.gateways: list[SimulatedGateway] = []
         self.clients: list[RedisClient] = []
         self._subscribers: list[Subscriber] = []
+        self._consumers: GroupTraffic | None = None
         self.token_count = 0
         self._pushed: set[bytes] = set()
         self._popped, self._returned = Counter[bytes](), Counter[bytes]()
@@ -126,6 +126,8 @@ class RedisTraffic:
             self.gateways.append(gateway)
             self._subscribers.append(Subscriber(self, gateway))
         self.clients = [RedisClient(self, n, self.gateways[n % GATEWAYS]) for n in range(CLIENTS)]
+        if has_consumer_groups(self.queue.seed):
+            self._consumers = GroupTraffic(self.cluster, self.gateways)
 
     def _is_ready(self, handler: Any) -> bool:
         if self._is_sharded and not (handler.is_sharded and handler.store.configuration.groups):
@@ -169,6 +171,8 @@ class RedisTraffic:
         if not self.clients:  # a lost member keeps the format level down
             return
         wait_until("all Redis commands have replies", self._all_idle)
+        if self._consumers is not None:
+            self._consumers.check_liveness(wait_until)
         first, writer, reader, *_ = self.clients
         if not self._is_sharded and not self.counters["no faults"]:
             self._pop_at_isolated_leader(first, wait_until)
@@ -231,6 +235,8 @@ class RedisTraffic:
     def check_history(self) -> None:
         """Check R1."""
         check_linearizability(self.history, self.counters, RedisModel(), "R1")
+        if self._consumers is not None:
+            self._consumers.check_history()
 
 
 def _on_returned(pipeline: Pipeline) -> None:
