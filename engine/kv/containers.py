@@ -40,7 +40,8 @@ Worked example: member `a` with score 1 has the rows 6d 61 and 73 bf f0 00 00 00
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from array import array
+from collections.abc import Iterable, Mapping
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -154,6 +155,15 @@ def split_group_row(row: bytes) -> tuple[bytes, bytes, bytes]:
         return prefix, rest, b""
     end = _NAME_LENGTH.size + _NAME_LENGTH.unpack_from(rest)[0]
     return prefix, rest[_NAME_LENGTH.size : end], rest[end:]
+
+
+def unpack_many_scores(packed: list[bytes]) -> Iterable[float]:
+    """Return `unpack_score` of each item, several times faster for a long list."""
+    if (count := len(packed)) < 8:
+        return map(unpack_score, packed)
+    numbers = struct.unpack(f">{count}Q", b"".join(packed))
+    restored = array("Q", [bits ^ (_SIGN if bits >= _SIGN else _ALL_BITS) for bits in numbers])
+    return memoryview(restored).cast("B").cast("d")
 
 
 class NoValue(bytes):

@@ -102,7 +102,7 @@ def compare_levels(seed):
             elif event == 1 and savepoints:
                 for space, savepoint in zip(spaces, savepoints, strict=True):
                     space.roll_back(savepoint)
-            elif event == 2:
+            elif event in (2, 3):
                 spaces[1].suspend()
                 new.machine.check()
                 spaces[1].resume()
@@ -190,3 +190,12 @@ def test_long_reply_is_refused_before_it_is_encoded(monkeypatch, line):
         store.run(["rpush", "l", bytes(1 << 20)], ["hset", "h", str(number), bytes(1 << 20)])
     monkeypatch.delattr(Keyspace, "end_command")
     assert store.run(line) == b"-%b\r\n" % TASK_REPLY_TOO_LONG.encode()
+
+
+def test_last_removal_of_a_batch_leaves_the_rows_to_its_entry():
+    store = Store(QUEUES_LEVEL)
+    space, size = store.begin(), store.machine.size
+    assert call(space, "zremrangebyrank z 0 149") == 150
+    assert (call(space, "llen l"), store.machine.size) == (SIZE, size)
+    assert call(space, "zcard z") == 50
+    assert store.machine.size < size

@@ -4,8 +4,8 @@ Changed keys are kept in a dictionary. Changed rows are written into the state's
 which finds ranks and ranges in C, and are taken out again by `suspend`. The caller must do that
 before anything else uses the state.
 
-A removed range of rows is kept in a table of its own until then, and takes a few bytes in the
-effects.
+A removed range of rows takes a few bytes in the effects. Its rows leave the table only if the batch
+uses their container again.
 
 Containers that the batch creates or unpacks are *drafts*, whose rows are in a table of the
 keyspace. Those that are small in the end are packed.
@@ -109,15 +109,17 @@ _DELETED = _Entry(_ABSENT, None, None)
 
 
 class _Removal:
-    """Removal of a range of rows that can be undone. `count` is their number."""
+    """Removal of a range of rows, which can be undone."""
 
     def __init__(self, rows: RowRange) -> None:
-        self.rows, self.count, self._removed = rows, 0, OrderedHashTable()
+        self.rows, self.has_run, self._removed = rows, False, OrderedHashTable()
 
-    def run(self, table: OrderedHashTable) -> None:
+    def run(self, table: OrderedHashTable) -> int:
+        """Take the rows out of the table, and return their number."""
+        self.has_run = True
         for keys in self.rows.pages(table):
             _move_rows(keys, table, self._removed)
-        self.count = len(self._removed)
+        return len(self._removed)
 
     def undo(self, table: OrderedHashTable) -> None:
         while self._removed:
@@ -133,24 +135,30 @@ class Container:
         self._space, self._name, self.kind, self._id = space, name, kind, container
         self._table = space.table_of(container)
 
+    def _current(self) -> OrderedHashTable:
+        """Return the table, without the rows of a removed range."""
+        if self._space.postponed:
+            self._space.complete_removal(self._id)
+        return self._table
+
     def __len__(self) -> int:
-        return self._table.count(self._id, end_of_rows(self._id))
+        return self._current().count(self._id, end_of_rows(self._id))
 
     def get(self, row: bytes) -> bytes | None:
         """Return the value of a row, or None if it does not exist."""
-        value = self._table.get(self._id + row)
+        value = self._current().get(self._id + row)
         if value is not None:
             self._space.count_read(1, len(value))
         return value
 
     def set(self, row: bytes, value: bytes) -> bool:
         """Write a row, and return whether it is new."""
-        return self._space.change_row(self._name, self._table, self._id + row, value) is None
+        return self._space.change_row(self._name, self._current(), self._id + row, value) is None
 
     def remove(self, row: bytes) -> bytes | None:
         """Remove a row, and return its value, or None if it does not exist. The key is deleted
         with its last row, when the command ends."""
-        key, table = self._id + row, self._table
+        key, table = self._id + row, self._current()
         return self._space.change_row(self._name, table, key, None) if key in table else None
 
     def remove_ranks(self, first: int, last: int) -> None:
@@ -162,24 +170,28 @@ class Container:
     def remove_as_range(self, first: int, last: int, value: bytes | None = None) -> bool:
         """Remove a `RowRange` by its ranks, whose size then counts for no limit. Returns False if
         the caller has to remove the rows one by one: they are few, or the store cannot do this."""
-        space, table = self._space, self._table
+        space, table = self._space, self._current()
         if last - first < RANGE_ROWS_MIN or table is not space.state.row_table.records:
             return False
+        count = (last - first) * (2 if self.kind == SORTED_SET else 1)
         if not space.has_ranges:
             if value is None:  # before the work is done
-                space.check_changes((last - first) * (2 if self.kind == SORTED_SET else 1))
+                space.check_changes(count)
             return False
         (start,), (end,) = (
             table.keys_from(self._id, first, 1),
             table.keys_from(self._id, last - 1, 1),
         )
         rows = RowRange(self._id, self.kind, start[ID_BYTES:], end[ID_BYTES:] + b"\0", value)
+        can_wait = count < len(self) and self._name not in space.written
         space.remove_range(self._name, rows)
+        if not can_wait:
+            space.complete_removal(self._id)
         return True
 
     def rank(self, row: bytes) -> int:
         """Return the number of rows that are less than this one."""
-        return self._table.count(self._id, self._id + row)
+        return self._current().count(self._id, self._id + row)
 
     def rows(
         self, first: int, last: int, is_reply: bool = False, start: int = 0, length: int = -1
@@ -210,7 +222,7 @@ class Container:
         space, count = self._space, last - first
         room = space.reply_room - REPLY_ITEM_BYTES * count if is_reply else READ_BYTES_MAX
         length = _ANY_LENGTH if length < 0 else length
-        parts, size = self._table.column(self._id, first, count, offset, length, max(0, room))
+        parts, size = self._current().column(self._id, first, count, offset, length, max(0, room))
         if size > room and is_reply and space.reply_room == TASK_BYTES_MAX:
             raise AbortError(TASK_REPLY_TOO_LONG)
         space.count_read(0, size if size <= room else READ_BYTES_MAX + 1)
@@ -220,15 +232,17 @@ class Container:
     def find(self, first: int, last: int, value: bytes) -> list[int]:
         """Return the ranks from `first` to before `last` whose rows have this value."""
         self._space.count_read((last - first) // PASSED_PER_READ, 0)
-        return self._table.find(self._id, first, last - first, value)
+        return self._current().find(self._id, first, last - first, value)
 
     def has_values_within(self, first: int, last: int, size: int) -> bool:
         """Return whether the values of some rows have at most this size together."""
-        return self._table.column(self._id, first, last - first, -1, _ANY_LENGTH, size)[1] <= size
+        return (
+            self._current().column(self._id, first, last - first, -1, _ANY_LENGTH, size)[1] <= size
+        )
 
     def edge(self, *, last: bool) -> bytes | None:
         """Return the first or the last row, or None if there is none."""
-        table, container = self._table, self._id
+        table, container = self._current(), self._id
         key = table.key_before(end_of_rows(container)) if last else _first_key(table, container)
         return key[ID_BYTES:] if key and key.startswith(container) else None
 
@@ -247,8 +261,12 @@ class Keyspace:
         """Stored revision of each key that was used, by its name with the database."""
         self.has_ranges: bool = state.level >= QUEUES_LEVEL
         """Set if the effects may stand for many rows and keys by their ranges."""
+        self.postponed: dict[bytes, _Removal] = {}
+        """Removed ranges whose rows are still in the table, by container. Each is the first
+        change of its container, and leaves it some rows."""
         self.removed_rows: Int64 = 0
-        """Number of rows in removed ranges, all of which `suspend` and `resume` move."""
+        """Number of rows of the other ranges, which `suspend` and `resume` move."""
+        self._has_removals = False
         self.reply_room: Int64 = READ_BYTES_MAX
         """Limit of the running command's reply: `TASK_BYTES_MAX` unless a script gets it."""
         self.counts: list[tuple[Any, ...]] = []
@@ -511,11 +529,14 @@ class Keyspace:
         self._count_written(len(rows.start) + len(rows.end) + len(rows.value or b"") + ROW_OVERHEAD)
         self._write(name, self._entry(name))
         self._shrunk.add(name)
-        removal = _Removal(rows)
-        removal.run(self._table)
-        if removal.count:
-            self._row_undo.append((self._table, rows.container, removal))
-            self.removed_rows += removal.count
+        removal = self.postponed[rows.container] = _Removal(rows)
+        self._row_undo.append((self._table, rows.container, removal))
+        self._has_removals = True
+
+    def complete_removal(self, container: bytes) -> None:
+        """Carry out the postponed removal of a container's rows, if there is one."""
+        if container in self.postponed:
+            self.removed_rows += self.postponed.pop(container).run(self._table)
 
     def count_read(self, rows: Int64, size: Int64) -> None:
         """Count rows and bytes that the transaction reads."""
@@ -567,7 +588,7 @@ class Keyspace:
         while len(self._row_undo) > rows:
             table, key, value = self._row_undo.pop()
             if isinstance(value, _Removal):
-                self.removed_rows -= value.count
+                self.postponed.pop(key, None)
                 value.undo(table)
             else:
                 _set_row(table, key, value)
@@ -614,7 +635,7 @@ class Keyspace:
         if self._suspended is None:
             table, self._suspended = self._table, {}
             self._row_growth = table.total_bytes - self._row_bytes
-            if self.removed_rows:
+            if self._has_removals:
                 self._undo_in_order(self._suspended)
                 return self._suspended
             first = {key: old for one, key, old in reversed(self._row_undo) if one is table}
@@ -653,10 +674,10 @@ class Keyspace:
         rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
         redo, self._redo = self._redo, None
         for key, step in (rows or {}).items() if redo is None else reversed(redo):
-            if isinstance(step, _Removal):
-                step.run(self._table)
-            else:
+            if not isinstance(step, _Removal):
                 _set_row(self._table, key, step)
+            elif step.has_run:
+                step.run(self._table)
 
     def writes(self) -> Sequence[tuple[Any, ...]]:
         """Suspend the keyspace, and return the writes for `engine.kv.state.effects`."""
@@ -666,7 +687,7 @@ class Keyspace:
             rows.append(key[ID_BYTES:])
             values.append(value)
         ranges: dict[bytes, list[tuple[bytes, bytes, bytes | None]]] = {}
-        for _, container, old in self._row_undo if self.removed_rows else ():
+        for _, container, old in self._row_undo if self._has_removals else ():
             if isinstance(old, _Removal):
                 removed = old.rows
                 ranges.setdefault(container, []).append((removed.start, removed.end, removed.value))

@@ -14,9 +14,8 @@ from engine.redis.datatypes.command import Args, Command, counted_keys
 from engine.redis.datatypes.keyspace import PASSED_PER_READ, Container, Keyspace
 from engine.redis.datatypes.sorted_set_rows import (
     member_count,
-    read_members,
+    read_scores,
     store_members,
-    unpack_scores,
 )
 from engine.redis.replies import CommandError, Pairs, Reply
 
@@ -42,7 +41,7 @@ class _Source:
             if container.kind == SET:
                 yield from [(member, self.weight) for member in container.rows(first, last)]
             else:
-                for member, score in unpack_scores(read_members(container, first, last)):
+                for member, score in read_scores(container, first, last):
                     yield member, _zero_if_nan(score * self.weight)
 
     def score(self, member: bytes) -> float | None:

@@ -17,9 +17,9 @@ from engine.redis.datatypes.sorted_set_rows import (
     parse_score_range,
     read_members,
     read_names,
+    read_scores,
     remove_members,
     store_members,
-    unpack_scores,
 )
 from engine.redis.replies import CommandError, Pairs, Reply
 
@@ -31,8 +31,8 @@ def _select(
     space: Keyspace, words: Args, by: bytes | None, reverse: bool | None, stores: bool
 ) -> tuple[list[Any], bool]:
     """Return the members that the words from the key on select, and whether their scores are
-    wanted; then, and with `stores`, they are `Scored`. Options decide on `by` and `reverse` where
-    these are None."""
+    wanted; then they are pairs, and with `stores` they are `Scored`. Options decide on `by` and
+    `reverse` where these are None."""
     with_scores, offset, limit, index = False, 0, _NO_LIMIT, 3
     while index < len(words):
         option = words[index].upper()
@@ -69,14 +69,14 @@ def _select(
     first, last = find_ranks(zset)
     count = last - first - offset if limit < 0 else min(last - first - offset, limit)
     first = last - offset - count if reverse else first + offset
-    read = read_members if with_scores or stores else read_names
+    read = read_members if stores else read_scores if with_scores else read_names
     members = read(zset, first, first + count, not stores)
     return members[::-1] if reverse else members, with_scores
 
 
 def _range(by: bytes | None, reverse: bool | None, space: Keyspace, args: Args) -> Reply:
     members, with_scores = _select(space, args[1:], by, reverse, False)
-    return Pairs(unpack_scores(members)) if with_scores else members
+    return Pairs(members) if with_scores else members
 
 
 def zrangestore(space: Keyspace, args: Args) -> Reply:

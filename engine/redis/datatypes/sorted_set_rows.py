@@ -11,7 +11,15 @@ import math
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
-from engine.kv.containers import BY_MEMBER, BY_SCORE, ID_BYTES, SORTED_SET, pack_score, unpack_score
+from engine.kv.containers import (
+    BY_MEMBER,
+    BY_SCORE,
+    ID_BYTES,
+    SORTED_SET,
+    pack_score,
+    unpack_many_scores,
+    unpack_score,
+)
 from engine.redis.datatypes.arguments import index_range, parse_integer
 from engine.redis.datatypes.keys import replace_container
 from engine.redis.datatypes.keyspace import Container, Keyspace
@@ -38,15 +46,26 @@ def read_names(zset: Container, first: int, last: int, is_reply: bool = False) -
     return zset.rows(first, last, is_reply, MEMBER_START if first >= member_count(zset) else 1)
 
 
+def _read_columns(
+    zset: Container, first: int, last: int, is_reply: bool
+) -> tuple[list[bytes], list[bytes]]:
+    is_by_score = first >= member_count(zset)
+    names = zset.rows(first, last, is_reply, MEMBER_START if is_by_score else len(BY_MEMBER))
+    offset = ID_BYTES + len(BY_SCORE) if is_by_score else -1
+    return names, zset.column(first, last, False, offset, SCORE_BYTES)
+
+
 def read_members(zset: Container, first: int, last: int, is_reply: bool = False) -> list[Scored]:
     """Return the members of a range of rows of either order."""
-    if first >= member_count(zset):
-        names = zset.rows(first, last, is_reply, MEMBER_START)
-        scores = zset.column(first, last, False, ID_BYTES + len(BY_SCORE), SCORE_BYTES)
-    else:
-        names = zset.rows(first, last, is_reply, len(BY_MEMBER))
-        scores = zset.column(first, last, False, -1, SCORE_BYTES)
-    return list(zip(names, scores, strict=True))
+    return list(zip(*_read_columns(zset, first, last, is_reply), strict=True))
+
+
+def read_scores(
+    zset: Container, first: int, last: int, is_reply: bool = False
+) -> list[tuple[bytes, float]]:
+    """Return the same members as `read_members`, with unpacked scores."""
+    names, packed = _read_columns(zset, first, last, is_reply)
+    return list(zip(names, unpack_many_scores(packed), strict=True))
 
 
 def remove_members(
