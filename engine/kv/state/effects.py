@@ -43,7 +43,8 @@ def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
     if _lacks_leases(state, writes):
         return commands.TOO_MANY, "leases"
     if writes:
-        state.format_level = state.level
+        if state.group_level > state.format_level:
+            state.format_level = state.group_level
         _write(state, writes)
     for session, sequence, answer in answers:
         state.sessions.record(session, sequence, state.time, answer, False)
@@ -80,7 +81,8 @@ def _lacks_leases(state: StoreState, writes: Arguments) -> bool:
 def _write(state: StoreState, writes: Arguments) -> None:
     revision, table, row_table = state.revision + 1, state.key_table, state.row_table
     kept = {write[2] for write in writes if write[1] > 0}  # a renamed container keeps its rows
-    for key, kind, value, ttl, at, rows, values, *ranges in writes:
+    for write in writes:
+        key, kind, value, ttl, at, rows, values = write[:7]
         if value is None or (kind == KEEP_VALUE and key not in table.records):
             state.remove(revision, key, kept)
             continue
@@ -94,8 +96,9 @@ def _write(state: StoreState, writes: Arguments) -> None:
             state.put(revision, key, old_value, lease, old_kind, (old_value,))
             continue
         state.put(revision, key, value, lease, kind, kept)
-        for start, end, wanted in ranges[0] if ranges else ():
-            row_table.remove_range(RowRange(value, kind, start, end, wanted))
+        if len(write) > 7:
+            for bounds in write[7]:
+                row_table.remove_range(RowRange(value, kind, *bounds))
         for row, row_value in zip(rows, values, strict=True):
             if row_value is not None:
                 row_table.write(value + row, row_value)

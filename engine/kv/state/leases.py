@@ -23,6 +23,7 @@ Invariants, which `LeaseTable.check` asserts:
 
 from __future__ import annotations
 
+import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeAlias
@@ -89,13 +90,9 @@ class _LeasesById(Mapping[int, LeaseEntry]):
         return len(self._rows)
 
 
-def _place(lease: int, row: int) -> bytes:
-    """Return the key of a lease in the order of the deadlines."""
-    return (row >> _TTL_BITS << 64 | lease).to_bytes(16)
-
-
-def _database(key: bytes) -> bytes:
-    return key[: len(DATABASE_MARK) + 2] if key.startswith(DATABASE_MARK) else b""
+_place = struct.Struct(">QQ").pack
+"""Returns the key in the order of the deadlines, for a deadline and a lease."""
+_DATABASE_BYTES = len(DATABASE_MARK) + 2
 
 
 class LeaseTable:
@@ -116,7 +113,9 @@ class LeaseTable:
         self._first: LeaseEntry | None = None
         """First lease of that order, if it is known."""
         self._all_shards_count = 0
+        self._key_count = 0
         self._database_keys: Counter[bytes] = Counter()
+        """Number of all attached keys, and of those in each numbered database."""
 
     @property
     def by_id(self) -> Mapping[int, LeaseEntry]:
@@ -129,7 +128,9 @@ class LeaseTable:
 
     def leased_keys(self, prefix: bytes) -> int:
         """Return the number of keys with a lease in the database with this prefix."""
-        return self._database_keys[_database(prefix)]
+        if prefix:
+            return self._database_keys[prefix[:_DATABASE_BYTES]]
+        return self._key_count - self._database_keys.total()
 
     def copy_leases(self, other: LeaseTable) -> None:
         """Take over the leases of another table, without their keys."""
@@ -158,9 +159,9 @@ class LeaseTable:
         lease = lease or self._next_id()
         if is_chosen or lease < ALL_SHARDS_LEASE or self.id_step == 1:
             self.greatest_id = max(self.greatest_id, lease)
-        entry = LeaseEntry(lease, ttl, time + ttl * MILLISECOND)
-        self._insert(entry)
-        return entry
+        deadline = time + ttl * MILLISECOND
+        self._insert(lease, ttl, deadline)
+        return LeaseEntry(lease, ttl, deadline)
 
     def _next_id(self) -> int:
         number = self.greatest_id + 1
@@ -173,7 +174,9 @@ class LeaseTable:
         self._set_deadline(lease, REVOKED)
 
     def attach(self, lease: int, key: bytes) -> None:
-        self._database_keys[_database(key)] += 1
+        self._key_count += 1
+        if key >= DATABASE_MARK and key.startswith(DATABASE_MARK):
+            self._database_keys[key[:_DATABASE_BYTES]] += 1
         keys = self._keys.setdefault(lease, key)
         if not isinstance(keys, bytes):
             keys.add(key)
@@ -181,7 +184,9 @@ class LeaseTable:
             self._keys[lease] = {keys, key}
 
     def detach(self, lease: int, key: bytes) -> None:
-        self._database_keys[_database(key)] -= 1
+        self._key_count -= 1
+        if key >= DATABASE_MARK and key.startswith(DATABASE_MARK):
+            self._database_keys[key[:_DATABASE_BYTES]] -= 1
         keys = self._keys[lease]
         if not isinstance(keys, bytes):
             keys.remove(key)
@@ -214,7 +219,6 @@ class LeaseTable:
         """Remove a lease if no key is attached to it."""
         if lease not in self._keys:
             self._remove_from_order(lease, self.rows.pop(lease))
-            self._all_shards_count -= lease >= ALL_SHARDS_LEASE
             self._ending_keys.pop(lease, None)
 
     def next_to_expire(self) -> LeaseEntry | None:
@@ -226,20 +230,20 @@ class LeaseTable:
 
     def _set_deadline(self, lease: LeaseEntry, deadline: Nanos) -> None:
         self._remove_from_order(lease.id, self.rows[lease.id])
-        self._store(lease.id, lease.ttl, deadline)
+        self._insert(lease.id, lease.ttl, deadline)
 
     def _remove_from_order(self, lease: int, row: int) -> None:
-        del self._order[_place(lease, row)]
+        del self._order[_place(row >> _TTL_BITS, lease)]
+        if lease >= ALL_SHARDS_LEASE:
+            self._all_shards_count -= 1
         if self._first is not None and self._first.id == lease:
             self._first = None
 
-    def _insert(self, lease: LeaseEntry) -> None:
-        self._all_shards_count += lease.id >= ALL_SHARDS_LEASE
-        self._store(*lease)
-
-    def _store(self, lease: int, ttl: int, deadline: Nanos) -> None:
-        row = self.rows[lease] = deadline << _TTL_BITS | ttl
-        self._order[_place(lease, row)] = b""
+    def _insert(self, lease: int, ttl: int, deadline: Nanos) -> None:
+        self.rows[lease] = deadline << _TTL_BITS | ttl
+        self._order[_place(deadline, lease)] = b""
+        if lease >= ALL_SHARDS_LEASE:
+            self._all_shards_count += 1
         if self._first is not None and deadline <= self._first.deadline:
             self._first = None
 
@@ -247,22 +251,23 @@ class LeaseTable:
         """Replace the leases, in this order. The caller sets `greatest_id` and attaches the
         keys."""
         self.rows, self._keys, self._ending_keys, self._database_keys = {}, {}, {}, Counter()
-        self._order, self._first, self._all_shards_count = OrderedHashTable(), None, 0
+        self._order, self._first = OrderedHashTable(), None
+        self._all_shards_count = self._key_count = 0
         self.extend(leases)
 
     def extend(self, leases: Iterable[LeaseEntry]) -> None:
         """Add leases of a snapshot."""
         for lease in leases:
-            self._insert(lease)
+            self._insert(*lease)
 
     def check(self, leased: Mapping[int, list[bytes]]) -> None:
         """Assert the invariants. `leased` has the sorted keys whose records name each lease."""
-        places = sorted([_place(*row) for row in self.rows.items()])
+        places = sorted([_place(row >> _TTL_BITS, lease) for lease, row in self.rows.items()])
         assert self._order.keys() == places, "the order of the leases differs from their deadlines"
         attached = {lease: sorted(self.attached_keys(lease)) for lease in self._keys}
         assert attached == leased, "the attached keys differ from the records"
-        databases = Counter(_database(key) for keys in leased.values() for key in keys)
-        assert +self._database_keys == databases, "the keys with a lease are counted wrongly"
+        plain = [not key.startswith(DATABASE_MARK) for keys in leased.values() for key in keys]
+        assert self.leased_keys(b"") == sum(plain), "the keys with a lease are counted wrongly"
         assert attached.keys() <= self.rows.keys(), "a key has outlived its lease"
         own = [lease for lease in self.rows if lease < ALL_SHARDS_LEASE]
         assert max(own, default=0) <= self.greatest_id, "the id of a lease may be chosen again"
