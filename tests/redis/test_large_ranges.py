@@ -7,8 +7,11 @@ import random
 
 import msgpack
 import pytest
+from in_process_gateway import InProcessGateway
 from kv.machine_requests import apply
+from raw_redis_client import RawRedisClient
 from simulated_store import SimulatedStore
+from support import import_or_skip
 
 from engine.kv import commands
 from engine.kv.containers import ID_MIN
@@ -18,7 +21,10 @@ from engine.kv.state.state_machine import KvStateMachine
 from engine.redis.commands.command_table import BY_WORD
 from engine.redis.datatypes import keyspace, lists
 from engine.redis.datatypes.keyspace import AbortError, Keyspace
+from engine.redis.executor import tasks
+from engine.redis.lua import process as lua_process
 from engine.redis.replies import TASK_REPLY_TOO_LONG, CommandError
+from engine.sansio import SECOND
 
 SIZE = 200
 FILL = [
@@ -199,3 +205,21 @@ def test_last_removal_of_a_batch_leaves_the_rows_to_its_entry():
     assert (call(space, "llen l"), store.machine.size) == (SIZE, size)
     assert call(space, "zcard z") == 50
     assert store.machine.size < size
+
+
+def test_script_goes_on_after_a_large_removal_without_a_pause_for_each_call(monkeypatch):
+    import_or_skip("lupa", "lua")
+    monkeypatch.setattr(tasks, "NANOS_PER_REMOVED_ROW", 3600 * SECOND)
+    monkeypatch.setattr(lua_process, "PATIENCE_MS", 0)
+    runs, run = [], keyspace._Removal.run
+    monkeypatch.setattr(keyspace._Removal, "run", lambda *args: runs.append(1) or run(*args))
+    script = (
+        "redis.call('zremrangebyrank', 'z', 0, 149) local left = 0 "
+        "for n = 1, 50 do left = left + redis.call('zcard', 'z') end "
+        "return {left, redis.call('keys', '*')}"
+    )
+    with InProcessGateway() as gateway, RawRedisClient(gateway.address) as client:
+        client.call(*FILL[1].split())
+        assert client.call("eval", script, "0") == b"*2\r\n:2500\r\n*1\r\n$1\r\nz\r\n"
+        assert client.call("zcard", "z") == b":50\r\n"
+    assert len(runs) == 1
