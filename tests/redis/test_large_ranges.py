@@ -223,3 +223,21 @@ def test_script_goes_on_after_a_large_removal_without_a_pause_for_each_call(monk
         assert client.call("eval", script, "0") == b"*2\r\n:2500\r\n*1\r\n$1\r\nz\r\n"
         assert client.call("zcard", "z") == b":50\r\n"
     assert len(runs) == 1
+
+
+def test_repetitions_of_a_slow_read_do_not_run(monkeypatch):
+    store, runs, container = SimulatedStore(), [], Keyspace.container
+    store.run("rpush l a")
+
+    def slow(*args):
+        runs.append(args)
+        store.now += 2 * SECOND
+        return container(*args)
+
+    monkeypatch.setattr(Keyspace, "container", slow)
+    store.client.send("lrange l 0 -1")
+    (request,) = store.step(SECOND // 100)
+    store.serve(request, is_lost=True)
+    store.serve(request, request, is_lost=True)
+    assert store.run() == b"*1\r\n$1\r\na\r\n"
+    assert len(runs) == 1

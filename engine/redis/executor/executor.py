@@ -51,6 +51,7 @@ BATCH_TIME: Nanos = SECOND // 50
 """Time after which the batches of one loop iteration take no further task."""
 SCRIPT_TIME: Nanos = SECOND // 200
 """Further time for which the loop waits for a script."""
+SLOW_READ: Nanos = SECOND // 5
 SWEEP_INTERVAL: Nanos = SECOND // 2
 REPORT_TIME: Nanos = SECOND
 """Time in which the gateways report their subscribers to a new leader."""
@@ -74,6 +75,8 @@ class Executor:
         self._feeds = Feeds(handler.published)
         self._deliveries: dict[int, Unconfirmed] = {}
         self._unconfirmed: list[Request] = []
+        self._slow_reads: dict[tuple[Link, int], Request] = {}
+        """Answered reads by link and number, so that their repetitions do not run too."""
         self._is_confirming = self._has_deliveries = False
         self.sweep_interval = SWEEP_INTERVAL
         self._placeholders = self._term = self._next_id = 0
@@ -97,6 +100,8 @@ class Executor:
             self._reject([request], NEW_LEADER)
         elif request.kind == READS and self.lua.is_busy and self._has_read(request):
             self._answer_pending([request])
+        elif request.kind == READS and (link, request.number) in self._slow_reads:
+            self._answer_again(self._slow_reads[link, request.number], request.renewed_at)
         elif request.kind == READS:
             self._unconfirmed.append(request)
             self.wake_at = 0
@@ -120,6 +125,12 @@ class Executor:
         if request.kind == FIGURES:
             return database_figures(self._handler.served_machines().values())
         return [self.lua.kill_script()]
+
+    def _answer_again(self, read: Request, now: Nanos) -> None:
+        """Handle a repetition of a slow read. Those that were sent while it ran get no answer."""
+        if now - read.renewed_at > SLOW_READ:
+            read.renewed_at = now
+            self._answer([read])
 
     def _has_read(self, request: Request) -> bool:
         """Return whether a frame of reads repeats one that waits for a script."""
@@ -189,6 +200,8 @@ class Executor:
 
     def _sweep(self, now: Nanos) -> None:
         self._sweep_at = now + self.sweep_interval
+        kept = self._slow_reads.items()
+        self._slow_reads = {key: read for key, read in kept if now < read.renewed_at + SECOND}
         for shard, queue in list(self._queues.items()):
             queue.drop_abandoned(now)
             if queue.is_empty:
@@ -284,6 +297,9 @@ class Executor:
         else:
             queue.is_contested &= bool(queue.writes)  # reads pass a batch that has lost
             self._answer(batch.taken)
+            if (now := self._handler.replica.environment.now()) > deadline + SLOW_READ:
+                for read in batch.taken:
+                    read.renewed_at, self._slow_reads[read.link, read.number] = now, read
 
     def prepare(self, batch: Frames) -> Frames:
         """Run the waiting writes, and return the frames of the next entry: their effects, and then
