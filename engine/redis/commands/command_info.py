@@ -26,7 +26,8 @@ HELP = {
 }
 _NAMED_CATEGORIES = {
     "keyspace": "dbsize flushall flushdb keys randomkey scan",
-    "dangerous": "config flushall flushdb info keys",
+    "admin": "role",
+    "dangerous": "config flushall flushdb info keys role sentinel",
     "connection": "asking auth client command echo hello ping quit readonly readwrite reset select",
     "transaction": "discard exec multi unwatch watch",
     "scripting": "eval eval_ro evalsha evalsha_ro script",

@@ -66,6 +66,7 @@ def test_command_categories_match_redis(gateways: Addresses, redis_path: str) ->
 
     with RawRedisClient(redis_path) as theirs, RawRedisClient(gateways[1]) as ours:
         compared = names(ours) - {name.split(b"|")[0] for name in names(theirs) if b"|" in name}
+        compared.remove(b"sentinel")  # Redis has it only as a sentinel
         categories = theirs.call("acl", "cat").decode().split("\r\n")[2::2]
         for option in [("pattern", "ge*"), *[("aclcat", name) for name in categories]]:
             found = [names(wire, "filterby", *option) & compared for wire in (theirs, ours)]
