@@ -44,7 +44,7 @@ BULK_MAX = 16 << 20
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
 """Enough for the names of a command and its subcommand."""
-KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_PROBES = 15, 5, 3
+KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 """TCP keepalive, in seconds: a waiting client whose host is dead leaves the line after 30."""
 USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
@@ -125,6 +125,8 @@ class Client:
     def has_left(self, silent_ms: Int64) -> bool:
         """Return whether the client has closed its end, and has sent nothing for this long. The
         kernel knows that before the input is read."""
+        if not hasattr(socket, "TCP_INFO"):
+            return self.close_after_reply and not silent_ms
         info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         return bool(info[0] != _ESTABLISHED and _TCP_INFO.unpack(info)[1] >= silent_ms)
 
@@ -247,9 +249,9 @@ class RespListener:
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
-            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL)
-            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+            for name, value in KEEPALIVE.items():
+                if hasattr(socket, name):
+                    accepted.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
             self._last_client_id += 1
             client = Client(accepted, self._last_client_id, now)
         except OSError:  # the client has disconnected already

@@ -91,7 +91,7 @@ def test_mutant_is_found(mutant: str) -> None:
 
 @in_soak
 def test_mutants_are_found_within_few_seeds() -> None:
-    assert len(SIMULATION.mutants) == 36
+    assert len(SIMULATION.mutants) == 45
     check_median_search(SIMULATION, MEDIAN_MAX)
 
 
