@@ -66,6 +66,10 @@ def test_program_in_database_1_leaves_database_0_alone(gateways: Addresses, name
         assert client.call("keys", "*") == b"*1\r\n$5\r\nother\r\n"
 
 
+def test_socket_io_servers_at_two_replicas_see_all_clients(gateways: Addresses) -> None:
+    check_program(PROGRAMS / "socket_io.js", url_of(gateways[1]), url_of(gateways[2]))
+
+
 # --- on a sharded store ---------------------------------------------------------------------------
 
 WITH_HASH_TAG = (

@@ -1,26 +1,55 @@
-// A producer or a worker of BullMQ; tests/redis/processes/test_queues.py has the protocol.
+// A producer or a worker of BullMQ; tests/redis/queue_traffic.py has the protocol.
+const fs = require("node:fs");
 const {createInterface} = require("node:readline");
+const {setTimeout} = require("node:timers/promises");
 const {Queue, Worker} = require("bullmq");
 
-const [role, url, prefix, patience] = process.argv.slice(2);
-const options = {connection: {url, retryStrategy: () => 200}, prefix};
-const report = (error) => console.log("error", error.message);
+const [role, prefix] = process.argv.slice(2);
+const options = {connection: require(`${process.cwd()}/connection.js`), ...(prefix && {prefix})};
+const report = (...words) => fs.writeSync(1, `${words.join(" ")}\n`);
+const log = (error) => console.error(error.message);
 
-async function produce() {
-  const queue = new Queue("jobs", options).on("error", report);
-  for await (const number of createInterface({input: process.stdin})) {
-    await queue.add("job", number).then(
-      () => console.log("acknowledged", number),
-      (error) => console.log("refused", number, error.message),
-    );
+function work() {
+  const worker = new Worker("jobs", job, options).on("error", log);
+
+  async function job({data: number}) {
+    report("received", number, (await worker.backend.client).stream.remotePort ?? 0);
+    if (await fs.promises.rename("hold", "held").then(() => true, () => false)) {
+      report("holding", number);
+      while (fs.existsSync("held")) await setTimeout(10);
+    }
+    report("done", number);
   }
 }
 
-if (role === "work") {
-  const stalling = {lockDuration: 1000 * patience, stalledInterval: 1000, maxStalledCount: 100};
-  const job = async ({data}) => console.log("done", data);
-  new Worker("jobs", job, {...options, ...stalling, concurrency: 4}).on("error", report);
-  console.log("connected");
-} else {
-  produce();
+// Do what a worker does once `lockDuration` has passed, and retry jobs that stalled too often.
+async function recover(queue) {
+  const {waiting, active, failed} = await queue.getJobCounts();
+  if (!waiting) {
+    const locks = (await queue.getActive()).map(({id}) => queue.toKey(`${id}:lock`));
+    await (await queue.backend.client).del(queue.toKey("stalled-check"), ...locks);
+    const worker = new Worker("jobs", null, {...options, autorun: false}).on("error", log);
+    await worker.moveStalledJobsToWait().finally(() => worker.close());
+    await queue.retryJobs();
+  }
+  return waiting + active + failed;
 }
+
+async function produce() {
+  const queue = new Queue("jobs", options).on("error", log);
+  for await (const line of createInterface({input: process.stdin})) {
+    try {
+      if (line === "recover") {
+        report("left", await recover(queue));
+      } else {
+        await queue.add("job", line);
+        report("acknowledged");
+      }
+    } catch (error) {
+      log(error);
+      report("refused");
+    }
+  }
+}
+
+role === "work" ? work() : produce();

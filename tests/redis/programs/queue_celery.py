@@ -1,45 +1,33 @@
-"""A producer or a worker of Celery; tests/redis/processes/test_queues.py has the protocol."""
+"""A producer or a worker of Celery; tests/redis/queue_traffic.py has the protocol."""
 
 import os
 import sys
 
-from celery import Celery, bootsteps
+import queue_jobs
+from celery import Celery
 
-sys.stdout.reconfigure(line_buffering=True, write_through=False)  # one write for each line
-role, url, tag, patience = sys.argv[1:]
-app = Celery("jobs", broker=url)
-app.conf.update(
-    task_acks_late=True,
-    worker_redirect_stdouts=False,
-    broker_transport_options={
-        "global_keyprefix": tag,
-        "socket_timeout": 3600,
-        "visibility_timeout": int(patience),
-        "unacked_mutex_expire": int(patience),
-        "unacked_restore_interval": 1,
-        "unacked_restore_throttle": 1,
-    },
-)
+role, tag = sys.argv[1:]
+app = Celery("jobs")
+app.config_from_object("celeryconfig")
+if tag:
+    app.conf.broker_transport_options = {"global_keyprefix": tag}
+job = app.task(queue_jobs.job)
 
 
-@app.task
-def job(number):
-    print("done", number)
-
-
-class ReportConnections(bootsteps.StartStopStep):
-    def start(self, consumer):
-        print("connected")
+def recover():
+    """Do what a worker does once `visibility_timeout` has passed."""
+    with app.connection() as connection:
+        channel = connection.default_channel
+        if waiting := channel.queue_declare("celery").message_count:
+            return waiting
+        taken = channel.client.zrange(channel.unacked_index_key, 0, -1)
+        for delivery in taken:
+            channel.qos.restore_by_tag(delivery)
+        return len(taken)
 
 
 if role == "work":
-    app.steps["consumer"].add(ReportConnections)
-    app.worker_main(["--quiet", "worker", "--pool=solo", "--without-mingle", f"-n{os.getpid()}@%h"])
+    queue_jobs.record_sockets()
+    app.worker_main(["--quiet", "worker", "--concurrency=2", f"--hostname={os.getpid()}@%h"])
 else:
-    for number in map(int, sys.stdin):
-        try:
-            job.delay(number)
-        except Exception as error:
-            print("refused", number, repr(error))
-        else:
-            print("acknowledged", number)
+    queue_jobs.produce(lambda number: job.apply_async([number], task_id=f"job-{number}"), recover)
