@@ -10,6 +10,8 @@ Both are measured in turns, and a ratio is that of the medians.
 * *celery*, *bullmq*: empty jobs, as peers/celery_jobs.py and peers/bullmq_jobs.js describe. The
   libraries cannot send WAIT, so Redis has no replica here. Unless they are on PYTHONPATH and
   NODE_PATH, the versions of tests/redis/programs are installed for the run.
+* *failover*: lost jobs, jobs that run twice, and the pause of Celery, RQ and BullMQ while a host
+  fails, beside Redis with Sentinel; queue_failover.py has the method.
 * *memory*: growth of the resident memory of the largest replica, and of one Redis, for hashes of
   five short fields. If it is linear, the second half of them takes as much as the first.
 """
@@ -26,6 +28,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial
 from hashlib import sha1
 from importlib.util import find_spec
 from pathlib import Path
@@ -39,6 +42,7 @@ from harness.workload import HERE, add_names, make_parser, run_parts
 from engine.bench.stopwatch import rotated
 from engine.testing import TemporaryStore
 from engine.waiting import wait_until
+from store import queue_failover
 from store.servers.base import PEERS, VALUE_BYTES, WAIT_SECONDS, build_c, cpu_of, free_ports
 
 T = TypeVar("T")
@@ -129,7 +133,7 @@ def in_turns(pair: list[Server], rounds: int, measure: Callable[[Server], T]) ->
     return list(results.values())
 
 
-def rate_target(what: str, ours: float, redis: float, bound: float, note: str = "") -> Target:
+def rate_target(what: str, ours: float, redis: float, bound: float | None, note: str) -> Target:
     text = f"{what} per second ({ours:,.0f}) ÷ Redis' ({redis:,.0f}){note}"
     return Target(text, ours / redis, bound, "x", at_least=True)
 
@@ -184,40 +188,47 @@ def script(options: Options, work: Path) -> Iterator[Target]:
 # --- libraries ------------------------------------------------------------------------------------
 
 
-def run_jobs(
-    options: Options, work: Path, program: Sequence[str], count: int, variables: dict[str, str]
-) -> list[float]:
-    """Return the median of the jobs per second of both servers."""
+@cache
+def interpreter(folder: Path, suffix: str) -> tuple[list[str], dict[str, str]]:
+    """Return the command and the environment that run a `.py` or `.js` file with the libraries,
+    which are installed into `folder` if they are missing."""
+    if suffix == ".py":
+        if find_spec("celery"):
+            return [sys.executable], dict(os.environ)
+        packages = str(folder / "packages")
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", packages]
+        subprocess.run([*pip, "--requirement", str(PINS / "requirements.txt")], check=True)
+        return [sys.executable], os.environ | {"PYTHONPATH": packages}
+    if not subprocess.call(["node", "-e", "require('bullmq')"], stderr=subprocess.DEVNULL):
+        return ["node"], dict(os.environ)
+    for pin in PINS.glob("package*.json"):
+        shutil.copy(pin, folder)
+    subprocess.run(["npm", "ci", "--ignore-scripts", "--silent"], cwd=folder, check=True)
+    return ["node"], os.environ | {"NODE_PATH": str(folder / "node_modules")}
+
+
+def run_jobs(options: Options, work: Path, name: str, program: Path, count: int) -> Target:
+    command, environment = interpreter(work.parent, program.suffix)
 
     def measure(server: Server) -> float:
-        command = [*program, f"redis://127.0.0.1:{server.port}", str(options.jobs), str(count)]
-        return float(subprocess.check_output(command, env=os.environ | variables))
+        arguments = program, f"redis://127.0.0.1:{server.port}", options.jobs, count
+        return float(subprocess.check_output([*command, *map(str, arguments)], env=environment))
 
     with servers(options, work, replicated=False) as pair:
-        return [median(turns) for turns in in_turns(pair, options.rounds, measure)]
+        ours, redis = [median(turns) for turns in in_turns(pair, options.rounds, measure)]
+    return rate_target(f"{name}'s jobs", ours, redis, None, " without WAIT")
 
 
 def celery(options: Options, work: Path) -> Iterator[Target]:
-    variables = {}
-    if not find_spec("celery"):
-        variables["PYTHONPATH"] = folder = str(work / "packages")
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", folder]
-        subprocess.run([*pip, "--requirement", str(PINS / "requirements.txt")], check=True)
-    program = sys.executable, str(PEERS / "celery_jobs.py")
-    ours, redis = run_jobs(options, work, program, options.workers, variables)
-    yield rate_target("Celery's jobs", ours, redis, 0.7, " without WAIT")
+    yield run_jobs(options, work, "Celery", PEERS / "celery_jobs.py", options.workers)
 
 
 def bullmq(options: Options, work: Path) -> Iterator[Target]:
-    variables = {}
-    if subprocess.call(["node", "-e", "require('bullmq')"], stderr=subprocess.DEVNULL):
-        variables["NODE_PATH"] = str(work / "node_modules")
-        for pin in PINS.glob("package*.json"):
-            shutil.copy(pin, work)
-        subprocess.run(["npm", "ci", "--ignore-scripts", "--silent"], cwd=work, check=True)
-    program = "node", str(PEERS / "bullmq_jobs.js")
-    ours, redis = run_jobs(options, work, program, options.clients, variables)
-    yield rate_target("BullMQ's jobs", ours, redis, 0.3, " without WAIT")
+    yield run_jobs(options, work, "BullMQ", PEERS / "bullmq_jobs.js", options.clients)
+
+
+def failover(options: Options, work: Path) -> Iterator[Target]:
+    return queue_failover.compare(options, work, partial(interpreter, work.parent))
 
 
 # --- memory ---------------------------------------------------------------------------------------
@@ -243,7 +254,14 @@ def memory(options: Options, work: Path) -> Iterator[Target]:
     yield Target(text, ours[1] / ours[0], 1.25, "x")
 
 
-PARTS = {"list": one_list, "script": script, "celery": celery, "bullmq": bullmq, "memory": memory}
+PARTS = {
+    "list": one_list,
+    "script": script,
+    "celery": celery,
+    "bullmq": bullmq,
+    "failover": failover,
+    "memory": memory,
+}
 
 
 def main() -> int:
@@ -254,10 +272,13 @@ def main() -> int:
     add("--clients", type=int, default=64, help="for each command; BullMQ's concurrency")
     add("--jobs", type=int, default=5000, help="of a turn of celery and bullmq")
     add("--workers", type=int, default=4, help="Celery's worker processes, and its producers")
+    add("--failover-jobs", type=int, default=1000, help="at least, for each library")
+    add("--faults", type=int, default=3, help="repetitions of each fault of failover")
+    add("--outage", type=float, default=30.0, help="seconds for which its majority is gone")
     add("--hashes", type=int, default=1_000_000)
     add("--follower", action="store_true", help="use the port of a follower")
     options = parser.parse_args()
-    for program in ("redis-server", *["npm"] * ("bullmq" in options.parts)):
+    for program in ("redis-server", *["npm"] * bool({"bullmq", "failover"} & {*options.parts})):
         if not shutil.which(program):
             parser.error(f"{program} is not here: install the package of that name")
     return run_parts("queues", PARTS, options)

@@ -71,15 +71,27 @@ def test_restart_is_measured_beside_a_release(results_of):
     assert [goal["value"] > 0 for goal in goals] == [True, True]
 
 
-def test_one_command_prints_the_targets_of_queues(results_of, monkeypatch):
+@pytest.fixture
+def libraries(monkeypatch):
     require_program("redis-server")
     import_or_skip("lupa", "lua")
     for suffix, variable in ((".py", "PYTHONPATH"), (".js", "NODE_PATH")):
         monkeypatch.setenv(variable, interpreter(suffix)[1][variable])
+
+
+def test_one_command_prints_the_targets_of_queues(results_of, libraries):
     flags = "--clients", "4", "--workers", "1", "--jobs", "50", "--hashes", "4000"
-    goals = results_of("queues", *SHORT, *flags)["goals"]
+    parts = "--parts", "list,script,celery,bullmq,memory"
+    goals = results_of("queues", *SHORT, *flags, *parts)["goals"]
     assert len(goals) == 7
     assert all(goal["value"] > 0 for goal in goals if goal["at_least"])
+
+
+@in_soak
+def test_failover_of_queues_is_measured_beside_sentinel(results_of, libraries):
+    flags = "--parts", "failover", "--faults", "1", "--outage", "1", "--failover-jobs", "30"
+    goals = results_of("queues", *flags)["goals"]
+    assert [goal["value"] > 0 for goal in goals if goal["unit"] == "s"] == [True] * 9
 
 
 @in_soak
