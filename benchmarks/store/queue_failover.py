@@ -2,9 +2,9 @@
 
 The scenario is that of tests/redis/queue_traffic.py, with the settings of the manual. It runs on
 three replicas, and then on three hosts that each have a Redis and a Sentinel. Each library has two
-workers (RQ six), and a producer that adds a job every 20 ms while they keep up. The workers' host, which has
-the leader or the primary, is killed, or stopped with SIGSTOP until all workers have left it; or the
-two other hosts are killed for `--outage` seconds.
+workers (RQ six), and a producer that adds a job every 20 ms while they keep up. The workers' host,
+which has the leader or the primary, is killed, or stopped with SIGSTOP until all workers have left
+it; or the two other hosts are killed for `--outage` seconds.
 
 After each fault the queues drain, and the libraries' maintenance runs, which returns the jobs that
 a worker had taken and not finished. A job is *lost* if it was acknowledged and is still not done.

@@ -184,7 +184,7 @@ class Traffic:
         return (
             f"{self.name}: {len(self.acknowledged)} acknowledged, {self.refused} refused, "
             f"{self.done.total()} runs of {len(self.done)} jobs; missing: {missing}, of which "
-            f"no worker has received {[number for number in missing if number not in self.received]}"
+            f"no worker has received {[job for job in missing if job not in self.received]}"
         )
 
 
