@@ -20,6 +20,8 @@ from engine.shards.messages import GetShards, GroupShards, RequestSharding
 from engine.waiting import Deadline, wait_until
 
 WAIT_SECONDS = 30.0
+SPLIT_SECONDS = 300.0
+"""Wait for a store to divide its keys, which takes seconds for each million."""
 
 
 class _GroupCall(RetryingCall[GroupShards | Configuration]):
@@ -124,7 +126,8 @@ def enable_sharding(
     deadline = Deadline(WAIT_SECONDS)
     while True:
         leader, _ = store.wait_for_leader()
-        with _ShardingClient(leader.admin, **store.connection_options) as client:
+        options = {**store.connection_options, **({"timeout": SPLIT_SECONDS} if holds_all else {})}
+        with _ShardingClient(leader.admin, **options) as client:
             reply = client.request_sharding(group, shard_count, controllers, holds_all=holds_all)
         if not reply.reason:
             return

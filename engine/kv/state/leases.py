@@ -138,6 +138,22 @@ class LeaseTable:
         (self._order,), self._first = other._order.split(1), None
         self._all_shards_count = other._all_shards_count
 
+    def copy_lease(self, other: LeaseTable, lease: int, key: bytes) -> None:
+        """Take over one of the `single_keys` of another table, with its lease."""
+        row = other.rows[lease]
+        self._insert(lease, row & _TTL, row >> _TTL_BITS)
+        self.attach(lease, key)
+
+    def single_keys(self) -> dict[int, bytes]:
+        """Return the key of each lease that has exactly one and is not one for all shards, in the
+        order of granting."""
+        found = {}
+        for lease in self.rows:
+            keys = self._keys.get(lease, ())
+            if lease < ALL_SHARDS_LEASE and (isinstance(keys, bytes) or len(keys) == 1):
+                found[lease] = keys if isinstance(keys, bytes) else min(keys)
+        return found
+
     def get_active(self, lease: int, time: Nanos) -> LeaseEntry | None:
         """Return the lease, or None if it has ended or is ending."""
         row = self.rows.get(lease)

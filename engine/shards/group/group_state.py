@@ -40,8 +40,9 @@ from engine.kv.sharding import (
     initial_sharding,
     shard_of,
 )
-from engine.kv.state.leases import ALL_SHARDS_LEASE, LeaseEntry, LeaseTable
+from engine.kv.state.leases import LeaseTable
 from engine.kv.state.limits import Limits
+from engine.kv.state.row_table import FIRST_CONTAINER
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import StateInfo
 from engine.sansio import Link, Nanos
@@ -480,7 +481,7 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
         machine.format_level, table = store.format_level, machine.key_table
         if not rows.records:
             continue
-        for key in table.records:
+        for key in table.records if rows.records.keys_from(FIRST_CONTAINER, 0, 1) else ():
             if container := table.container_id(key):
                 machine.row_table.copy_rows(rows, container)
         for lease in machine.leases.rows:
@@ -492,18 +493,15 @@ def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None
     """Give a lease with a single key to the shard of that key, as if it had been granted there, and
     any other to all shards. Clients take a lease for ended if it is in some shards but not in all,
     or if it has the id of a lease for all shards and is missing in one."""
-    shared = LeaseTable()
-    own: list[list[LeaseEntry]] = [[] for _ in machines]
-    for lease in store.leases.by_id.values():
-        is_single = lease.id < ALL_SHARDS_LEASE and store.leases.key_count(lease.id) == 1
-        if is_single and store.format_level > FIRST_LEVEL:
-            own[shard_of(store.leases.attached_keys(lease.id)[0], len(machines))].append(lease)
-        else:
-            shared.extend((lease,))
-    shared.greatest_id = store.leases.greatest_id
-    for machine, leases in zip(machines, own, strict=True):
-        machine.leases.copy_leases(shared)
-        machine.leases.extend(leases)
-    for number in store.leases.rows:
-        for key in store.leases.attached_keys(number):
-            machines[shard_of(key, len(machines))].leases.attach(number, key)
+    leases, count, shared = store.leases, len(machines), LeaseTable()
+    singles = leases.single_keys() if store.format_level > FIRST_LEVEL else {}
+    shared.extend([leases.by_id[number] for number in leases.rows if number not in singles])
+    shared.greatest_id = leases.greatest_id
+    tables = [machine.leases for machine in machines]
+    for table in tables:
+        table.copy_leases(shared)
+    for number, key in singles.items():
+        tables[shard_of(key, count)].copy_lease(leases, number, key)
+    for number in shared.rows:
+        for key in leases.attached_keys(number):
+            tables[shard_of(key, count)].attach(number, key)
