@@ -102,12 +102,12 @@ class HeartbeatThread:
     """Thread that sends prepared frames while the thread that has created it works for long.
 
     An iteration of that one lasts from `begin_work` to `end_work`. For each whole `interval` of
-    nanoseconds in which it has used the CPU, the frames are sent, up to `beats_max` times. So a
-    thread that is blocked, or caught in an endless loop, falls silent. The GIL is not needed.
+    nanoseconds in which it has used the CPU, the frames are sent, until it has used `cpu_time_max`.
+    So a thread that is blocked, or caught in an endless loop, falls silent. The GIL is not needed.
     OSError.
     """
 
-    def __init__(self, interval: int, beats_max: int) -> None: ...
+    def __init__(self, interval: int, cpu_time_max: int) -> None: ...
     def set_frame(self, socket: FrameSocket, frame: bytes) -> None:
         """Set the frame for a socket that is not routed; b"" removes it. A socket with a frame must
         be used only through its `FrameSocket`, and must not be closed. ValueError."""

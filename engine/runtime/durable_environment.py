@@ -23,7 +23,7 @@ from engine.storage.wal import WriteAheadLog
 
 HEARTBEAT_INTERVAL: Nanos = SECOND // 50
 WORK_TIME_MAX: Nanos = 30 * SECOND
-"""Time after which an iteration that still computes is taken for an endless loop."""
+"""CPU time after which an iteration is taken for an endless loop."""
 
 
 class DurableEnvironment(SocketEnvironment):
@@ -54,7 +54,7 @@ class DurableEnvironment(SocketEnvironment):
         """Durations of the syncs of the log; of those that end between two polls, the longest."""
         self._longest_fsync: Nanos = 0
         self._background_thread = BackgroundThread(work)
-        self._heartbeats = HeartbeatThread(HEARTBEAT_INTERVAL, WORK_TIME_MAX // HEARTBEAT_INTERVAL)
+        self._heartbeats = HeartbeatThread(HEARTBEAT_INTERVAL, WORK_TIME_MAX)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
         (self._fsync_signal,) = self._fsync_thread.pollables()

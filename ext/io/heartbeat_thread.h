@@ -24,18 +24,18 @@ typedef struct {
     pthread_t thread, loop;
     struct timespec interval;
     heartbeat *first;
-    long long iteration, beats, beats_max; /* `beats` were sent in this iteration */
+    long long iteration, beats, cpu_time, cpu_time_max; /* `beats` and `cpu_time`: of this one */
     int is_working, is_stopping;
 } heartbeats;
 
-/* Return the CPU time of a thread, in any unit. */
+/* Return the CPU time of a thread, in nanoseconds. */
 static long long heartbeats_cpu_time(pthread_t thread)
 {
 #ifdef __APPLE__
     thread_basic_info_data_t info = {0};
     mach_msg_type_number_t count = THREAD_BASIC_INFO_COUNT;
     thread_info(pthread_mach_thread_np(thread), THREAD_BASIC_INFO, (thread_info_t)&info, &count);
-    return info.user_time.seconds * 1000000LL + info.user_time.microseconds;
+    return info.user_time.seconds * 1000000000LL + info.user_time.microseconds * 1000LL;
 #else
     clockid_t clock;
     struct timespec time;
@@ -68,22 +68,24 @@ static void *heartbeats_run(void *argument)
         pthread_mutex_unlock(&h->lock);
         long long before = heartbeats_cpu_time(h->loop);
         nanosleep(&h->interval, 0);
-        int has_run = heartbeats_cpu_time(h->loop) > before;
+        long long used = heartbeats_cpu_time(h->loop) - before;
         pthread_mutex_lock(&h->lock);
-        if (has_run && h->is_working && h->iteration == iteration && h->beats < h->beats_max)
+        if (used > 0 && h->is_working && h->iteration == iteration && h->cpu_time < h->cpu_time_max) {
+            h->cpu_time += used;
             heartbeats_send(h);
+        }
     }
     pthread_mutex_unlock(&h->lock);
     return 0;
 }
 
 /* Start the thread for the calling one. Returns 0 or an errno. */
-static int heartbeats_start(heartbeats *h, long long interval, long long beats_max)
+static int heartbeats_start(heartbeats *h, long long interval, long long cpu_time_max)
 {
     sigset_t all, before;
     pthread_attr_t attributes;
     h->interval = (struct timespec){interval / 1000000000, interval % 1000000000};
-    h->beats_max = beats_max, h->loop = pthread_self();
+    h->cpu_time_max = cpu_time_max, h->loop = pthread_self();
     pthread_mutex_init(&h->lock, 0);
     pthread_cond_init(&h->wake, 0);
     pthread_attr_init(&attributes);
@@ -123,7 +125,7 @@ static long long heartbeats_turn(heartbeats *h, int is_working)
 {
     pthread_mutex_lock(&h->lock);
     long long beats = h->beats;
-    h->is_working = is_working, h->iteration++, h->beats = 0;
+    h->is_working = is_working, h->iteration++, h->beats = h->cpu_time = 0;
     pthread_mutex_unlock(&h->lock);
     if (is_working) pthread_cond_signal(&h->wake);
     return beats;

@@ -37,7 +37,7 @@ cdef extern from "zmq_frames.h":
 cdef extern from "heartbeat_thread.h":
     ctypedef struct heartbeats:
         pass
-    int heartbeats_start(heartbeats *h, long long interval, long long beats_max)
+    int heartbeats_start(heartbeats *h, long long interval, long long cpu_time_max)
     void heartbeats_lock(heartbeats *h)
     void heartbeats_unlock(heartbeats *h)
     int heartbeats_set(heartbeats *h, void *socket, const char *frame, size_t size)
@@ -283,9 +283,9 @@ cdef class HeartbeatThread:
     cdef heartbeats _state
     cdef set _sockets  # None unless the thread runs
 
-    def __cinit__(self, long long interval, long long beats_max):
+    def __cinit__(self, long long interval, long long cpu_time_max):
         _find()
-        cdef int error = heartbeats_start(&self._state, interval, beats_max)
+        cdef int error = heartbeats_start(&self._state, interval, cpu_time_max)
         if error:
             raise OSError(error, "cannot start a thread")
         self._sockets = set()

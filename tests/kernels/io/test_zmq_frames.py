@@ -21,6 +21,7 @@ import zmq
 from support import ci_or_full, eventually
 
 from engine.kernels.zmq_frames import FrameSocket, HeartbeatThread, Poller, next_pause
+from engine.sansio import NEVER
 from engine.wire import envelope
 from engine.wire.envelope import PREFIX_BYTES
 
@@ -481,27 +482,37 @@ INTERVAL = 1_000_000
 
 
 def test_heartbeats_leave_between_other_frames_while_the_loop_computes(pair: SocketPair) -> None:
-    thread, frames, sent = HeartbeatThread(INTERVAL, 3), Counter[bytes](), 0
+    thread, frames, sent = HeartbeatThread(INTERVAL, NEVER), Counter[bytes](), 0
     thread.set_frame(pair.there, b"earlier")
     thread.set_frame(pair.there, b"alive")
-    for iteration in (1, 2):
-        thread.begin_work()
-        while frames[b"alive"] < 3 * iteration:
-            sent += not pair.there.send(None, b"other", b"")
-            pair.there.receive(1, 1)
-            frames.update(frame for _, frame in pair.here.receive(100, 1 << 20)[1])
-        sum(range(2_000_000))  # beyond the limit
-        assert thread.end_work() == 3
+    thread.begin_work()
+    while frames[b"alive"] < 20:
+        sent += not pair.there.send(None, b"other", b"")
+        pair.there.receive(1, 1)
+        frames.update(frame for _, frame in pair.here.receive(100, 1 << 20)[1])
+    beats = thread.end_work()
     thread.close()
-    frames.update(frame for _, frame in pair.receive(sent - frames[b"other"])[1])
-    assert frames == {b"alive": 6, b"other": sent}
+    frames.update(frame for _, frame in pair.receive(sent + beats - frames.total())[1])
+    assert frames == {b"alive": beats, b"other": sent}
+
+
+def test_heartbeats_of_an_iteration_end_at_its_limit_of_cpu_time(pair: SocketPair) -> None:
+    thread = HeartbeatThread(INTERVAL, 1)
+    thread.set_frame(pair.there, b"alive")
+    for _ in range(2):
+        thread.begin_work()
+        while not pair.here.receive(1, 1)[1]:
+            pass
+        sum(range(2_000_000))
+        assert thread.end_work() == 1
+    thread.close()
 
 
 def test_blocked_loop_sends_no_heartbeats(pair: SocketPair) -> None:
     """A second thread sends its heartbeats to measure out the time for which this one blocks."""
 
     def compute() -> None:
-        clock = HeartbeatThread(INTERVAL, 100)
+        clock = HeartbeatThread(INTERVAL, NEVER)
         clock.set_frame(pair.there, b"tick")
         clock.begin_work()
         ticks = 0
@@ -509,7 +520,7 @@ def test_blocked_loop_sends_no_heartbeats(pair: SocketPair) -> None:
             ticks += len(pair.here.receive(100, 1 << 20)[1])
         clock.close()
 
-    thread, other = HeartbeatThread(INTERVAL, 1000), threading.Thread(target=compute)
+    thread, other = HeartbeatThread(INTERVAL, NEVER), threading.Thread(target=compute)
     other.start()
     thread.begin_work()
     other.join()
