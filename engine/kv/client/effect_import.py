@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import count
+from itertools import chain, count, islice
 from time import time_ns
 from typing import Any
 
@@ -58,22 +58,30 @@ class EffectImport:
         by_shard: dict[int, list[Write]] = {}
         shard_count = self._store.shard_count()
         for record in records:
+            writes = by_shard.setdefault(shard_of(record.key, shard_count), [])
             if record.rows is None:
-                write = _last_write(record, record.value, {})
-            elif len(parts := split_rows(_all_rows(record.kind, record.rows))) > 1:
-                self._write_parts(record, parts)
-                continue
-            elif packed := pack_rows(parts[0]):
-                write = _last_write(record, packed, {})
+                writes.append(_last_write(record, record.value, {}))
             else:
-                write = _last_write(record, next(self._ids).to_bytes(ID_BYTES), parts[0])
-            by_shard.setdefault(shard_of(record.key, shard_count), []).append(write)
+                writes += self._write_if_large(record, [record.rows])
         self._store.run_all([one for writes in by_shard.values() for one in _requests(writes)])
 
     def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
         """Write a container whose rows arrive in pages, which may raise RefusedError."""
-        parts = (part for rows in pages for part in split_rows(_all_rows(record.kind, rows)))
-        self._write_parts(record, filter(None, parts))
+        self._store.run_all(list(_requests(self._write_if_large(record, pages))))
+
+    def _write_if_large(self, record: KeyRecord, pages: Iterable[Rows]) -> list[Write]:
+        """Write a container of several parts, or else return the write that is left to do."""
+        parts = split_rows(item for rows in pages for item in _all_rows(record.kind, rows).items())
+        first = list(islice(parts, 2))
+        if len(first) > 1:
+            self._write_parts(record, chain(first, parts))
+            return []
+        return [self._whole_write(record, rows) for rows in first]
+
+    def _whole_write(self, record: KeyRecord, rows: Rows) -> Write:
+        if packed := pack_rows(rows):
+            return _last_write(record, packed, {})
+        return _last_write(record, next(self._ids).to_bytes(ID_BYTES), rows)
 
     def _write_parts(self, record: KeyRecord, parts: Iterable[Rows]) -> None:
         container = next(self._ids).to_bytes(ID_BYTES)
@@ -136,7 +144,8 @@ def _requests(writes: list[Write]) -> Iterator[PreparedRequest]:
             yield _effects({}, writes[first:position], growth)
             first, growth = position, 0
         growth += size
-    yield _effects({}, writes[first:], growth)
+    if writes:
+        yield _effects({}, writes[first:], growth)
 
 
 def _effects(guards: dict[bytes, int], writes: Sequence[Write], growth: int) -> PreparedRequest:

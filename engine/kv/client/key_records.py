@@ -64,17 +64,18 @@ class KeyRecord(Record):
     expires_at: int = 0
 
 
-def split_rows(rows: Rows) -> list[Rows]:
-    """Divide the rows of a container into parts."""
-    parts: list[Rows] = [{}]
+def split_rows(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[Rows]:
+    """Divide the rows of a container, with their values, into parts."""
+    part: Rows = {}
     size = 0
-    for row, value in rows.items():
-        if size >= PART_BYTES or len(parts[-1]) >= PART_ROWS:
-            parts.append({})
-            size = 0
-        parts[-1][row] = value
+    for row, value in rows:
+        part[row] = value
         size += len(row) + len(value)
-    return parts
+        if size >= PART_BYTES or len(part) >= PART_ROWS:
+            yield part
+            part, size = {}, 0
+    if part:
+        yield part
 
 
 def format_records(records: Iterable[KeyRecord]) -> bytes:
@@ -94,7 +95,7 @@ def format_records(records: Iterable[KeyRecord]) -> bytes:
 
 def _container_lines(key: bytes, kind: str, rows: Rows, ttl: float, at: int) -> Iterator[str]:
     expiry = {"expires_at_ms": at} if at else {"ttl": ttl} if ttl else {}
-    parts = split_rows(rows)
+    parts = list(split_rows(rows.items()))
     for number, part in enumerate(parts, 1):
         fields = {"key": bytes_to_json(key), **members_to_json(kind, part), **expiry}
         if len(parts) > 1:

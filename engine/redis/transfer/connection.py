@@ -71,8 +71,9 @@ class RedisConnection(Closeable):
             raise UsageError(_INVALID_URL) from None
         self.database: int | None = options.pop("db", None)
         self.name: str = options.get("path") or f"{options['host']}:{options.get('port', 6379)}"
-        # As for redis-cli, a single word before the @ is the password.
-        options["password"] = options.get("password") or password or options.pop("username", None)
+        options["password"] = options.get("password") or password
+        if not options["password"] and urlsplit(url).password is None:
+            options["password"] = options.pop("username", None)  # as for redis-cli
         kind = options.pop("connection_class", redis.Connection)
         if kind is redis.SSLConnection:  # earlier releases of redis-py do not check the name
             options.setdefault("ssl_check_hostname", options.get("ssl_cert_reqs") != "none")

@@ -6,6 +6,8 @@ import json
 from time import time
 
 import pytest
+from raw_redis_client import RawRedisClient
+from service_manager import free_ports
 from shards.running_store import move_shard, sharded_store
 from support import WATCHDOG, engine
 
@@ -66,8 +68,15 @@ def test_containers_survive_import_move_backup_restore_and_export(tmp_path):
             (owner,) = store.configuration.owners
         move_shard(folder, 0, 3 - owner)
         succeeds("shards", "backup", backup, "--cluster", folder, "--timeout", WATCHDOG)
-    succeeds("shards", "restore", backup, "--dir", tmp_path / "r", "--replicas", "1")
-    with sharded_store(tmp_path / "r") as folder:
+    succeeds("shards", "restore", backup, "--dir", tmp_path / "r", *options[:2], "--groups", 1)
+    port = free_ports()
+    with (
+        sharded_store(tmp_path / "r", "--redis", str(port)) as folder,
+        RawRedisClient(("127.0.0.1", port)) as client,
+    ):
         succeeds("kv", "export", last, "--cluster", folder, "--timeout", WATCHDOG)
+        # These read the rows that an export leaves out.
+        assert client.call("zcount", "zset", "-inf", "inf") == b":%d\r\n" % MEMBERS
+        assert b"b\r\n$5\r\n%d" % (PENDING // 2) in client.call("xpending", "stream", "g")
     is_equal = joined(last.read_text().splitlines()) == records  # pytest would print each member
     assert is_equal
