@@ -247,9 +247,9 @@ class Queues:
         self.wait(has_worked, f"jobs of every worker, and {jobs} in all")
         self.wait(Traffic.is_answered, "the producers")
 
-    def _start_producing(self) -> None:
+    def _set_producing(self, is_producing: bool) -> None:
         for one in self.traffics:
-            one.is_producing = True
+            one.is_producing = is_producing
 
     @contextmanager
     def holding_jobs(self) -> Iterator[int]:
@@ -258,23 +258,30 @@ class Queues:
         for one in self.traffics:
             one.held = 0
             (one.folder / "hold").touch()
-        self._start_producing()
+        self._set_producing(True)
         self.wait(lambda one: one.held, "a running job")
         yield mode([one.received[one.held] for one in self.traffics])
         for one in self.traffics:
             (one.folder / "held").unlink()
 
-    def survive(self, servers: Servers, fault: Fault, outage: float = 0) -> None:
+    def survive(
+        self, servers: Servers, fault: Fault, outage: float = 0, *, when_waiting: bool = False
+    ) -> None:
         """Inject a fault while jobs run. It lasts for `outage` seconds, or else until every worker
-        does jobs again."""
+        does jobs again. With `when_waiting`, the other workers wait for a job at that moment."""
         with self.holding_jobs() as port:
             (own,) = [host for host, one in servers.redis_ports.items() if one == port]
+            if when_waiting:
+                self._set_producing(False)
+                (rq,) = [one for one in self.traffics if one.name == "RQ"]  # which is the slowest
+                self.wait(lambda _: rq.is_waiting.count(False) == 1, "waiting workers")
             fault(servers, own)
+            self._set_producing(True)
         if outage:
             pause(outage)
         else:
             self.work()
-            self._start_producing()  # for the pops that a silent host still has
+            self._set_producing(True)  # for the pops that a silent host still has
         servers.heal()
         self.work()
 

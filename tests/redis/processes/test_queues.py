@@ -116,7 +116,8 @@ def test_workers_with_the_settings_of_the_manual_survive_each_fault(tmp_path: Pa
             print(fault.__name__, place)
             if place == AT_FOLLOWER:
                 leave_workers_at_a_follower(store, queues)
-            queues.survive(store, fault, OUTAGE_SECONDS * (fault is lose_majority))
+            outage = OUTAGE_SECONDS * (fault is lose_majority)
+            queues.survive(store, fault, outage, when_waiting=place == AT_FOLLOWER)
             queues.work(JOBS * step // len(PLAN))
         check_no_job_is_lost(queues)
 
