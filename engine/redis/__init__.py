@@ -11,5 +11,6 @@ Redis' own source where there is one. In the order of reading:
   `databases`: where the keys of SELECT are;
 * `acl`, `users`: authentication, permissions, and the users file;
 * `replies` encodes the protocol, and `internal_errors` reports exceptions;
-* `cluster_nodes`: a sharded store as clients of Redis Cluster see it.
+* `cluster_nodes`: a sharded store as clients of Redis Cluster see it;
+* `transfer`: import from a Redis server, and export of commands for one.
 """

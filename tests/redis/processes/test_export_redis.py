@@ -17,7 +17,7 @@ from service_manager import free_ports
 from shards.running_store import sharded_store
 from support import WATCHDOG, import_or_skip
 
-from engine.kv.client import Store, key_records
+from engine.kv.client import Store, key_records, members
 from engine.kv.client.key_import import KeyImport
 from engine.redis.databases import key_prefix
 from engine.redis.transfer import command_export, redis_import, source, source_rows
@@ -292,6 +292,23 @@ def test_busy_group_skips_no_entry(kv, servers, theirs, url, monkeypatch):
     with connect("redis://{}:{}".format(*servers[1])) as ours:
         ours.xreadgroup("g", "a", {"jobs": ">"})
         assert {one[0] for one in ours.xpending_range("jobs", "g", "-", "+", 99)} == expected
+
+
+def test_export_of_a_busy_stream_can_be_imported(kv, servers, monkeypatch):
+    def page_after_work(key, first, *_, **options):
+        ours.xadd("jobs", {"f": "v"})
+        ours.xreadgroup("g", "a", {"jobs": ">"})
+        return page_of(key, first, 8, **options)
+
+    page_of = members.page_of
+    with connect("redis://{}:{}".format(*servers[1])) as ours:
+        ours.xgroup_create("jobs", "g", 0, mkstream=True)
+        for _ in range(10):
+            ours.xadd("jobs", {"f": "v"})
+        monkeypatch.setattr(members, "page_of", page_after_work)
+        assert "changed during the export" in kv("export", "lines").err
+        assert kv("import", "lines") == (0, "imported 1 key\n", "")
+        assert ours.xpending("jobs", "g")[0] == ours.xlen("jobs") > 10
 
 
 def test_redis_without_pexpiretime_keeps_the_expiry(kv, tmp_path):
