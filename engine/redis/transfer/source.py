@@ -198,7 +198,9 @@ class RedisSource:
         """Return how many of these fields of each hash have an expiry, as from Redis 7.4 on."""
         if not self._has_field_expiry:
             return [0] * len(hashes)
-        commands = [(b"HPTTL", key, b"FIELDS", len(rows), *rows) for key, rows in hashes]
+        commands: list[Command] = [
+            (b"HPTTL", key, b"FIELDS", len(rows), *rows) for key, rows in hashes
+        ]
         return [
             0 if _shows_change(reply) else sum([time != -1 for time in checked(reply)])
             for reply in self._redis.pipeline(commands)
