@@ -64,22 +64,20 @@ class DividedCommand(Slot):
         positions: dict[int, list[int]] = {}
         for position, key in enumerate(self._keys):
             positions.setdefault(find_shard(key), []).append(position)
-        self._missing, self._is_divided = 0, len(positions) > 1
-        for shard, places in positions.items():
-            first, *others = self._split(places)
-            self._add_job(shard, first)
-            self._later += [(shard, part) for part in reversed(others)]
-        self._is_divided |= bool(self._later)
+        parts: list[tuple[int, Sequence[int]]] = list(positions.items())
+        if is_too_long(self._keys):
+            count = max(1, min(PART_KEYS, WHOLE_BYTES_MAX // (1 + max(map(len, self._keys)))))
+            self._later = [
+                (shard, places[start : start + count])
+                for shard, places in parts
+                for start in range(0, len(places), count)
+            ][::-1]
+            parts = [self._later.pop()]
+        self._missing, self._is_divided = 0, len(parts) + len(self._later) > 1
+        for shard, some in parts:
+            self._add_job(shard, some)
         is_long_mget = self._is_mget and len(self._keys) > SHORT_MGET_KEYS
         pipeline.is_closed |= is_long_mget or bool(self._later)
-
-    def _split(self, positions: list[int]) -> list[list[int]]:
-        """Return the parts for the keys of one shard."""
-        keys = [self._keys[position] for position in positions]
-        if not is_too_long(keys):
-            return [positions]
-        count = max(1, min(PART_KEYS, WHOLE_BYTES_MAX // (1 + max(map(len, keys)))))
-        return [positions[start : start + count] for start in range(0, len(keys), count)]
 
     def _add_job(self, shard: int, positions: Sequence[int]) -> None:
         keys = [self._keys[position] for position in positions]
