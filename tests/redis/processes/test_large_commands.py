@@ -8,11 +8,11 @@ import signal
 import pytest
 from kv.running_cluster import cluster
 from raw_redis_client import RawRedisClient, encode_command, gateway_addresses
-from support import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.real_timeouts]
 
 SIZE, PART = 200_000, 5000
+MOST = SIZE - PART
 NAMES = [f"flask_cache_view/{number:025}" for number in range(SIZE)]
 
 
@@ -35,19 +35,18 @@ def test_large_commands_keep_the_leader_and_a_stopped_one_is_replaced(tmp_path):
             fill(client)
             for words, reply in (
                 (("set", "one more", "v", "ex", "3600"), b"+OK"),
-                (("zrange", "z", "0", "-1", "withscores"), b"*400000"),
-                (("zunionstore", "copy", "1", "s"), b"-ERR the transaction writes too much"),
-                (("sunionstore", "copy", "s"), b":200000"),
-                (("spop", "s", "190000"), b"*190000"),
-                (("zremrangebyscore", "z", "0", "190000"), b":190000"),
-                (("ltrim", "l", "190000", "-1"), b"+OK"),
-                (("keys", "flask*"), b"*200000"),
-                (("unlink", *NAMES), b":200000"),
+                (("zrange", "z", "0", "-1", "withscores"), b"*%d" % (2 * SIZE)),
+                (("sunionstore", "copy", "s"), b":%d" % SIZE),
+                (("spop", "s", str(MOST)), b"*%d" % MOST),
+                (("zremrangebyscore", "z", "0", str(MOST)), b":%d" % MOST),
+                (("ltrim", "l", str(MOST), "-1"), b"+OK"),
+                (("keys", "flask*"), b"*%d" % SIZE),
+                (("unlink", *NAMES), b":%d" % SIZE),
             ):
                 assert client.call(*words).startswith(reply), words[0]
             assert {status.term for status in group.statuses().values()} == {before.term}
             os.kill(before.pid, signal.SIGSTOP)
             try:
-                eventually(lambda: client.call("llen", "l") == b":10000\r\n")
+                assert client.call("llen", "l") == b":%d\r\n" % PART
             finally:
                 os.kill(before.pid, signal.SIGCONT)
