@@ -8,13 +8,14 @@ import random
 import msgpack
 import pytest
 from in_process_gateway import InProcessGateway
+from kv.effects import effects
 from kv.machine_requests import apply
 from raw_redis_client import RawRedisClient
 from simulated_store import SimulatedStore
 from support import import_or_skip
 
 from engine.kv import commands
-from engine.kv.containers import ID_MIN
+from engine.kv.containers import ID_MIN, SORTED_SET
 from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL
 from engine.kv.state import row_table
 from engine.kv.state.state_machine import KvStateMachine
@@ -241,3 +242,20 @@ def test_repetitions_of_a_slow_read_do_not_run(monkeypatch):
     store.serve(request, request, is_lost=True)
     assert store.run() == b"*1\r\n$1\r\na\r\n"
     assert len(runs) == 1
+
+
+@pytest.mark.parametrize(
+    ("ranges", "is_valid"),
+    [
+        ([(b"", b"s\xc0\x40", None)], True),  # across both orders
+        ([(b"z", b"a", None), (b"", b"z", b"no score")], True),
+        ([(b"", b"z")], False),
+        ([(b"", 1, None)], False),
+        (None, False),
+    ],
+)
+def test_range_that_no_command_writes_is_applied_or_dropped(ranges, is_valid):
+    machine = Store(QUEUES_LEVEL).machine
+    write = b"z", SORTED_SET, machine.key_table.value(b"z"), 0, 0, (), (), ranges
+    frame = commands.pack_frame(1, commands.request(b"", 1, effects(write)))
+    assert any(machine.apply(commands.pack_entry(1, 0, [(1, frame)]))) == is_valid
