@@ -51,6 +51,7 @@ class Follower(Role):
         """Election timeout after a message of the leader, and the time until which it is used."""
         self.leader_commit: int | None = None
         """Greatest commit index in the leader's messages, which shows how far this member lags."""
+        self.leader_busy_at: Nanos = 0
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
         """Last reply, as it would have been in a busy group, if it said that the group is idle."""
@@ -58,6 +59,8 @@ class Follower(Role):
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
             self._on_leader_message(message.sender)
+            if not message.commit and self.leader_commit:
+                self.leader_busy_at = self.raft.now
             self.leader_commit = max(self.leader_commit or 0, message.commit)
             self._handle_append(link, message)
         elif type(message) is InstallSnapshot:

@@ -16,6 +16,8 @@ class Role:
 
     is_blocked = False
     """True for a leader whose last entry no quorum has disk space for."""
+    leader_busy_at: Nanos = 0
+    """Time at which a follower has last got one of the leader's `busy_heartbeats`."""
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft

@@ -143,6 +143,11 @@ class ReplicaProcess(ReplicaServer):
         if raft.disk_full:
             self.event_log.on_disk_full(raft.now)
 
+    @property
+    def busy_at(self) -> Nanos:
+        """Return the last time at which this replica or its leader was in a long computation."""
+        return max(self.sockets.busy_at, self.raft.role.leader_busy_at)
+
     def _set_heartbeats(self) -> None:
         self._disk_full = self.raft.disk_full
         self.sockets.set_heartbeats(self.raft.role.busy_heartbeats())

@@ -22,6 +22,7 @@ from engine.storage.filesystem import LocalDirectory
 from engine.storage.wal import WriteAheadLog
 
 HEARTBEAT_INTERVAL: Nanos = SECOND // 50
+BUSY_BEATS = 10
 WORK_TIME_MAX: Nanos = 30 * SECOND
 """CPU time after which an iteration is taken for an endless loop."""
 
@@ -54,6 +55,8 @@ class DurableEnvironment(SocketEnvironment):
         """Durations of the syncs of the log; of those that end between two polls, the longest."""
         self._longest_fsync: Nanos = 0
         self._background_thread = BackgroundThread(work)
+        self.busy_at: Nanos = 0
+        """End of the last iteration that has computed for long."""
         self._heartbeats = HeartbeatThread(HEARTBEAT_INTERVAL, WORK_TIME_MAX)
         self.watch(self._fsync_thread)
         self.watch(self._background_thread)
@@ -103,7 +106,8 @@ class DurableEnvironment(SocketEnvironment):
         """Start the sync of pending writes, then wait as `SocketEnvironment` does."""
         if not self._sync_started:
             self._start_sync()
-        self._heartbeats.end_work()
+        if self._heartbeats.end_work() >= BUSY_BEATS:
+            self.busy_at = self.now()
         SocketEnvironment.wait(self, deadline)
         self._heartbeats.begin_work()
 

@@ -93,3 +93,10 @@ def test_heartbeats_of_busy_members_confirm_no_read_and_no_entry():
     printed = [line for number in [*cluster.waiting] for line in cluster.deliver(number)]
     assert not [line for line in printed if "reads" in line]
     assert cluster.raft(1).commit_index == commit
+
+
+def test_follower_knows_only_of_a_leader_that_computes():
+    cluster = started_cluster()
+    assert not cluster.raft(2).role.leader_busy_at
+    work(cluster, (1,))
+    assert cluster.raft(2).role.leader_busy_at

@@ -24,7 +24,7 @@ NODE_ID = 1
 class FakeReplica:
     """Leads its group as long as `raft.leader` is `NODE_ID`. `clients` is its endpoint."""
 
-    group, has_backlog, up_seconds = 1, False, 0
+    group, has_backlog, up_seconds, busy_at = 1, False, 0, 0
 
     def __init__(
         self,

@@ -122,6 +122,15 @@ def test_other_command_loses_its_connection_after_the_earlier_replies(store, lin
     assert store.client.is_hung_up
 
 
+@pytest.mark.parametrize(("seconds", "reply"), [(12, b":1\r\n"), (17, b"")])
+def test_command_waits_longer_for_a_leader_that_computes(store, seconds, reply):
+    store.client.send(f"incr {A}")
+    for _ in range(4 * seconds):
+        store.replica.busy_at = store.now
+        store.step(SECOND // 4)
+    assert store.run() == reply
+
+
 # --- elements that no client has received ---------------------------------------------------------
 
 

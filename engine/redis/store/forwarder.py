@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
 CHECK_PAUSE: Nanos = SECOND // 200
 """Shortest time between two checks of all frames, of which thousands may wait."""
+EXTENSIONS_MAX = 10
 SHORT_FRAME_BYTES = 1 << 12
 """Size up to which frames for one executor share a message."""
 _FIRST_NUMBER = 1 << 40
@@ -143,7 +144,7 @@ class Forwarder:
         for frame in list(self._in_flight.values()):
             if not frame.retry_at:  # it is queued
                 continue
-            if now >= frame.deadline:
+            if now >= frame.deadline and not self._extend(frame, now):
                 del self._in_flight[frame.number]
                 self.counts["late"] += 1
                 frame.finish(frame.failure_reply, now)
@@ -155,6 +156,15 @@ class Forwarder:
             else:
                 check_at = min(check_at, frame.deadline, frame.retry_at)
         self._check_at = min(self._check_at, max(check_at, now + CHECK_PAUSE))
+
+    def _extend(self, frame: InFlightFrame, now: Nanos) -> bool:
+        """Give a frame more time if a long command has delayed it, and return whether it got some.
+        Its client would otherwise send that command again."""
+        is_delayed = frame.target and now < self._replica.busy_at + 2 * SECOND
+        if not is_delayed or frame.extensions == EXTENSIONS_MAX:
+            return False
+        frame.deadline, frame.extensions = now + SECOND, frame.extensions + 1
+        return True
 
     def _on_silence(self, frame: InFlightFrame) -> None:
         if frame.group == self._connections.own_group:

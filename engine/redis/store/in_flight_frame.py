@@ -41,15 +41,15 @@ class InFlightFrame:
     """
 
     __slots__ = (
-        "deadline", "frame", "group", "is_write", "may_wait", "mode", "number", "retry_at", "route",
-        "target", "unrejected_sends",
+        "deadline", "extensions", "frame", "group", "is_write", "may_wait", "mode", "number",
+        "retry_at", "route", "target", "unrejected_sends",
     )  # fmt: skip
 
     def __init__(self, route: Route, number: int, mode: int, frame: bytes, is_write: bool) -> None:
         self.route, self.number, self.mode, self.frame = route, number, mode, frame
         self.is_write, self.may_wait = is_write, False
         self.group, self.target = route.group, ""
-        self.deadline = self.retry_at = self.unrejected_sends = 0
+        self.deadline = self.extensions = self.retry_at = self.unrejected_sends = 0
 
     def first_deadline(self, now: Nanos) -> Nanos:
         """Return the time at which a new frame fails."""

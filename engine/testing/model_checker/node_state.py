@@ -71,7 +71,8 @@ IGNORED_FIELDS = {
     " heartbeat quiet_until entries_fit"
     " failed_campaigns sync_time adaptive_timeout vote_requests snapshots _started"
     " _dirty _writes _sends _sends_after_sync _jobs _applies _reads _results _job",
-    Follower: "raft election_deadline _timeout _redraw_at leader_commit _active_at _idle_reply",
+    Follower: "raft election_deadline _timeout _redraw_at leader_commit _active_at _idle_reply"
+    " leader_busy_at",
     Candidate: "raft is_transfer election_deadline _retry_at",
     Leader: "raft reads deferred membership_change transfer_target _transfer_deadline"
     " _timeout_now_sent _quorum_check_at _elected_at _commit_may_advance _saw_full_disk"

@@ -55,6 +55,7 @@ class SimulatedGateway:
     frame of a blocking command that has no answer."""
 
     sockets = SimpleNamespace(watch=lambda dialer: None, unwatch=lambda dialer: None)
+    busy_at = -NEVER
 
     def __init__(
         self, name: str, group: StoreGroup, home: KvNode, on_returned: Callable[[Pipeline], None]
