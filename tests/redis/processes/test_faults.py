@@ -227,7 +227,11 @@ def test_oversized_commands_are_refused_without_blocking_others(gateways: Addres
                 assert sent.startswith(why), (words, size, sent)
                 assert other.call("set", "short", "v") == b"+OK\r\n"
         assert client.call("set", "k", bytes(1 << 20)) == b"+OK\r\n"
-        for words in (["mget"] + ["k"] * 70, ["exists"] + ["k"] * 20_001, ["keys", "x" * 4097]):
+        for words in (
+            ["mget"] + ["k"] * 70,
+            ["watch", *map(str, range(20_001))],
+            ["keys", "x" * 4097],
+        ):
             assert client.call(*words).startswith(b"-ERR "), words[0]
         assert len(client.call("mget", *["k"] * 30)) > 30 << 20
         assert client.call("exists", *["k"] * 2000) == b":2000\r\n"
