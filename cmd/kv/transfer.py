@@ -126,11 +126,22 @@ def import_(argv: list[str]) -> int:
     return _import_redis(flags) if _is_url(flags.file) else _import_file(flags)
 
 
+def _check_file(name: str) -> None:
+    """Raise UsageError for the address of a Redis server, and for commands for one."""
+    if os.path.isfile(name) and os.access(name, os.R_OK):
+        with open(name, "rb") as file:
+            if re.match(rb"\*\d+\r\n\$", file.read(16)):
+                raise UsageError(f"{name} has Redis commands: load it with `redis-cli --pipe`.")
+    elif re.fullmatch(r"[\w.-]+:\d+(/\d+)?", name) and not os.path.exists(name):
+        raise UsageError(f"There is no file {name}: for a Redis server, give redis://{name}.")
+
+
 def _import_file(flags: Namespace) -> int:
     from engine.kv.client.key_import import KeyImport
     from engine.kv.client.key_records import parse_records
     from engine_cmd.text_file import TextFile
 
+    _check_file(flags.file)
     with connect(flags) as store, TextFile(flags.file) as file:
         keys = KeyImport(store, file.name)
         count = keys.check(parse_records(file.lines(), file.name))

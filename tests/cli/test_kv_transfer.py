@@ -328,3 +328,10 @@ def test_output_of_range_is_imported_through_a_pipe_in_an_ascii_locale(
     assert ran == (0, "imported 1 key\n", "")
     with Store(folders["sharded"], timeout=WATCHDOG) as target:
         assert target.get("pipe/é").value == b"\xff"
+
+
+def test_address_and_commands_of_redis_are_told_from_an_export(kv: InProcess, store: Store) -> None:
+    store.put("k", b"\xff")
+    assert kv("export", "--format", "redis", "out").code == 0
+    kv.fails(2, "redis-cli --pipe", "import", "out")
+    kv.fails(2, "give redis://localhost:1", "import", "localhost:1")

@@ -257,6 +257,24 @@ def test_gateway_that_was_cut_off_waits_again_for_an_element_that_has_returned(s
     assert length(store) == 0
 
 
+@pytest.mark.parametrize("seconds", [2.5, 5])
+def test_gateway_that_was_stopped_passes_on_no_element_that_has_returned(store, seconds):
+    store.run(f"rpush {A} job")
+    worker, unread, deliver = store.connect(1), [], store.deliver
+    worker.run(f"persist {A}")
+    worker.send(f"blpop {A} 0")
+    store.deliver = lambda *message: unread.append(message)
+    store.serve(*store.step(TICK))
+    store.deliver, stopped = deliver, store.gateways.pop()
+    run_for(store, seconds)
+    store.gateways.append(stopped)
+    for message in unread:
+        store.deliver(*message)
+    assert worker.run().endswith(b"job\r\n")
+    run_for(store, 5)
+    assert length(store) == 0
+
+
 def test_element_that_has_left_its_second_list_does_not_return(store):
     store.run(LIST)
     pop_at_gateway_that_dies(store, f"blmove {A} {B} left left 0")

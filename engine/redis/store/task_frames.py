@@ -27,6 +27,8 @@ from engine.sansio import NEVER, SECOND, Nanos
 NO_SESSION = b"", 0
 FIGURES_TIMEOUT: Nanos = SECOND // 2
 """Time for which INFO waits for a group. Libraries send it before they use a connection."""
+PAUSE_MAX: Nanos = 2 * SECOND
+"""Pause of this process after which the leader may have put back the elements of an answer."""
 TIMEOUT_GRACE: Nanos = SECOND // 2
 """Time after its timeout at which a blocking command ends if no leader can be reached."""
 
@@ -38,7 +40,10 @@ class TaskFrame(InFlightFrame):
     that waits does so until `timeout_at`, also without a leader.
     """
 
-    __slots__ = ("_on_done", "answer", "kind", "scripts", "session", "tasks", "timeout_at")
+    __slots__ = (
+        "_forwarder", "_on_done", "_seen_at", "_was_paused", "answer", "kind", "scripts", "session",
+        "tasks", "timeout_at",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -55,7 +60,8 @@ class TaskFrame(InFlightFrame):
         super().__init__(route, number, EXECUTE, frame, bool(session[0]))
         self.kind, self.session, self.tasks, self._on_done = kind, session, tasks, on_done
         self.may_wait, self.timeout_at = kind in (WAITS, FEED), NEVER
-        self.scripts = scripts
+        self.scripts, self._forwarder = scripts, forwarder
+        self._seen_at, self._was_paused = NEVER, False
         self.answer: Sequence[Any] = ()
 
     def first_deadline(self, now: Nanos) -> Nanos:
@@ -80,7 +86,12 @@ class TaskFrame(InFlightFrame):
         self.kind, self.tasks, self.may_wait = kind, tasks, kind == WAITS
         self.frame = pack_request(self.number, kind, *self.session, tasks, self.scripts)
 
+    def _note_pause(self, now: Nanos) -> None:
+        self._was_paused |= now - self._seen_at > PAUSE_MAX
+        self._seen_at = now
+
     def refresh(self, now: Nanos) -> Nanos:
+        self._note_pause(now)
         if self.kind != WAITS:
             return super().refresh(now)
         if now < self.timeout_at:
@@ -90,6 +101,12 @@ class TaskFrame(InFlightFrame):
 
     def on_response(self, response: bytes, now: Nanos) -> bool:
         _, self.answer = msgpack.unpackb(response, use_list=False)
+        self._note_pause(now)
+        if self._was_paused and self.answer[0] == OK and len(self.answer) > 2:  # ask again
+            self._was_paused, self.deadline = False, max(self.deadline, now + FRAME_TIMEOUT)
+            if self.retry_at:
+                self._forwarder.retry(self, now)
+            return False
         if self.answer[0] != PENDING:
             return True
         self.deadline = max(self.deadline, now + FRAME_TIMEOUT)
