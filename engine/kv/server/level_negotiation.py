@@ -61,6 +61,8 @@ class LevelNegotiation:
 
     def __init__(self, handler: NegotiatingHandler) -> None:
         self._handler = handler
+        self.level_max = CURRENT_LEVEL
+        """Level to which this leader raises its group."""
         self.due_at: Nanos = 0
         self._reports: dict[int, LevelSupport] = {}
         self._rounds = 0
@@ -91,11 +93,12 @@ class LevelNegotiation:
         replica, raft = self._handler.replica, self._handler.replica.raft
         unknown = LevelSupport(0, FIRST_LEVEL, FIRST_LEVEL)
         reports = {member: self._reports.get(member, unknown) for member in raft.membership.peers}
-        common = min([CURRENT_LEVEL, *[report.supported for report in reports.values()]])
+        common = min([self.level_max, *[report.supported for report in reports.values()]])
         replica.reserve_level(max(common, self._handler.store.format_level))
         level = replica.reserved_level
         # A member that has reserved less than this release knows may have been upgraded since.
-        lagging = [member for member, report in reports.items() if report.reserved < CURRENT_LEVEL]
+        wanted = max(level, self.level_max)
+        lagging = [member for member, report in reports.items() if report.reserved < wanted]
         for member in lagging:
             self._handler.send(raft.membership.links[member], ReserveLevel(level))
         self.due_at = now + min(PAUSE_MAX, PAUSE_MIN << min(self._rounds, UNANSWERED_MAX))
