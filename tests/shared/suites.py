@@ -37,6 +37,7 @@ SHARED = (
     "tests/fuzz/test_decoders.py",
     "tests/kv/client_suite/test_forks.py",
     "tests/kv/processes/test_cluster_file_replicas.py",
+    "tests/redis/queue_traffic.py",
     "tests/redis/raw_redis_client.py",
 )
 """Files of one suite or subject from which many suites import."""
