@@ -114,7 +114,7 @@ class HeartbeatThread:
 
     def begin_work(self) -> None: ...
     def end_work(self) -> int:
-        """End an iteration, before a `Poller` waits. Returns how often the frames were sent."""
+        """End an iteration, before a `Poller` waits. Returns how often the frames were due."""
 
     def close(self) -> None:
         """Remove all frames and end the thread. A second call does nothing."""

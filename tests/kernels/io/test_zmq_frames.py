@@ -492,8 +492,12 @@ def test_heartbeats_leave_between_other_frames_while_the_loop_computes(pair: Soc
         frames.update(frame for _, frame in pair.here.receive(100, 1 << 20)[1])
     beats = thread.end_work()
     thread.close()
-    frames.update(frame for _, frame in pair.receive(sent + beats - frames.total())[1])
-    assert frames == {b"alive": beats, b"other": sent}
+    while pair.there.send(None, b"end", b""):
+        frames.update(frame for _, frame in pair.here.receive(100, 1 << 20)[1])
+    while not frames[b"end"]:
+        frames.update(frame for _, frame in pair.receive(1)[1])
+    assert frames.pop(b"alive") <= beats  # a full queue refuses a heartbeat, as any other frame
+    assert frames == {b"other": sent, b"end": 1}
 
 
 def test_heartbeats_of_an_iteration_end_at_its_limit_of_cpu_time(pair: SocketPair) -> None:
