@@ -31,7 +31,7 @@ class _Group:
         self.changes = 0
         """Number of the gateway's changes that the leader is known to have."""
         self.is_active = self.is_busy = False
-        """Whether the group answers and takes reports; whether one is in flight."""
+        """`is_active` is set while the group takes reports, and `is_busy` while one is sent."""
         self.starts_anew = True
 
 

@@ -26,7 +26,7 @@ AT_ONCE_PAGES_MAX = 500
 
 
 class Omission(Record):
-    """Something that was not copied: all or part of a key, a database, or else the functions."""
+    """Data that an import has left out: all or part of a key, a database, or the functions."""
 
     database: int | None
     key: bytes | None

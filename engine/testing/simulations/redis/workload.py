@@ -76,7 +76,7 @@ only by a pop."""
 READS = (b"GET", b"HGETALL", b"LRANGE")
 POPS = (b"LPOP", b"BLPOP")
 READS_REPLY, CLOSES, STALLS = range(3)
-"""What a client does with the reply to a pop."""
+"""Behaviours of a client at the reply to a pop."""
 _RETURN_TIME: Nanos = 3 * SWEEPS_MAX * SWEEP_INTERVAL
 """Time within which a settled store puts an element back."""
 _MANY_FIELDS = [b"%d" % (number // 2) for number in range(80)]
