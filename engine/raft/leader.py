@@ -86,7 +86,7 @@ class Leader(Role):
         self.raft.append((Entry(self.raft.term, NOOP, 0, b""),))
 
     def on_exit(self) -> None:
-        self.reads.refuse_all()
+        self.reads.refuse_all("this member is no longer the leader")
         self.membership_change.cancel()
 
     def _update_progress_table(self) -> None:
@@ -160,14 +160,19 @@ class Leader(Role):
         """Find out whether full disks keep the last entry from being committed.
 
         If that holds for the first entry of this term, the leader cannot even serve reads. A member
-        with a shorter log can: it starts an election, and replaces the entries that it lacks.
+        with a shorter log can, if a quorum lacks these entries: it starts an election, and replaces
+        them. Otherwise no member can, and reads are refused with that reason.
         """
         raft, has_quorum = self.raft, self.raft.membership.has_quorum
         stuck = [one for one in self.progress if self._is_stuck(one) and self.is_alive(one)]
         self.is_blocked = bool(stuck) and not has_quorum(
             lambda member: member not in stuck and self.is_alive(member)
         )
-        if raft.commit_index >= self.term_start_index or raft.now < self._handover_at:
+        if raft.commit_index >= self.term_start_index:
+            return
+        if self.is_blocked and not has_quorum(stuck.__contains__):
+            self.reads.refuse_all(DISKS_FULL)
+        if raft.now < self._handover_at:
             return
         stuck.sort(key=lambda member: self.progress[member].next)
         for count, member in enumerate(stuck, 1):

@@ -15,7 +15,7 @@ from engine.wire.codec import register_message
 
 NOT_LEADER = "this member is not the leader"
 DISKS_FULL = "the disks of too many members are full"
-"""Reason for refusing a proposal that no other leader could commit either."""
+"""Reason for refusing a proposal or a read that no other leader could serve either."""
 IDLE = 1
 NO_QUORUM = "too few for a quorum"
 """Text in the reason for refusing a membership change whose voters do not respond."""

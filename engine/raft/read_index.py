@@ -96,8 +96,8 @@ class ReadIndexQueue:
             return member == self._leader.raft.node_id
         return progress.read_round_acked >= self.round
 
-    def refuse_all(self) -> None:
-        """Refuse all waiting reads after this member has lost leadership."""
+    def refuse_all(self, reason: str) -> None:
+        """Refuse all waiting reads."""
         for context in self._unconfirmed + self._waiting:
-            self._leader.raft.refuse(context, "this member is no longer the leader")
+            self._leader.raft.refuse(context, reason)
         self._unconfirmed, self._waiting, self.has_pending = [], [], False

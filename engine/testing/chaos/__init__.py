@@ -6,6 +6,7 @@
 * `runner`: `ChaosRun`, one whole run. A `workload` of clients executes operations from a
   `generator`; a `checker` checks their histories for linearizability, `invariants` the rest.
 * `nemesis`: `Nemesis` injects each fault into a `ReplicaGroup` (`replica_group`) and heals it.
+* `full_disks`: checks that reads are answered while disks are full.
 * `sharded_store`: makes the group the first of a sharded store; `shard_faults` has its faults.
 * `process_cluster`: `Cluster` starts any `engine` command as a child process, wrapped by
   `instrumented_process`, which can kill it at a named step (`failpoints`, `failpoint_hooks`).

@@ -18,6 +18,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from threading import Event
 from time import monotonic
@@ -31,6 +32,7 @@ from engine.record import Record
 from engine.replica.client_messages import Status
 from engine.testing.chaos.checker import Checker
 from engine.testing.chaos.fault_plan import FAULT_KINDS, NO_FAULT, Fault, plan_to_json
+from engine.testing.chaos.full_disks import read_unless_tied
 from engine.testing.chaos.generator import OPERATION_KINDS as OPERATIONS
 from engine.testing.chaos.generator import READS, stored_text
 from engine.testing.chaos.invariants import (
@@ -304,9 +306,12 @@ class ChaosRun:
         that a client is given this reason for a refusal. Raises Violation."""
         shared, timeout = self.shared, self._recovery_timeout()
         refused = shared.refused_for_space
+        statuses = partial(self.group.statuses, self.nemesis.members)
         try:
             for key in probe_keys(shared.shard_count):
-                self._probe.get(key)
+                if not read_unless_tied(self._probe, key, statuses, timeout):
+                    self.nemesis.notes.append("no reads: half of the group could not catch up")
+                    break
         except EngineError as error:
             raise Violation(
                 f"With full disks, no read was answered: {error} ({self._describe_replicas()})"

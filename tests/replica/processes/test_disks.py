@@ -17,7 +17,9 @@ from raft_partitions import LABS_TIMING, SNAPSHOTS, await_catch_up, isolate, und
 from support import WATCHDOG, eventually
 
 from engine.errors import ConnectionFailed, NoSpaceError, OutcomeUnknown
+from engine.kv.client.store import Store
 from engine.replica.client import CommandClient
+from engine.testing.chaos.full_disks import are_logs_tied, read_unless_tied
 
 __all__ = ["running_cases"]
 pytestmark = pytest.mark.processes
@@ -97,6 +99,36 @@ def test_entry_that_only_the_leader_has_space_for_does_not_hold_up_refusals(fold
             for power in group.powers.values():
                 power.heal()
             eventually(lambda: client.count_commands().commands == 1, "the first command")
+
+
+@parallel_case
+def test_new_leader_says_why_it_cannot_read_if_half_of_the_group_is_full(folder: Path) -> None:
+    flags = *FIXED_TIMING, "--segment-bytes", "16384"
+    with (
+        RaftGroup(folder, 4, verb="kv", seed=9, flags=flags, power=True) as group,
+        Store([*map(group.client_address, group.names)], timeout=WATCHDOG) as store,
+    ):
+        leader = group.fix_leader()
+        successor, *full = group.others(leader)
+        store.put("small", "1")
+        for name in full:
+            group.powers[name].fail_writes()
+        with Store([group.client_address(leader)], timeout=RETRY_SECONDS) as hasty:
+
+            def is_tied() -> bool:
+                with pytest.raises((OutcomeUnknown, ConnectionFailed)):
+                    hasty.put("large", bytes(500_000))
+                return are_logs_tied(group.statuses().values())
+
+            eventually(is_tied, "an entry that two followers have no space for")
+        assert read_unless_tied(store, "small", group.statuses, WATCHDOG)
+        group.fix_leader(wanted=successor)
+        assert not read_unless_tied(store, "small", group.statuses, WATCHDOG)
+        with pytest.raises(ConnectionFailed):  # the store's word alone does not excuse it
+            read_unless_tied(store, "small", dict, 0)
+        group.powers[full[0]].heal()
+        assert store.get("large").value == bytes(500_000)
+        assert not are_logs_tied(group.statuses().values())
 
 
 # --- failing and slow syncs ----------------------------------------------------------------------
