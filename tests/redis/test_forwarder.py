@@ -3,6 +3,8 @@ APPEND and GET are plain commands; RPUSH and LLEN go to the executor."""
 
 from __future__ import annotations
 
+import gc
+
 import msgpack  # type: ignore[import-untyped]
 import pytest
 from simulated_store import KEYS, SHARDS, TICK, Request, SimulatedStore
@@ -16,6 +18,7 @@ from engine.redis.replies import CLUSTER_DOWN, UNKNOWN_OUTCOME
 from engine.redis.store.divided_batch import RESPONSE_BYTES_MAX
 from engine.redis.store.forwarder import NO_LEADER_BACKOFF
 from engine.redis.store.in_flight_frame import FRAME_TIMEOUT, RETRY_AFTER
+from engine.redis.store.jobs import Job
 from engine.replica.client_messages import Rejected
 from engine.sansio import NEVER, SECOND
 
@@ -208,3 +211,19 @@ def test_first_write_after_hours_without_any_succeeds(sharded):
         assert store.run(command) == reply
         for _ in range(30):
             store.serve(*store.step(300 * SECOND))
+
+
+def test_answered_transaction_is_freed_without_the_garbage_collector():
+    """A replica examines old objects rarely."""
+
+    def count_jobs():
+        return sum(type(one) is Job for one in gc.get_objects())
+
+    with SimulatedStore() as store:
+        gc.disable()
+        try:
+            before = count_jobs()
+            assert store.run("multi", "incr n", "exec").endswith(b":1\r\n")
+            assert count_jobs() <= before
+        finally:
+            gc.enable()

@@ -6,6 +6,7 @@ A task is a generator, which yields while it waits for the Lua process.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
 from time import monotonic_ns, time_ns
 
 from engine.record import Record
@@ -137,12 +138,8 @@ class TaskRunner:
         if command.name in ("eval", "evalsha") and (known := find_known_script(args[1], args)):
             return known.call(args[1].decode(), space, args)
         call = LuaCall(command.name, args[1], scripts[args[1]], resp3, args[2:])
-        database, savepoint = space.database, space.savepoint()
-
-        def undo() -> None:
-            space.roll_back(savepoint)
-            space.select(database)
-
+        database = space.database
+        undo = partial(_undo_script, space, space.savepoint(), database)
         steps, resumed_at = self._lua.run(call, self._serve_script, undo), monotonic_ns()
         space.reply_room = READ_BYTES_MAX
         try:
@@ -210,6 +207,11 @@ class TaskRunner:
                 raise wrong_argument_count(name)
             return args[1] if len(args) == 2 else SimpleString("PONG")
         raise CommandError(_NOT_IN_SCRIPTS)
+
+
+def _undo_script(space: Keyspace, savepoint: tuple[int, ...], database: int) -> None:
+    space.roll_back(savepoint)
+    space.select(database)
 
 
 def _may_wait(command: Command, args: Args) -> bool:

@@ -239,7 +239,9 @@ class StoreAccess:
             if outcome is None:
                 pipeline.unsent.append(job)
             elif job.on_result is not None:
-                job.on_result(outcome)
+                # It refers to the job, and the collection of cycles is rare.
+                on_result, job.on_result = job.on_result, None
+                on_result(outcome)
             else:
                 job.reply = cast("bytes", outcome)
         pipeline.in_flight -= 1
@@ -275,11 +277,13 @@ class StoreAccess:
         `on_done` learns whether there was one."""
         busy = [sender for sender in self._senders.values() if sender.is_busy]
         senders = busy if self.is_sharded else [self._sender(UNSHARDED)]
+        _kill_at_next(senders, on_done, self.lua.kill_script())
 
-        def ask(index: int, is_killed: bool) -> None:
-            if is_killed or index == len(senders):
-                on_done(is_killed)
-            else:
-                senders[index].kill_script(partial(ask, index + 1))
 
-        ask(0, self.lua.kill_script())
+def _kill_at_next(
+    senders: Sequence[TaskSender], on_done: Callable[[bool], None], is_killed: bool
+) -> None:
+    if is_killed or not senders:
+        on_done(is_killed)
+    else:
+        senders[0].kill_script(partial(_kill_at_next, senders[1:], on_done))
