@@ -105,6 +105,8 @@ def encode_reply(value: Reply, resp3: bool) -> bytes:
     """Encode None, int, float, bytes, str, list, tuple, dict, or one of the classes above."""
     if type(value) is int:
         return b":%d\r\n" % value
+    if type(value) is bytes:
+        return b"$%d\r\n%b\r\n" % (len(value), value)
     if value is OK:
         return ENCODED_OK
     out: list[bytes] = []

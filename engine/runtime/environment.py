@@ -95,6 +95,8 @@ class SocketEnvironment:
         self._poller = Poller(spin)
         self._ready: list[FrameSocket | int] | None = None
         """Sources that were readable in the last `wait` or `has_events`; None if unknown."""
+        self._polled: list[FrameSocket | int] = []
+        """Sources that were readable at the start of the last `poll`."""
         self._deferred: list[FrameSocket | int] = []
         self._next_check: Nanos = 0
         self.wait_max: Nanos = WAIT_MS_MAX * 1_000_000
@@ -109,20 +111,27 @@ class SocketEnvironment:
         ready, self._ready = self._ready, None
         if ready is None:
             ready = self._poller.poll(0)
+        self._polled = ready
         self._poll_threads(ready, events)
         for listener in self.listeners:
             if _has_input(listener.pollables(), ready) or listener.needs_polling:
                 events += listener.poll(frames, size)
         for address, dialer in self._peers.items():
-            if _has_input(dialer.pollables(), ready) or (
-                dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
-            ):
+            if self.needs_poll(dialer):
                 events += dialer.poll(frames)
                 if dialer.last_error is not None:
                     self.connection_errors[address] = dialer.last_error
                 elif self.connection_errors:
                     self.connection_errors.pop(address, None)
         return events
+
+    def needs_poll(self, dialer: ReconnectingDialer) -> bool:
+        """Return whether a watched dialer has input in this `poll`, or a timer that is due."""
+        sources = dialer.pollables()
+        for source in self._polled:
+            if source in sources:
+                return True
+        return dialer.wake_at is not None and dialer.wake_at <= monotonic_ns()
 
     def _poll_threads(self, ready: list[FrameSocket | int], events: list[Event]) -> None:
         """Add the events of the sources that a subclass watches."""

@@ -85,10 +85,10 @@ class ScriptCommands:
         if not command.name.endswith("_ro") and find_known_script(words[1], words):
             return words, None
         _check_key_count(args)
-        if not by_digest:
-            self._add_to_cache(args[1])
         if (text := self.cache.get(digest)) is None:
-            raise CommandError(NO_SCRIPT)
+            if by_digest:
+                raise CommandError(NO_SCRIPT)
+            self._add_to_cache(text := args[1])
         return words, text
 
     def evaluate(self, client: Client, command: Command, args: Args) -> None:

@@ -121,14 +121,15 @@ class Batch:
         results: list[Result] = []
         if waiters is not None and PASSED_ON in request.scripts:
             self._put_back(waiters, request)
+        has_waiters = bool(waiters)
         for task in tasks:
             if results and self._is_full:
                 break
-            mark = self.space.savepoint() if waiters else ()
+            mark = self.space.savepoint() if has_waiters else ()
             steps = self._runner.run(task, request.scripts, request.kind, request.names)
             results.append((yield from steps))
             self._has_run = True
-            if waiters:
+            if has_waiters and waiters is not None:
                 waiters.wake(self.space.written_since(mark))
                 if waiters.ready:
                     yield from self._serve_waiters(waiters)

@@ -100,7 +100,8 @@ class Client:
         """No command was received yet."""
         self.sent_bytes: Int64 = 0
         """Bytes of replies that were written to the socket."""
-        self.epoll_mask, self.buffered_bytes = select.EPOLLIN, 0
+        self.epoll_mask: Int64 = select.EPOLLIN
+        self.buffered_bytes: Int64 = 0
         self.end_transaction()
 
     def end_transaction(self) -> None:
@@ -127,7 +128,7 @@ class Client:
         kernel knows that before the input is read."""
         if not hasattr(socket, "TCP_INFO"):
             return self.close_after_reply and not silent_ms
-        info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        info: bytes = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         return bool(info[0] != _ESTABLISHED and _TCP_INFO.unpack(info)[1] >= silent_ms)
 
     @property
@@ -176,7 +177,8 @@ class RespListener:
         self.clients_max = clients_max or _clients_max()
         self.clients: dict[int, Client] = {}
         self.counts = {"connections": 0, "refused": 0, "dropped": 0}
-        self._last_client_id = self._buffered_bytes = 0
+        self._last_client_id = 0
+        self._buffered_bytes: Int64 = 0
         self._pending_writes: dict[Client, None] = {}
         self._socket = bind_socket(address, USERS, EngineError, reuse_port=reuse_port, listen=True)
         self._socket.setblocking(False)
@@ -190,15 +192,18 @@ class RespListener:
 
     def read_ready(self, now: float) -> None:
         """Accept new connections and read what has arrived."""
-        budget = READ_BYTES_PER_LOOP
+        budget: Int64 = READ_BYTES_PER_LOOP
+        readable: Int64 = select.EPOLLIN
+        writable: Int64 = select.EPOLLOUT
+        mask: Int64
         for fd, mask in self._epoll.poll(0, 1024):
             client: Client | None = self.clients.get(fd)
             if client is None:
                 self._on_other_event(fd, now)
                 continue
-            if mask & select.EPOLLOUT:
+            if mask & writable:
                 self._pending_writes[client] = None
-            if mask & select.EPOLLIN and client.epoll_mask & select.EPOLLIN:
+            if mask & client.epoll_mask & readable:
                 if budget > 0:
                     client.active_at = now
                     budget -= self._read(client)
@@ -285,7 +290,7 @@ class RespListener:
         """Take note of the memory of a connection, and close it if all have too much."""
         if client.stream.closed:
             return
-        size = client.stream.memory_bytes
+        size: Int64 = client.stream.memory_bytes
         self._buffered_bytes += size - client.buffered_bytes
         client.buffered_bytes = size
         if self._buffered_bytes > BUFFERS_MAX and size > 2 * READ_BYTES:
@@ -306,21 +311,22 @@ class RespListener:
 
     def _flush(self, client: Client) -> None:
         stream = client.stream
-        was_full = stream.unsent > OUTPUT_SOFT_LIMIT
-        while stream.unsent and not client.holds:
+        unsent: Int64 = stream.unsent
+        was_full = unsent > OUTPUT_SOFT_LIMIT
+        while unsent and not client.holds:
             try:
-                sent = client.socket.send(stream.output(SEND_BYTES))
+                sent: Int64 = client.socket.send(stream.output(SEND_BYTES))
             except (BlockingIOError, InterruptedError):
                 break
             except OSError:
                 self.drop(client)
                 return
             stream.discard_output(sent)
-            client.sent_bytes += sent
-        if stream.unsent > OUTPUT_HARD_LIMIT:
+            client.sent_bytes, unsent = client.sent_bytes + sent, unsent - sent
+        if unsent > OUTPUT_HARD_LIMIT:
             self.drop(client)
             return
-        if was_full and stream.unsent <= OUTPUT_SOFT_LIMIT:
+        if was_full and unsent <= OUTPUT_SOFT_LIMIT:
             self._on_input(client)
             if stream.unsent:
                 self._pending_writes[client] = None
@@ -333,7 +339,7 @@ class RespListener:
 
     def _update_epoll(self, client: Client) -> None:
         input_full = client.stream.unread >= UNPROCESSED_INPUT_MAX and client.blocked
-        mask = 0 if client.close_after_reply or input_full else select.EPOLLIN
+        mask: Int64 = 0 if client.close_after_reply or input_full else select.EPOLLIN
         if client.stream.unsent and not client.holds:
             mask |= select.EPOLLOUT
         if mask != client.epoll_mask:

@@ -143,7 +143,10 @@ class GroupConnections:
 
     def receive(self) -> list[Event]:
         """Return the messages that have arrived, and the connections that have changed."""
-        events = [event for dialer in self._dialers.values() for event in dialer.poll()]
+        events: list[Event] = []
+        for dialer in self._dialers.values():
+            if self._replica.sockets.needs_poll(dialer):
+                events += dialer.poll()
         for event in events:
             if isinstance(event, LinkChanged):
                 server = event.link.principal

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import attrgetter
 
 from engine.kv.commands import SESSION_EXPIRED, STALE
 from engine.kv.format_level import EFFECTS_LEVEL
@@ -60,7 +61,7 @@ class _Lane:
 
     def take(self) -> list[Share]:
         """Return the shares of the next frame, the earliest first."""
-        self.shares.sort(key=lambda share: share.pipeline.ticket)
+        self.shares.sort(key=attrgetter("pipeline.ticket"))
         count, size = 1, self.shares[0].size
         while count < len(self.shares) and (size := size + self.shares[count].size) <= BYTES_MAX:
             count += 1
@@ -222,8 +223,7 @@ class TaskSender:
     def _deliver(self, shares: list[Share], results: Sequence[Result], now: Nanos) -> None:
         start = 0
         for share in shares:
-            own = results[start : start + len(share.jobs)]
-            start += len(share.jobs)
+            own = results[start : (start := start + len(share.jobs))]
             if own[0] is NEEDS_UPGRADE and now < share.pipeline.started_at + LEVEL_GRACE:
                 own = [None] * len(own)
                 self._paused_until = max(self._paused_until, now + LEVEL_PAUSE)

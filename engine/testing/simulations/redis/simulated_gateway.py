@@ -54,7 +54,9 @@ class SimulatedGateway:
     pipelines whose jobs are no longer in flight. A client's `on_attempt_failed` learns of each
     frame of a blocking command that has no answer."""
 
-    sockets = SimpleNamespace(watch=lambda dialer: None, unwatch=lambda dialer: None)
+    sockets = SimpleNamespace(
+        watch=lambda dialer: None, unwatch=lambda dialer: None, needs_poll=lambda dialer: True
+    )
     busy_at = -NEVER
 
     def __init__(
