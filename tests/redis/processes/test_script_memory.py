@@ -31,7 +31,7 @@ def result_of(steps):
 
 
 def test_scripts_that_have_ended_are_freed():
-    import_or_skip("lupa", "lua")
+    import_or_skip("lupa", "test")
     digest, before = b"0" * 40, count_calls()
     task = 0, False, ANY_SLOT, [(b"eval", digest, b"0")], None
     scripts = {digest: b"return redis.call('incr', 'n')"}
