@@ -36,7 +36,7 @@ SUPPORT = "engine.kernels.cython_support"
 FLAGS = ["-g0", "-fno-strict-aliasing", "-Wno-all", "-Wno-sign-compare"]
 NO_LOOPS = ("io", "store")
 """Subjects without loops that -O3 would speed up; -O2 takes a quarter less time."""
-# Compiled Python mostly calls the interpreter's library: it gains from inlining, not from -O2.
+# Compiled Python mostly calls the interpreter's library. -O1 inlines its helpers, unlike -Og.
 # The error catches a method that Cython has miscompiled as a value, which a lambda avoids.
 TYPED_FLAGS = ["-O1", "-fno-plt", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
 sources = sorted(Path("ext").glob("*/*.pyx"))

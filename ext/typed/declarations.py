@@ -17,7 +17,7 @@ those that the type checker has checked.
 * A private method exists only in C, unless other code names it. Properties, generators, callbacks,
   and methods with closures, `*` or `**` stay Python methods.
 * A C method calls its base as `Base.method(self)`, since it has no `super()`.
-* No nested function may refer to itself or stand in a generator: that cycle is never freed.
+* Define no function inside a generator: it can form a cycle that no collection frees.
 """
 
 from __future__ import annotations
