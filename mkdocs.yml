@@ -59,6 +59,8 @@ nav:
       - internals/formats.md
       - CONTRIBUTING.md
   - Look-up:
+      - commands.md
+      - api.md
       - reference.md
       - guarantees.md
       - SECURITY.md
