@@ -11,6 +11,7 @@ import shlex
 from argparse import SUPPRESS, Action, ArgumentParser
 from typing import NamedTuple
 
+from engine.terminal import print_data
 from engine_cmd.command_tree import Command, CommandTree
 from engine_cmd.flags import PATH_METAVARS, Parser
 from engine_cmd.main import VERBS, dispatch
@@ -95,11 +96,11 @@ def main(argv: list[str]) -> int:
     flags = parser.parse_args(argv)
     if flags.line:
         found = complete(flags.line)
-        print("files" if found.files else "words")
+        print_data("files" if found.files else "words")
         for word, text in found.words.items():
-            print(f"{word}\t{' '.join(text.split())}")
+            print_data(f"{word}\t{' '.join(text.split())}")
     elif flags.shell:
-        print(SCRIPTS[flags.shell], end="")
+        print_data(SCRIPTS[flags.shell], end="")
     else:
         parser.error(f"name a shell: {', '.join(SCRIPTS)}")
     return 0

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from itertools import chain, islice
 from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.static_typing import TYPE_CHECKING, Any, Iterable, Iterator, Sequence
-from engine.terminal import print_notice, printable
+from engine.terminal import Verbatim, print_lines, print_notice
 from engine_cmd.mr.flags import make_request, place_arguments, positive_int, reading_arguments
 from engine_cmd.plain_flags import PlainParser
 
@@ -179,10 +178,12 @@ def _print_result(
         for sample in summary.samples:
             print_notice(f"skipped: {sample}")
         lines += summary_lines(title, counts.requests[0], summary)
-        lines += [f"  {printable(text)}" for text in [documents_line(summary)] if text]
-    lines += [f"{name} in {printable(path)}" for name, path in paths.items()]
-    print(*lines, sep="\n", file=sys.stderr if flags.out == "-" else sys.stdout)
-    sys.stdout.writelines(f"{line}\n" for line in _aligned(counts.columns, rows))
+        lines += [f"  {text}" for text in [documents_line(summary)] if text]
+    lines += [f"{name} in {path}" for name, path in paths.items()]
+    print_lines(*lines, stderr=flags.out == "-")
+    table = map(Verbatim, _aligned(counts.columns, rows))
+    while batch := list(islice(table, 1000)):
+        print_lines(*batch)
 
 
 def _aligned(columns: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> Iterator[str]:
@@ -202,5 +203,5 @@ def _aligned(columns: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> Iterato
             yield line.format(*titles, "word")
         if at and row[0] != group:
             group = row[0]
-            yield printable(f"{columns[0]}: {group}")
-        yield line.format(*map(format, row[at + 1 :], forms), printable(row[at]))
+            yield f"{columns[0]}: {group}"
+        yield line.format(*map(format, row[at + 1 :], forms), row[at])

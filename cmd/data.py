@@ -9,7 +9,8 @@ from argparse import Namespace
 from textwrap import fill
 from typing import TYPE_CHECKING
 
-from engine_cmd.flags import CommandGroup, Old, print_json, print_progress
+from engine.terminal import print_lines, print_progress
+from engine_cmd.flags import CommandGroup, Old, print_json
 
 if TYPE_CHECKING:
     from engine.corpora.fetch import Report
@@ -104,7 +105,7 @@ def _print_report(report: Report) -> None:
             print_progress(f"sha256 {entry['sha256']}  {entry['name']}")
         edition += " (verified by size and opening lines: its digests are not in the catalogue)"
     already = "already complete, " if report.already else ""
-    print(
+    print_lines(
         f"{report.to}: {already}{len(report.files)} texts, {report.bytes:,} bytes, "
         f"{origin_text}{edition}"
     )
@@ -123,9 +124,9 @@ def _list(as_json: bool) -> int:
         print_json({"editions": editions, "texts": texts})
         return 0
     for edition in catalogue.editions.values():
-        print(f"edition {edition.name}: {edition.about}")
+        print_lines(f"edition {edition.name}: {edition.about}")
     for text in catalogue.texts:
-        print(f"{text.name:26} {text.title}, by {text.author}; {text.licence}")
+        print_lines(f"{text.name:26} {text.title}, by {text.author}; {text.licence}")
     return 0
 
 
@@ -146,12 +147,12 @@ def _generate(flags: Namespace) -> int:
 
 def _print_generated(generated: Generated) -> None:
     duration = "already there" if generated.already else f"{generated.seconds:.1f} s"
-    print(
+    print_lines(
         f"{generated.to}: {generated.size:,} bytes in {len(generated.files)} files, "
         f"{generated.words:,} words, {generated.exact.distinct:,} different "
         f"({generated.folded.distinct:,} ignoring case), {duration}"
     )
-    print(f"sha256 of the sorted lines `word count`: {generated.exact.sha256}")
+    print_lines(f"sha256 of the sorted lines `word count`: {generated.exact.sha256}")
 
 
 DATA = CommandGroup("data", EXAMPLES, (fetch, generate))

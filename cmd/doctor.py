@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
+from engine.terminal import print_lines
 from engine_cmd.flags import Parser, print_json
 
 OK, WARN, FAIL = "OK", "WARN", "FAIL"
@@ -47,7 +48,7 @@ def main(argv: list[str]) -> int:
     else:
         for name, finding in findings.items():
             hint = f" -> {finding.hint}" if finding.hint else ""
-            print(f"{finding.state:<4}  {name:<12}  {finding.found}{hint}")
+            print_lines(f"{finding.state:<4}  {name:<12}  {finding.found}{hint}")
     return int(any(finding.state == FAIL for finding in findings.values()))
 
 
@@ -207,7 +208,7 @@ def open_files() -> Finding:
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < OPEN_FILES_MIN:
-        return Finding(WARN, f"{soft} open files", f"`ulimit -n {min(hard, 4096)}` before a job")
+        return Finding(WARN, f"{soft} open files", f"`ulimit -n {min(hard, 4096):d}` before a job")
     return Finding(OK, f"{soft} open files")
 
 

@@ -12,7 +12,7 @@ from itertools import takewhile
 from typing import Any, NoReturn, TypedDict, cast
 
 from engine.errors import UsageError
-from engine.terminal import printable_json
+from engine.terminal import command_line, print_data, print_lines, print_text, printable_json
 from engine_cmd.plain_flags import DESCRIBE, STDOUT_NAMES
 
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
@@ -44,7 +44,7 @@ class UnknownVerb(UsageError):
 
     def __init__(self, group: Iterable[str], word: str) -> None:
         self.group, self.word = tuple(group), word
-        super().__init__(f"There is no `{' '.join(['engine', *self.group, word])}`")
+        super().__init__(f"There is no `{command_line(['engine', *self.group, word])}`")
 
 
 def help_arguments(words: list[str]) -> list[str]:
@@ -329,19 +329,19 @@ def print_json(value: Mapping[str, object]) -> None:
     """Print one JSON object on one line of stdout."""
     import json
 
-    print(printable_json(json.dumps(value, ensure_ascii=False)), flush=True)
+    print_data(printable_json(json.dumps(value, ensure_ascii=False)), flush=True)
 
 
 def print_progress(line: str) -> None:
-    print(line, file=sys.stderr, flush=True)
+    print_lines(line, stderr=True)
 
 
-def print_result(flags: argparse.Namespace, result: Mapping[str, object], line: str) -> None:
-    """Print a result as one JSON object or as a line."""
+def print_result(flags: argparse.Namespace, result: Mapping[str, object], *lines: str) -> None:
+    """Print a result as one JSON object or as lines."""
     if flags.json:
         print_json({**result, "error": None})
-    elif line:
-        print(line)
+    elif any(lines):
+        print_lines(*lines)
 
 
 Verb = Callable[[list[str]], int]
@@ -365,7 +365,7 @@ class CommandGroup:
         """Run a subcommand and return its exit code. Operational errors are raised."""
         verb, rest = (argv[0], argv[1:]) if argv else ("--help", [])
         if verb in ("--help", "-h"):
-            print(self.usage(), end="")
+            print_text(self.usage())
             return 0 if argv else 2
         if verb == "help":
             return self.main(help_arguments(rest))

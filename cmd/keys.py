@@ -141,7 +141,7 @@ def list_(argv: list[str]) -> int:
     check_key_folder(flags.folder)
     entries = AllowList(flags.folder).entries()
     result = {"allowed": [_to_json(entry) for entry in entries]}
-    print_result(flags, result, "\n".join(map(str, entries)))
+    print_result(flags, result, *map(str, entries))
     return 0
 
 

@@ -73,7 +73,7 @@ def remove(argv: list[str]) -> int:
         del found[flags.name]
 
     _update_users(flags.dir, change)
-    print_result(flags, {"name": flags.name}, "")
+    print_result(flags, {"name": flags.name})
     return 0
 
 
@@ -86,7 +86,7 @@ def list_(argv: list[str]) -> int:
     check_key_folder(flags.dir)
     found = _read_users(os.path.join(flags.dir, USERS_FILE)).values()
     result = [{"name": user.name, "role": user.role} for user in found]
-    print_result(flags, {"users": result}, "\n".join(f"{u.role} {u.name}" for u in found))
+    print_result(flags, {"users": result}, *(f"{u.role} {u.name}" for u in found))
     return 0
 
 

@@ -139,10 +139,11 @@ def run_guarded(call: Callable[[list[str]], int], argv: list[str]) -> int:
         return end.code if isinstance(end.code, int) else int(end.code is not None)
     except BaseException as error:
         if isinstance(error, OSError) and is_stdout_error(error):
-            print(
-                f"engine: standard output cannot be written ({error.strerror}); "
-                "the command itself has finished.",
-                file=sys.stderr,
+            from engine.terminal import print_notice
+
+            print_notice(
+                f"standard output cannot be written ({error.strerror}); "
+                "the command itself has finished."
             )
             return 1
         own_words = argv[: argv.index("--")] if "--" in argv else argv
@@ -166,7 +167,9 @@ def dispatch(argv: list[str]) -> int:
         print(f"engine {__version__}")
         return 0
     if verb in ("--help", "-h"):
-        print(help_text(), end="")
+        from engine.terminal import print_text
+
+        print_text(help_text())
         return 0 if argv else 2
     if verb == "help":
         from engine_cmd.flags import help_arguments
@@ -240,12 +243,11 @@ def print_error(error: EngineError, as_json: bool) -> None:
             return
         except OSError:
             pass  # the reader closed the pipe, or the disk is full: print to stderr instead
-    from engine.terminal import printable, printable_lines
+    from engine.terminal import Verbatim, print_lines
 
     try:
-        lines = [printable_lines(detail.rstrip("\n"))] if detail else []
-        # One write, since the replicas of a host share their stderr.
-        print("\n".join([*lines, f"engine: {printable(sentence)}\n"]), end="", file=sys.stderr)
+        lines = detail.rstrip("\n").split("\n") if detail else []
+        print_lines(*map(Verbatim, lines), f"engine: {sentence}", stderr=True)
     except OSError:
         pass  # stderr is on a full disk, or was closed: only the exit code remains
 
@@ -255,11 +257,11 @@ def report_bug(error: BaseException, as_json: bool) -> int:
     import traceback
 
     from engine import __version__
-    from engine.terminal import printable_lines
+    from engine.terminal import print_text
 
-    text = printable_lines("".join(traceback.format_exception(error)))
+    text = "".join(traceback.format_exception(error))
     request = f"this is a bug in engine {__version__}; please report it with the lines above."
-    print(f"{text}engine: {request}\n", end="", file=sys.stderr)
+    print_text(f"{text}engine: {request}", stderr=True)
     if as_json:
         from engine_cmd.flags import print_json
 

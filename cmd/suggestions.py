@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import ArgumentParser
 from difflib import get_close_matches
 
+from engine.terminal import command_line
 from engine_cmd.command_tree import Command, CommandTree
 
 SYNONYMS = (
@@ -32,7 +33,9 @@ def advice(tree: CommandTree, group: Command, word: str) -> str:
     if not commands or commands[0][: len(group)] != group:  # another group may be another service
         parts.append(f"there is {', '.join(verbs)}")
     if commands:
-        parts.append("perhaps you mean " + " or ".join(f"`engine {' '.join(c)}`" for c in commands))
+        parts.append(
+            "perhaps you mean " + " or ".join(f"`engine {command_line(c)}`" for c in commands)
+        )
     return "; ".join(parts)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 
+from engine.terminal import command_line
+
 PACKAGES = {
     "zstd": ("backports.zstd>=1.0",),
     "deflate64": ("inflate64>=1.0",),
@@ -29,14 +31,13 @@ extra, since an index of packages may have another project with the name engine.
 
 def install_command(*requirements: str) -> str:
     """Return the shell command that installs packages for this interpreter."""
-    import shlex
     import shutil
     from importlib.machinery import PathFinder
 
     # The finder of setuptools takes any search for pip as its start, and then breaks setuptools.
     if PathFinder.find_spec("pip") is None and shutil.which("uv"):  # its environments have no pip
-        return shlex.join(["uv", "pip", "install", "--python", sys.executable, *requirements])
-    return shlex.join([sys.executable, "-m", "pip", "install", *requirements])
+        return command_line(["uv", "pip", "install", "--python", sys.executable, *requirements])
+    return command_line([sys.executable, "-m", "pip", "install", *requirements])
 
 
 def install_advice(extra: str) -> str:

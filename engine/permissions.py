@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 import stat
 
+from engine.terminal import quote_path
+
 LOST_AND_FOUND = "lost+found"
 """Folder that a new file system has, so that the root of a volume is never empty."""
 ACCESS, WRITE = stat.S_IRWXG | stat.S_IRWXO, stat.S_IWGRP | stat.S_IWOTH
@@ -55,7 +57,7 @@ def chmod_advice(path: str, mode: int) -> str:
     """Return how to give a file a safe mode, whose digits are octal."""
     if is_read_only_mount(path):
         return "mount it with the mode 0440 (`defaultMode`) and a group of its own (`fsGroup`)"
-    return f"run chmod {mode} {path}"
+    return f"run `chmod {mode:d} {quote_path(path)}`"
 
 
 def make_private(folder: str) -> None:

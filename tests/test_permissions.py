@@ -71,7 +71,7 @@ def test_shared_group_is_refused_everywhere(
     os.chmod(token, 0o660)
     tmp_path.chmod(0o750)
     for check in (read_token, keyring.read_private, keyring.read_public):
-        with pytest.raises(RefusedError, match="open to other users: run chmod"):
+        with pytest.raises(RefusedError, match="open to other users: run `chmod"):
             check(token)
     with pytest.raises(RefusedError, match="open to other users"):
         keyring.check_key_folder(str(tmp_path))

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine.terminal import print_lines
 from engine_cmd.flags import CommandGroup, Parser, print_json
 from engine_cmd.instruments.bench_report import (
     EXIT_CODES,
@@ -14,7 +15,7 @@ from engine_cmd.instruments.bench_report import (
     check_page_path,
     print_warnings,
     report_flags,
-    table_text,
+    table_lines,
     threshold_flag,
 )
 from engine_cmd.instruments.verdicts import run_check
@@ -90,7 +91,7 @@ def _compare(argv: list[str]) -> int:
     if flags.json:
         print_json({**comparison.to_json(), "error": None})
     else:
-        print(f"{table_text(comparison.table())}\n\n{comparison.summary()}")
+        print_lines(*table_lines(comparison.table()), "", comparison.summary())
     return EXIT_CODES[comparison.verdict]
 
 

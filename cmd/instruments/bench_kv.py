@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
 from engine.errors import RefusedError, UsageError
+from engine.terminal import print_notice
 from engine_cmd.flags import Parser, connection_flags, float_between, int_between
 from engine_cmd.instruments.bench_report import print_report, show_progress
 
@@ -145,7 +145,7 @@ def run(flags: Namespace) -> int:
         generator = LoadGenerator(target, flags.records)
         stack.enter_context(target if temporary else generator)
         if temporary is None:
-            print(f"engine: writing only below {generator.prefix}", file=sys.stderr, flush=True)
+            print_notice(f"writing only below {generator.prefix}")
         measure = partial(generator.measure, seconds=flags.seconds)
         if temporary and flags.kill_leader:
             measure = partial(measure_failover, generator, temporary, seconds=flags.seconds)

@@ -7,7 +7,7 @@ from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import OutcomeUnknown
-from engine.terminal import print_notice, printable, printable_lines
+from engine.terminal import print_lines, print_notice, printable
 from engine_cmd.flags import Parser, print_json
 
 if TYPE_CHECKING:
@@ -70,11 +70,11 @@ def print_report(flags: Namespace, report: Report) -> None:
     if flags.json:
         print_json({**to_json(report), "page": page, "error": None})
         return
-    print(f"{printable(report.title)}\n{machine_line(report.machine)}")
+    print_lines(report.title, machine_line(report.machine))
     for table in tables_of(report):
-        print(f"\n{table_text(table)}")
+        print_lines("", *table_lines(table))
     lines = ["", *report.findings, *([f"Plots: {page}"] if page else [])]
-    print(printable_lines("\n".join(lines)))
+    print_lines(*lines)
 
 
 def _write_page(path: str, report: Report) -> str | None:
@@ -96,18 +96,18 @@ def print_warnings(warnings: list[str]) -> None:
         print_notice(f"warning: {warning}")
 
 
-def table_text(table: Table) -> str:
+def table_lines(table: Table) -> list[str]:
     """Return a table in aligned columns: numbers on the right, texts on the left."""
     from engine.bench.results import numeric_columns
 
     rows = [[*map(printable, row)] for row in table.rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     numeric = numeric_columns(table)
-    lines = [printable(table.title)] if table.title else []
+    lines = [table.title] if table.title else []
     for row in rows:
         cells = (
             cell.rjust(width) if is_number else cell.ljust(width)
             for cell, width, is_number in zip(row, widths, numeric, strict=True)
         )
         lines.append("  ".join(cells).rstrip())
-    return "\n".join(lines)
+    return lines

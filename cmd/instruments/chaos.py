@@ -9,13 +9,13 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
+from engine.terminal import Verbatim, print_lines, print_progress, quote, quote_path
 from engine_cmd.flags import (
     Parser,
     float_between,
     int_between,
     non_negative_int,
     print_json,
-    print_progress,
 )
 from engine_cmd.instruments import chaos_command
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
@@ -69,7 +69,7 @@ def _run(argv: list[str]) -> int:
     parser = _parser()
     end = argv.index("--") if "--" in argv else len(argv)  # the rest is a command of the user
     if argv[1:] and end == len(argv) and shutil.which(argv[0]):
-        parser.error(f"put -- in front of a command: engine chaos -- {argv[0]} …")
+        parser.error(f"put -- in front of a command: engine chaos -- {quote(argv[0])} …")
     flags = parser.parse_args(argv[:end])
     if flags.server:
         from engine_cmd.instruments import chaos_server
@@ -216,13 +216,13 @@ def _list(as_json: bool) -> int:
         ]
         print_json({"accidents": faults, "unsafe": unsafe, "error": None})
         return 0
-    print("faults, and their targets (KIND:TARGET):")
+    print_lines("faults, and their targets (KIND:TARGET):")
     for name, kind in FAULT_KINDS.items():
         targets = f" ({', '.join(kind.targets)})" if kind.targets else ""
-        print(f"  {name:19}{kind.description}{targets}")
-    print("unsafe switches, and the fault that reveals each:")
+        print_lines(f"  {name:19}{kind.description}{targets}")
+    print_lines("unsafe switches, and the fault that reveals each:")
     for name, one in MUTANTS.items():
-        print(f"  {name:19}{one.description} ({one.fault})")
+        print_lines(f"  {name:19}{one.description} ({one.fault})")
     return 0
 
 
@@ -250,7 +250,7 @@ def _print(report: dict[str, Any]) -> None:
         "versions": ", ".join(f"{name} {text}" for name, text in report["versions"].items()),
     }
     for name, text in rows.items():
-        print(f"{name:13}{text}")
+        print_lines(f"{name:13}{text}")
     _print_verdict(report)
 
 
@@ -258,17 +258,21 @@ def _print_verdict(report: dict[str, Any]) -> None:
     """Print the verdict, and the commands that help to examine a failure."""
     folder, verdict = report["dir"], report["verdict"]
     if verdict == "ok":
-        print("the store kept its guarantees")
+        print_lines("the store kept its guarantees")
     elif verdict == "failed":
-        print("the store broke its guarantees:")
+        print_lines("the store broke its guarantees:")
         for text in report["violations"][:SHOWN_MAX]:
-            print(f"  {text}")
-        print(f"examine {folder}: engine verify {folder}/history.jsonl --model store")
-        print(f"replay it: engine chaos --plan {folder}/plan.json --dir NEW")
+            print_lines(f"  {text}")
+        command = f"engine verify {quote_path(folder)}/history.jsonl --model store"
+        print_lines(Verbatim(f"examine {folder}: {command}"))
+        print_lines(
+            Verbatim(f"replay it: engine chaos --plan {quote_path(folder)}/plan.json --dir NEW")
+        )
     else:
-        print("undecided: no guarantee was broken, but some could not be checked:")
+        print_lines("undecided: no guarantee was broken, but some could not be checked:")
         for text in report["undecided"][:SHOWN_MAX]:
-            print(f"  {text}")
+            print_lines(f"  {text}")
         path = f"{folder}/undecided.jsonl"
         if os.path.exists(path):
-            print(f"search longer: engine verify {path} --model store --timeout never")
+            command = f"engine verify {quote_path(path)} --model store --timeout never"
+            print_lines(Verbatim(f"search longer: {command}"))

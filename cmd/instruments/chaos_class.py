@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import tempfile
 from argparse import Namespace
@@ -12,7 +11,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import UsageError
-from engine_cmd.flags import print_json, print_progress
+from engine.terminal import Verbatim, print_lines, print_progress, quote_path
+from engine_cmd.flags import print_json
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
 from engine_cmd.raft.replicated import export_class
 
@@ -85,21 +85,26 @@ def _new_folder(name: str) -> str:
 
 
 def _print(report: dict[str, Any], flags: Namespace) -> None:
-    print(f"{'run':9}seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s")
+    print_lines(
+        f"{'run':9}seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s"
+    )
     for row in ("faults", "calls", "raised"):
         counts = "  ".join(f"{name} {count}" for name, count in report[row].items())
-        print(f"{row:9}{sum(report[row].values())}{counts and ': '}{counts}")
+        print_lines(f"{row:9}{sum(report[row].values())}{counts and ': '}{counts}")
     for text in report["warnings"]:
-        print(f"{'warning':9}{text}")
+        print_lines(f"{'warning':9}{text}")
     if report["verdict"] == "ok":
-        print(f"{report['class']} passed: its replicas agree, and its history is linearizable")
+        print_lines(
+            f"{report['class']} passed: its replicas agree, and its history is linearizable"
+        )
         return
-    print(f"{report['class']} failed:" if report["verdict"] == "failed" else "undecided:")
+    print_lines(f"{report['class']} failed:" if report["verdict"] == "failed" else "undecided:")
     for text in report["violations"] or report["undecided"]:
-        print(f"  {text}")
+        print_lines(f"  {text}")
     if report["cause"]:
-        print(f"cause: {report['cause']}")
-    plan, seed = ("--plan", f"{report['dir']}/plan.json"), ("--seed", str(report["seed"]))
-    command = ["engine", "chaos", flags.name, *(plan if report["faults"] else seed)]
-    print(f"history and logs are in {report['dir']}")
-    print(f"replay it: {shlex.join(command + ['--calls', flags.calls] * bool(flags.calls))}")
+        print_lines(f"cause: {report['cause']}")
+    plan = f"--plan {quote_path(report['dir'])}/plan.json"
+    options = plan if report["faults"] else f"--seed {report['seed']:d}"
+    options += f" --calls {quote_path(flags.calls)}" if flags.calls else ""
+    print_lines(f"history and logs are in {report['dir']}")
+    print_lines(Verbatim(f"replay it: engine chaos {quote_path(flags.name)} " + options))

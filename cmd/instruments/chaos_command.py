@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from argparse import Namespace
 from collections import Counter
 from math import inf
@@ -11,7 +10,8 @@ from threading import Event
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, UsageError
-from engine_cmd.flags import Parser, float_between, print_json, print_progress
+from engine.terminal import Verbatim, command_line, print_lines, print_progress
+from engine_cmd.flags import Parser, float_between, print_json
 from engine_cmd.instruments.arguments import create_folder, require_program
 from engine_cmd.instruments.verdicts import (
     EXIT_CODES,
@@ -103,10 +103,10 @@ def run(flags: Namespace, command: list[str]) -> int:
         report["check_exit_code"] = check_code
         print_json({**report, "error": None if verdict == "ok" else sentence})
     else:
-        print(sentence)
+        print_lines(sentence)
         if verdict == "failed" and (program.faults or program.events):
             _print_causes(program.events)
-            print(f"repeat it: {_repetition(flags, seed, command)}")
+            print_lines(Verbatim(f"repeat it: {_repetition(flags, seed, command)}"))
     return EXIT_CODES[verdict]
 
 
@@ -175,9 +175,9 @@ def _print_causes(events: list[ClientEvent]) -> None:
             shown = [*causes.items()][:CAUSES_SHOWN]
             if others := causes.total() - sum(count for _, count in shown):
                 shown.append(("earlier faults", others))
-            print(f"  {error.replace('_', ' ')}:")
+            print_lines(f"  {error.replace('_', ' ')}:")
             for fault, count in shown:
-                print(f"  {count:4} by {fault}")
+                print_lines(f"  {count:4} by {fault}")
 
 
 def _figures(program: ProgramRun) -> dict[str, object]:
@@ -199,7 +199,7 @@ def _repetition(flags: Namespace, seed: int, command: list[str]) -> str:
     for name in ("replicas", "only", "seconds", "fault_seconds", "check"):
         if value := getattr(flags, name):
             words += [f"--{name.replace('_', '-')}", str(value)]
-    return shlex.join([*words, "--", *command])
+    return command_line([*words, "--", *command])
 
 
 def _print_fault(fault: InjectedFault) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import sys
 from argparse import Namespace
@@ -16,7 +15,7 @@ from time import monotonic_ns
 from typing import Any
 
 from engine.errors import UsageError
-from engine.terminal import print_notice, printable
+from engine.terminal import Verbatim, command_line, print_lines, print_notice, print_progress
 from engine.testing.kill_tests.server_chaos.faults import (
     DISK_KINDS,
     KILL,
@@ -34,7 +33,7 @@ from engine.testing.kill_tests.temporary_store import choose_seed
 from engine.verify.history import history_lines
 from engine.verify.models import Register
 from engine.verify.visualization import render_page
-from engine_cmd.flags import Parser, print_json, print_progress
+from engine_cmd.flags import Parser, print_json
 from engine_cmd.instruments.arguments import create_folder, require_program
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
 
@@ -82,8 +81,7 @@ def run(parser: Parser, flags: Namespace, command: list[str]) -> int:
     else:
         options = [f"{_option(name)}={given[name]}" for name in REPEATED_FLAGS if name in given]
         words = ["engine", "chaos", "--server", f"--seed={settings.seed}", *options, "--", *command]
-        for line in _lines(report, shlex.join(words)):
-            print(printable(line))
+        print_lines(*_lines(report, command_line(words)))
     return EXIT_CODES[report["verdict"]]
 
 
@@ -96,7 +94,7 @@ def _list(as_json: bool) -> int:
         faults = [{"kind": kind, "what": text} for kind, text in KINDS.items()]
         print_json({"faults": faults, "error": None})
     else:
-        print("\n".join(f"{kind:12}{text}" for kind, text in KINDS.items()))
+        print_lines(*(f"{kind:12}{text}" for kind, text in KINDS.items()))
     return 0
 
 
@@ -110,10 +108,10 @@ def _test(command: list[str], settings: ServerSettings, folder: str) -> dict[str
             print_notice("Other machines can reach the server: bind it to 127.0.0.1.")
         line = f"{(fault.at - started_at) / 1e9:7.2f} s {fault.number:4}  {fault.kind}"
         changed = f"; changed {', '.join(fault.changed_files)}" if fault.changed_files else ""
-        print_progress(printable(f"{line} {fault.detail}{changed}"))
+        print_progress(f"{line} {fault.detail}{changed}")
 
     with UserServer(command, traced=not DISK_KINDS.isdisjoint(settings.kinds)) as server:
-        print_progress(printable(f"seed {settings.seed}, port {server.port}, in {server.folder}"))
+        print_progress(f"seed {settings.seed}, port {server.port}, in {server.folder}")
         test = ServerRun(server, settings, stop, on_fault)
         test.run()
         if ended_by:
@@ -192,4 +190,4 @@ def _lines(report: dict[str, Any], repetition: str) -> list[str]:
         lines.append(f"likely cause: {report['cause']}")
     if folder := report["dir"]:
         lines.append(f"saved in {folder}: {', '.join(sorted(os.listdir(folder)))}")
-    return lines + [f"repeat it: {repetition}"] * (verdict == "failed")
+    return lines + [Verbatim(f"repeat it: {repetition}")] * (verdict == "failed")

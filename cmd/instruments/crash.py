@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-import shlex
-import sys
 from argparse import Namespace
 
 from engine.errors import UsageError
+from engine.terminal import can_redraw, command_line, print_lines, quote, redraw_line
 from engine.testing.crash.settings import KINDS, STATES_MAX, CrashSettings, shell_command
 from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, seconds
 from engine_cmd.instruments.arguments import require_page_path, require_program
@@ -63,7 +62,9 @@ def _crash(argv: list[str]) -> int:
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(), argv[end + 1 :]
     if end == len(argv) > 1 and (words := parser.parse_known_args(argv)[1]) and words[0][:1] != "-":
-        parser.error(f"put -- in front of the command: engine crash --dir DIR -- {words[0]} …")
+        parser.error(
+            f"put -- in front of the command: engine crash --dir DIR -- {quote(words[0])} …"
+        )
     flags = parser.parse_args(argv[:end])
     settings = _settings(flags, command)
     from engine.testing.crash.runner import run_crash_test
@@ -79,12 +80,12 @@ def _crash(argv: list[str]) -> int:
     if flags.json:
         print_json({"command": command, **report.to_json()})
     else:
-        print(report.text())
+        print_lines(*report.lines())
     if flags.page:
         from engine.storage.files import write_atomically
         from engine.testing.crash.page import render_page
 
-        write_atomically(flags.page, render_page(report, shlex.join(command)), sync=False)
+        write_atomically(flags.page, render_page(report, command_line(command)), sync=False)
     return EXIT_CODES[report.verdict]
 
 
@@ -120,5 +121,5 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
 
 
 def _show(progress: str) -> None:
-    if sys.stderr.isatty():
-        print(f"\r{progress}\x1b[K", end="", file=sys.stderr, flush=True)
+    if can_redraw():
+        redraw_line(progress)

@@ -6,8 +6,8 @@ import os
 from typing import Any
 
 from engine.errors import UsageError
-from engine.terminal import printable
-from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, print_progress
+from engine.terminal import print_lines, print_progress
+from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
 from engine_cmd.instruments.chaos import patience_flag
 from engine_cmd.instruments.verdicts import EXIT_CODES, run_check
 from engine_cmd.mr.flags import job_arguments, make_request
@@ -108,13 +108,13 @@ def _print_faults(report: dict[str, Any]) -> None:
     for run in report["runs"]:
         if run["seed"] != report["runs"][-1]["seed"]:
             continue
-        print(f"{run['name']}:")
+        print_lines(f"{run['name']}:")
         for fault in run["faults"]:
             phase = f"step {fault['step']} " * (report["steps"] > 1) + fault["phase"].ljust(7)
             when = f"{fault['seconds']:7.2f} s" if fault["hit"] else "   missed"
             action = f"paused for {fault['pause_ms']} ms" if fault["kind"] == "pause" else "killed"
             what = f"{fault['process'] or fault['target']} {action}"
-            print(f"{when}  {phase}  {what:31}at: {fault['point']} ({fault['count']})")
+            print_lines(f"{when}  {phase}  {what:31}at: {fault['point']} ({fault['count']})")
 
 
 def _print_verdict(report: dict[str, Any]) -> None:
@@ -131,41 +131,43 @@ def _print_verdict(report: dict[str, Any]) -> None:
         f"{plural(hits.count('pause'), 'pause')}",
     }
     for name, text in rows.items():
-        print(f"{name:8}{printable(text)}")
+        print_lines(f"{name:8}{text}")
     for entry in report["side_files"]:
-        print(f"{'files':8}{printable(entry['text'])}")
+        print_lines(f"{'files':8}{entry['text']}")
     if report["verdict"] == "ok":
-        print("all runs gave the same bytes and counters")
+        print_lines("all runs gave the same bytes and counters")
     elif report["verdict"] == "undecided":
-        print("undecided: no result differed, but the job has not passed:")
+        print_lines("undecided: no result differed, but the job has not passed:")
         for text in report["undecided"]:
-            print(f"  {printable(text)}")
+            print_lines(f"  {text}")
     else:
         _print_difference(report["difference"])
         cause = report["cause"]
-        print(f"likely cause: {printable(cause['text'])}")
+        print_lines(f"likely cause: {cause['text']}")
         for text in (*cause["evidence"], cause["advice"]):
-            print(f"  {printable(text)}")
+            print_lines(f"  {text}")
         if report["dir"]:
-            print(f"outputs and logs of the runs are in {report['dir']}")
+            print_lines(f"outputs and logs of the runs are in {report['dir']}")
         else:
-            print(f"to keep the outputs, add --seed {report['runs'][-1]['seed']} --dir NEW")
+            print_lines(f"to keep the outputs, add --seed {report['runs'][-1]['seed']} --dir NEW")
 
 
 def _print_difference(difference: dict[str, Any]) -> None:
     first, second = difference["runs"]
     if difference["error"]:
-        print(f"the job succeeds in the run {first}, but fails in {second}:")
-        print(f"  {printable(difference['error'])}")
+        print_lines(f"the job succeeds in the run {first}, but fails in {second}:")
+        print_lines(f"  {difference['error']}")
         return
     if difference["counter"]:
-        print(f"the counter {difference['counter']!r} differs:")
+        print_lines(f"the counter {difference['counter']!r} differs:")
     elif difference["row"]:
         place = f"{difference['file']}, row {difference['row']}"
-        print(f"the outputs differ, first at the key {difference['key']} ({place}):")
+        print_lines(f"the outputs differ, first at the key {difference['key']} ({place}):")
     else:
-        print(f"{difference['file']} has the same rows in {first} and {second}, but other bytes")
+        print_lines(
+            f"{difference['file']} has the same rows in {first} and {second}, but other bytes"
+        )
         return
     width = max(len(first), len(second)) + 2
     for run, value in ((first, difference["expected"]), (second, difference["found"])):
-        print(f"  {run:{width}}{'(none)' if value is None else value}")
+        print_lines(f"  {run:{width}}{'(none)' if value is None else value}")

@@ -6,6 +6,7 @@ from argparse import Namespace
 from functools import partial
 from typing import TYPE_CHECKING
 
+from engine.terminal import Verbatim, print_lines
 from engine_cmd.flags import Old, Parser, int_between, print_json
 from engine_cmd.main import run_guarded
 
@@ -54,11 +55,11 @@ def _print_started(flags: Namespace, pid: int, playground: Playground, address: 
         places = {"dir": playground.folder, "cluster": playground.replicas.folder}
         print_json({"address": address, "pid": pid, **places, "error": None})
         return
-    commands = "".join(f"  {command}\n" for command in playground.commands)
-    print(
-        "A store of three replicas and a word count are running. Open this page:\n\n"
-        f"  {address}\n\n"
-        f"Use the store from another terminal:\n\n{commands}\n"
+    print_lines(
+        "A store of three replicas and a word count are running. Open this page:",
+        *("", f"  {address}", ""),
+        "Use the store from another terminal:",
+        *("", *(Verbatim(f"  {command}") for command in playground.commands), ""),
         "Ctrl-C ends all processes and removes their files.",
         flush=True,
     )

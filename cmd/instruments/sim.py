@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from engine.terminal import print_text
 from engine_cmd.flags import Described, UnknownVerb, help_arguments
 from engine_cmd.instruments.verdicts import run_check
 from engine_cmd.plain_flags import DESCRIBE
@@ -33,7 +34,7 @@ def main(argv: list[str]) -> int:
     """Pass the remaining arguments to the simulation of the named service."""
     name, rest = (argv[0], argv[1:]) if argv else ("--help", [])
     if name in ("--help", "-h"):
-        print(HELP, end="")
+        print_text(HELP)
         return 0 if argv else 2
     if name == "help":
         return main(help_arguments(rest))

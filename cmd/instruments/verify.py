@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError, OutcomeUnknown, RefusedError, UsageError
-from engine.terminal import printable, printable_lines
+from engine.terminal import print_lines
 from engine_cmd.flags import Parser, print_json, seconds, standard_input
 from engine_cmd.instruments.verdicts import run_check
 
@@ -167,12 +167,12 @@ def _check_traces(files: Sequence[str], as_json: bool) -> int:
         )
         return code
     summary = ", ".join(f"{number} {name}" for name, number in counts.items())
-    print(f"{headline}: {summary}" + (f"\n  {reason}" if reason else ""))
+    print_lines(f"{headline}: {summary}", *([f"  {reason}"] if reason else []))
     for violation in violations[:VIOLATIONS_SHOWN_MAX]:
         place = f"{violation.file}, line {violation.line}"
-        print(printable(f"  {violation.rule}: {violation.what} ({place})"))
+        print_lines(f"  {violation.rule}: {violation.what} ({place})")
     if len(violations) > VIOLATIONS_SHOWN_MAX:
-        print(f"  and {len(violations) - VIOLATIONS_SHOWN_MAX} more")
+        print_lines(f"  and {len(violations) - VIOLATIONS_SHOWN_MAX} more")
     return code
 
 
@@ -217,19 +217,19 @@ def _print_result(
             }
         )
     elif verdict == NOT_LINEARIZABLE:
-        print(f"not linearizable: {count}, {len(illegal)} of the keys wrong")
+        print_lines(f"not linearizable: {count}, {len(illegal)} of the keys wrong")
         for result in illegal:
-            print(printable_lines(f"  {summarize(result)}"))
+            print_lines(f"  {summarize(result)}")
         if html_path is not None:
-            print(f"visualization written to {html_path}")
+            print_lines(f"visualization written to {html_path}")
     elif reason:
-        print(f"undecided: {count}\n  {reason}")
+        print_lines(f"undecided: {count}", f"  {reason}")
     elif verdict == UNDECIDED:
-        print(f"undecided: {count}, {len(undecided)} of the keys not checked completely")
+        print_lines(f"undecided: {count}, {len(undecided)} of the keys not checked completely")
         for result in undecided[:10]:
-            print(printable(f"  {result.key}: {_limit_reached(result, flags.timeout)}"))
+            print_lines(f"  {result.key}: {_limit_reached(result, flags.timeout)}")
     else:
-        print(f"linearizable: {count}")
+        print_lines(f"linearizable: {count}")
     return {NOT_LINEARIZABLE: VIOLATION_CODE, UNDECIDED: UNDECIDED_CODE}.get(verdict, 0)
 
 

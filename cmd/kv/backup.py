@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from engine.terminal import command_line, next_command, quote_path
 from engine_cmd.flags import kv_parser, non_negative_int, print_result
 from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
@@ -51,7 +52,11 @@ def restore(argv: list[str]) -> int:
     ids = [{"id": replica.id} for replica in replicas]
     result = {"dir": os.path.abspath(flags.dir), "replicas": ids}
     verb = "raft up CLASS" if class_folders(flags.dir) else "kv up"
-    print_result(flags, result, f"engine {verb} --dir {flags.dir}")
+    print_result(
+        flags,
+        result,
+        next_command(f"engine {command_line(verb.split())} --dir {quote_path(flags.dir)}"),
+    )
     return 0
 
 

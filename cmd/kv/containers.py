@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from argparse import Namespace
 from collections.abc import Iterable
 
@@ -14,6 +13,7 @@ from engine.kv.client.members import Content
 from engine.kv.client.operations import KeyValue
 from engine.kv.client.reads import row_of
 from engine.kv.client.store import Store
+from engine.terminal import data_writer, print_notice
 from engine_cmd.flags import print_json
 from engine_cmd.kv.client_flags import key_value_json
 
@@ -43,11 +43,13 @@ def print_container(flags: Namespace, found: Content) -> int:
     kind = found.row.kind
     if not found.is_consistent:
         warning = f"the {kind} changed while it was read, so its members are of different moments"
-        print(f"engine: warning: {warning}.", file=sys.stderr)
+        print_notice(f"warning: {warning}.")
     if flags.json:
         print_json(key_value_json(found.row) | members_to_json(kind, found.rows) | {"error": None})
     else:
-        sys.stdout.buffer.writelines(b"\t".join(line) + b"\n" for line in _lines(kind, found.rows))
+        write = data_writer()
+        for line in _lines(kind, found.rows):
+            write(b"\t".join(line) + b"\n")
     return 0
 
 

@@ -7,9 +7,10 @@ import json
 import os
 import re
 import select
-import sys
 from contextlib import suppress
 from typing import IO
+
+from engine.terminal import next_command, print_data, print_lines, print_notice
 
 LOG_INTERVAL_MS = 200
 """Interval at which the supervisor's log is read."""
@@ -34,9 +35,9 @@ def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
             return 0
         code = supervisor.process.wait() or 1
         if not _copy_messages(messages) and not as_json:
-            sys.stderr.write(
-                f"engine: The store did not start (code {code}), and {supervisor.log_path} "
-                "contains no reason: is its disk full?\n"
+            print_notice(
+                f"The store did not start (code {code}), and {supervisor.log_path} "
+                "contains no reason: is its disk full?"
             )
         return code
 
@@ -54,8 +55,12 @@ def _forward_until_serving(results: IO[bytes], messages: IO[bytes], as_json: boo
                 return False
             *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:
-                print(line.decode(), flush=True)
-                serves = serves or _is_final_line(line, as_json)
+                text, is_final = line.decode(), _is_final_line(line, as_json)
+                if as_json:
+                    print_data(text, flush=True)
+                else:
+                    print_lines(next_command(text) if is_final else text, flush=True)
+                serves = serves or is_final
         _copy_messages(messages)
     return True
 
@@ -65,8 +70,7 @@ def _copy_messages(messages: IO[bytes]) -> bool:
     were any."""
     text = INFO_LINE.sub("", messages.read().decode(errors="replace"))
     with suppress(OSError):  # the log file contains them as well
-        sys.stderr.write(text)
-        sys.stderr.flush()
+        print_lines(*text.splitlines(), stderr=True)
     return bool(text)
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-import shlex
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine.terminal import Verbatim, quote, quote_path
 from engine_cmd.flags import Parser, kv_parser, print_result
 
 if TYPE_CHECKING:
@@ -49,18 +49,19 @@ def print_new_cluster(flags: Namespace, cluster: ClusterFile) -> None:
         hosts.setdefault(folders[replica.id], []).append(f"{replica.name} at {replica.address}")
     command = "shards" if cluster.is_sharded else "kv"
     lines = [
-        f"Copy each folder to its host, and run `engine {command} serve --dir FOLDER` there:",
+        f"Copy each folder to its host, and run `engine {quote(command)} serve --dir FOLDER` "
+        "there:",
         *[f"  {folder}\t{', '.join(replicas)}" for folder, replicas in hosts.items()],
         f"Applications get a copy of {client}, or of `reader` beside it if they only read.",
         "The store answers when all replicas have started:",
-        f"  engine {command} status --cluster {shlex.quote(cluster.folder)}",
+        Verbatim(f"  engine {quote(command)} status --cluster {quote_path(cluster.folder)}"),
     ]
     result = {
         "dir": os.path.abspath(cluster.folder),
         "client_dir": os.path.abspath(client),
         "replicas": [host_json(one, folders[one.id]) for one in cluster.replicas],
     }
-    print_result(flags, result, "\n".join(lines))
+    print_result(flags, result, *lines)
 
 
 def change_hosts(flags: Namespace, endpoints: ClusterEndpoints) -> None:
@@ -72,7 +73,7 @@ def change_hosts(flags: Namespace, endpoints: ClusterEndpoints) -> None:
     before = endpoints.file
     assert before is not None
     if flags.what != "remove" and not flags.host:
-        raise UsageError(f"`engine kv member {flags.what}` needs the HOST for the replica.")
+        raise UsageError(f"`engine kv member {quote(flags.what)}` needs the HOST for the replica.")
     old = before.replica(flags.id) if flags.id else None
     if old is not None and flags.what == "move":
         cluster = move_replica(before, old.id, parse_address(flags.host, old.address.port))
@@ -112,7 +113,7 @@ def print_steps(
     steps += [_start_step(replica, folders[replica.id]) for replica in added]
     lines = [f"{number}. {step}" for number, step in enumerate(filter(None, (*steps, last)), 1)]
     replicas = [host_json(one, folders.get(one.id, "")) for one in cluster.replicas]
-    print_result(flags, {"replicas": replicas, **result}, "\n".join(lines))
+    print_result(flags, {"replicas": replicas, **result}, *lines)
 
 
 def _move_step(old: HostReplica, new: HostReplica) -> str:
@@ -143,8 +144,8 @@ def _start_step(replica: HostReplica, folder: str) -> str:
         )
     return (
         f"Start {replica.name} at {replica.address}: `rsync -a --ignore-existing "
-        f"{shlex.quote(folder)}/ {host}:FOLDER`, and `engine shards serve --dir FOLDER` unless "
-        "that runs there already."
+        f"{quote_path(folder)}/ {quote(host)}:FOLDER`, and `engine shards serve --dir FOLDER` "
+        "unless that runs there already."
     )
 
 

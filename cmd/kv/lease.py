@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, UsageError
+from engine.terminal import print_lines, print_notice
 from engine_cmd.flags import Old, kv_parser, print_json, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 
@@ -74,7 +75,7 @@ def _list(flags: Namespace, store: Store) -> None:
     else:
         for found in store.leases():
             times = f"{found.remaining:.12g} of {found.ttl:.12g} s"
-            print(f"{found.id}\t{times}, {count_keys(found.keys)}")
+            print_lines(f"{found.id}\t{times}, {count_keys(found.keys)}")
 
 
 def _run_once(flags: Namespace, store: Store, number: int) -> None:
@@ -90,7 +91,7 @@ def _run_once(flags: Namespace, store: Store, number: int) -> None:
         _print_renewal(flags, number, store.run(operations.lease_keep_alive(number)))
     else:
         store.run(operations.lease_revoke(number))
-        print_result(flags, {"lease": number}, "")
+        print_result(flags, {"lease": number})
 
 
 def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
@@ -107,13 +108,13 @@ def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
             elif fails != was_failing:
                 state = f"was not renewed, retrying: {outcome}" if fails else "is renewed again"
                 with suppress(OSError):  # a full disk or a closed stderr must not end the lease
-                    print(f"engine: lease {number} {state}", file=sys.stderr)
+                    print_notice(f"lease {number} {state}")
             was_failing = fails
 
 
 def _print_renewal(flags: Namespace, number: int, remaining: float) -> None:
     print_result(flags, {"lease": number, "remaining": remaining}, f"{remaining:g}")
-    print(end="", flush=True)
+    sys.stdout.flush()
 
 
 def _lease_json(found: LeaseInfo) -> dict[str, object]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import sys
 from argparse import ArgumentTypeError, Namespace
 
 from engine.errors import NotFoundError, UsageError
+from engine.terminal import data_writer, print_lines
 from engine_cmd.flags import kv_parser, print_json
 from engine_cmd.kv.client_flags import connect, parse_flags
 from engine_cmd.kv.values import text_bytes
@@ -68,7 +68,7 @@ def _hold(flags: Namespace, command: list[str]) -> int:
             if flags.json:
                 print_json({"lock": flags.name, "token": token})
             elif not command:
-                print(token, flush=True)
+                print_lines(str(token), flush=True)
             return holder.run_locked(lock)
         except (KeyboardInterrupt, OSError):
             lock.abandon()
@@ -97,7 +97,7 @@ def _print_holder(flags: Namespace) -> None:
         holder = {"token": found.created, "value": bytes_to_json(found.value), "lease": found.lease}
         print_json({"lock": flags.name, **holder, "error": None})
     else:
-        sys.stdout.buffer.write(found.value + b"\n")
+        data_writer()(found.value + b"\n")
 
 
 VERBS = (lock,)

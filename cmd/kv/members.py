@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
+from engine.terminal import quote
 from engine_cmd.flags import kv_parser, print_result
 from engine_cmd.kv.admin_flags import group_flag, parse_flags, replica_json, resolve_endpoints
 from engine_cmd.kv.hosts import change_hosts, host_json
@@ -40,9 +41,9 @@ def member(argv: list[str]) -> int:
     endpoints = resolve_endpoints(flags)
     folder, file = endpoints.folder, endpoints.file
     if flags.what in ("remove", "replace", "move") and not flags.id:
-        raise UsageError(f"`engine kv member {flags.what}` needs the ID of a replica.")
+        raise UsageError(f"`engine kv member {quote(flags.what)}` needs the ID of a replica.")
     if flags.host and flags.what not in ("add", "replace", "move"):
-        raise UsageError(f"`engine kv member {flags.what}` takes no HOST.")
+        raise UsageError(f"`engine kv member {quote(flags.what)}` takes no HOST.")
     if file is not None and file.is_sharded:
         if flags.what == "list":
             _list_sharded(flags, file)
@@ -56,8 +57,8 @@ def member(argv: list[str]) -> int:
             return 0
         if not folder:
             raise UsageError(
-                f"`engine kv member {flags.what}` needs the folder of `engine kv up` or of `engine "
-                "kv init`; for other clusters use `engine raft member`."
+                f"`engine kv member {quote(flags.what)}` needs the folder of `engine kv up` or of "
+                "`engine kv init`; for other clusters use `engine raft member`."
             )
         if flags.host or flags.what == "move":
             raise UsageError(
@@ -74,7 +75,7 @@ def member(argv: list[str]) -> int:
         for replica in resolve_endpoints(flags).replicas
     ]
     lines = [f"{replica['id']}\t{replica['client'] or 'no answer'}" for replica in replicas]
-    print_result(flags, {"replicas": replicas}, "\n".join(lines) if flags.what == "list" else "")
+    print_result(flags, {"replicas": replicas}, *(lines if flags.what == "list" else ()))
     return 0
 
 
@@ -82,7 +83,7 @@ def _list_sharded(flags: Namespace, file: ClusterFile) -> None:
     """Print the replicas in the cluster file of a sharded store."""
     replicas = file.replicas if flags.group is None else file.replicas_of(flags.group)
     lines = [f"{one.id}\t{one.client}\t{part_label(one.group or CONTROLLER)}" for one in replicas]
-    print_result(flags, {"replicas": [host_json(one) for one in replicas]}, "\n".join(lines))
+    print_result(flags, {"replicas": [host_json(one) for one in replicas]}, *lines)
 
 
 def _find_group(flags: Namespace, file: ClusterFile) -> int | None:
@@ -91,8 +92,8 @@ def _find_group(flags: Namespace, file: ClusterFile) -> int | None:
     if not flags.id:
         if flags.group is None:
             raise UsageError(
-                f"The store is sharded: give `engine kv member {flags.what}` --group N, or --group "
-                "controller."
+                f"The store is sharded: give `engine kv member {quote(flags.what)}` --group N, or "
+                "--group controller."
             )
         return int(flags.group)
     replica = file.replica(flags.id)

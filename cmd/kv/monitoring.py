@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
+from engine.terminal import print_data
 from engine_cmd.flags import Parser, cluster_flag, connection_flags, kv_parser, require_cluster
 from engine_cmd.kv.admin_flags import CLUSTER
 
@@ -32,7 +33,7 @@ def metrics(argv: list[str]) -> int:
 
     with StorePoller(store) as poller:
         status = poller.poll()
-    print(metrics_text(status), end="")
+    print_data(metrics_text(status), end="")
     return 0
 
 

@@ -6,6 +6,7 @@ from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
+from engine.terminal import print_lines
 from engine_cmd.flags import Parser, connection_options, kv_parser, print_json
 from engine_cmd.kv.admin_flags import parse_flags, resolve_endpoints
 
@@ -81,7 +82,7 @@ def quota(argv: list[str]) -> int:
     if flags.json:
         print_json({"quota": quota_json(status), "error": None})
     else:
-        print(_describe(status))
+        print_lines(_describe(status))
     return 0
 
 
@@ -122,7 +123,7 @@ def _print_groups(flags: Namespace, store: Deployment) -> int:
         print_json({"groups": rows, "error": error and str(error)})
         return error.exit_code if error else 0
     for group, status in leaders.items():
-        print(f"group {group}: {'no leader' if status is None else _describe(status)}")
+        print_lines(f"group {group}: {'no leader' if status is None else _describe(status)}")
     if error:
         raise error
     return 0

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from engine.errors import EngineError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine.record import Record
+from engine.terminal import print_lines
 from engine_cmd.flags import print_json
 
 if TYPE_CHECKING:
@@ -63,8 +64,7 @@ def print_report(flags: Namespace, report: Report, error_class: type[EngineError
     if flags.json:
         print_json({**report.json, "error": report.error})
         return error_class.exit_code if report.error else 0
-    for line in report.lines:
-        print(line)
+    print_lines(*report.lines)
     if report.error:
         raise error_class(report.error)
     return 0

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
+from engine.terminal import print_lines
 from engine_cmd.flags import Old, client_flags, kv_parser, print_json
 from engine_cmd.kv.admin_flags import CLUSTER, group_flag, resolve_endpoints, whole_sharded_store
 
@@ -61,7 +62,9 @@ def upgrade(argv: list[str]) -> int:
                     version = f"version {replica.version or 'unknown'}"
                     took = f"in {replica.seconds:.1f} s" if replica.seconds else "with its host"
                     result = f"restarted {took}, {version}"
-                    print(f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True)
+                    print_lines(
+                        f"{prefix}replica {replica.id} (pid {replica.pid}): {result}", flush=True
+                    )
         except EngineError as error:
             total = sum(len(group.replicas) for group in groups.values())
             summary = f"The upgrade stopped after {len(restarted)} of {total} replicas"

@@ -7,6 +7,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from engine.terminal import data_writer, print_notice
 from engine_cmd.flags import (
     CommandGroup,
     Parser,
@@ -63,11 +64,11 @@ def get(argv: list[str]) -> int:
         if flags.json:
             print_json({"key": flags.key, "value": value, "error": None})
         elif value is None:
-            print(f"engine: there is no key {flags.key!a}.", file=sys.stderr)
+            print_notice(f"there is no key {flags.key!a}.")
         else:
             # A value may have any bytes (`engine.wire.codec`).
-            sys.stdout.buffer.write(value.encode("utf-8", "surrogateescape") + b"\n")
-            sys.stdout.buffer.flush()
+            data_writer()(value.encode("utf-8", "surrogateescape") + b"\n")
+            sys.stdout.flush()
         return NO_KEY if value is None else 0
 
     parser.add_argument("key", metavar="KEY")
@@ -97,7 +98,7 @@ def _change(verb: str, description: str, argv: list[str]) -> int:
             data = read_bytes(None, 4 * VALUE_CHARACTERS_MAX, hint=hint)
             value = data.decode("utf-8", "surrogateescape")
         store.put(flags.key, value) if verb == "put" else store.append(flags.key, value)
-        print_result(flags, {"key": flags.key}, "")
+        print_result(flags, {"key": flags.key})
         return 0
 
     parser.add_argument("key", metavar="KEY")

@@ -170,7 +170,7 @@ def apps(argv: list[str]) -> int:
 
     width = max(map(len, SUMMARIES))
     lines = [f"{name:<{width}}  {summary}" for name, summary in SUMMARIES.items()]
-    print_result(flags, {"apps": SUMMARIES}, "\n".join(lines))
+    print_result(flags, {"apps": SUMMARIES}, *lines)
     return 0
 
 

@@ -10,7 +10,7 @@ from engine.json_text import json_text
 from engine.mapreduce.units import format_bytes, plural
 from engine.runtime.termination import flush_streams, is_main_thread
 from engine.static_typing import TYPE_CHECKING
-from engine.terminal import print_notice, printable, printable_json
+from engine.terminal import Verbatim, print_data, print_lines, print_notice, printable_json
 
 if TYPE_CHECKING:
     from engine.mapreduce.request import Request, Summary
@@ -46,21 +46,20 @@ def print_summary(
     documents = summary.notes.get("documents", {})
     if any(kind != "text" or one["stripped"] or one["skipped"] for kind, one in documents.items()):
         print_notice(documents_line(summary))
-    print(*summary_lines(job_title(request), request, summary), sep="\n")
+    print_lines(*summary_lines(job_title(request), request, summary))
     width = max((len(f"{value:,}") for _, value in table), default=0)
-    for key, value in table:
-        print(f"{value:>{width},}  {printable(key)}")
+    print_lines(*(Verbatim(f"{value:>{width},}  {key}") for key, value in table))
 
 
 def print_json_object(value: dict[str, object]) -> None:
     """Print like `engine_cmd.flags.print_json`, without its slow imports."""
-    print(printable_json(json_text(value, ensure_ascii=False)), flush=True)
+    print_data(printable_json(json_text(value, ensure_ascii=False)), flush=True)
 
 
 def summary_lines(title: str, request: Request, summary: Summary) -> list[str]:
     """Return the result of a finished job and its counters, for a terminal."""
     counters = (f"  {name}: {value:,}" for name, value in summary.counters.items())
-    return [*map(printable, (_summary_line(title, request, summary), *counters))]
+    return [_summary_line(title, request, summary), *counters]
 
 
 def documents_line(summary: Summary) -> str:

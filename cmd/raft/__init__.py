@@ -7,6 +7,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
+from engine.terminal import print_data
 from engine_cmd.flags import (
     CommandGroup,
     client_flags,
@@ -55,8 +56,8 @@ def init(argv: list[str]) -> int:
     from engine.storage.member_dir import create_member_dir
 
     member_ids = {folder: create_member_dir(folder) for folder in flags.folders}
-    lines = "\n".join(f"{member} {folder}" for folder, member in member_ids.items())
-    print_result(flags, {"members": member_ids}, lines)
+    lines = (f"{member} {folder}" for folder, member in member_ids.items())
+    print_result(flags, {"members": member_ids}, *lines)
     return 0
 
 
@@ -117,7 +118,7 @@ def status(argv: list[str]) -> int:
     by_address = fetch_statuses(flags, addresses)
     replicas = [_status_json(by_address.get(address), address) for address in addresses]
     lines = [_status_line(by_address.get(address), address) for address in addresses]
-    print_result(flags, {"replicas": replicas}, "\n".join(lines))
+    print_result(flags, {"replicas": replicas}, *lines)
     if not by_address:
         raise ConnectionFailed(f"0 of {len(addresses)} replicas reachable.")
     return 0
@@ -164,7 +165,7 @@ def metrics(argv: list[str]) -> int:
 
         serve_text(flags.listen, text, as_json=flags.json)
     else:
-        print(text(), end="")
+        print_data(text(), end="")
     return 0
 
 

@@ -45,7 +45,7 @@ def list_(argv: list[str]) -> int:
     seats = _find_leader(flags)[1].seats
     rows = [{"id": seat.id, "address": seat.address, "role": seat.role} for seat in seats]
     lines = [f"{seat.id}\t{seat.address}\t{seat.role}" for seat in seats]
-    print_result(flags, {"members": rows}, "\n".join(lines))
+    print_result(flags, {"members": rows}, *lines)
     return 0
 
 
@@ -153,7 +153,7 @@ def _leader(flags: Namespace) -> Iterator[tuple[AdminClient, Status]]:
     address, status = _find_leader(flags)
     with AdminClient(address, **connection_options(flags)) as leader:
         yield leader, status
-    print_result(flags, {"leader": address}, "")
+    print_result(flags, {"leader": address})
 
 
 MEMBER = CommandGroup("raft member", EXAMPLES, (list_, add, remove, replace, move, lead))

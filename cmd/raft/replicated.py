@@ -9,6 +9,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, RefusedError, UsageError
+from engine.terminal import print_data, quote_path
 from engine_cmd.flags import (
     Parser,
     connection_options,
@@ -145,7 +146,8 @@ def call(argv: list[str]) -> int:
     cluster = flags.cluster or _default_folder(definition)
     if not flags.cluster and not os.path.isdir(cluster):
         raise UsageError(
-            f"There is no {cluster}: give --cluster, or run `engine raft up {flags.name}`."
+            f"There is no {cluster}: give --cluster, or run `engine raft up "
+            f"{quote_path(flags.name)}`."
         )
     with connect(definition.cls, cluster, **connection_options(flags)) as client:
         try:
@@ -166,7 +168,9 @@ def call(argv: list[str]) -> int:
             f"{definition.name}.{flags.method} was carried out, but the repr of its result failed"
             f"{definition.place_of(error)} with {short_repr(error)}: use --json."
         ) from None
-    print_result(flags, {"result": encoded}, line)
+    print_result(flags, {"result": encoded})
+    if line and not flags.json:
+        print_data(line)
     return 0
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-import shlex
 from argparse import Namespace
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from engine.terminal import next_command, print_lines, quote_path
 from engine_cmd.flags import (
     Parser,
     connection_flags,
@@ -84,7 +84,7 @@ def restore(argv: list[str]) -> int:
         return 0
     groups = restore_locally(flags.file, flags.dir, flags.groups, flags.replicas or REPLICAS)
     result = {"dir": os.path.abspath(flags.dir), "groups": groups}
-    print_result(flags, result, f"engine shards up --dir {shlex.quote(flags.dir)}")
+    print_result(flags, result, next_command(f"engine shards up --dir {quote_path(flags.dir)}"))
     return 0
 
 
@@ -196,13 +196,13 @@ def _print_recovery(
     after = _cluster_file(store)
     if before is not None and after is not None and after != before:
         if not flags.json:
-            print("\n".join(lines), "It starts after these steps:", sep="\n")
+            print_lines(*lines, "It starts after these steps:")
         print_steps(flags, before, after, last_step, **result)
         return
     lines += [f"the old files are kept in {folder}" for folder in result["former"]]
     if not is_up:
-        lines.append(f"engine shards up --dir {shlex.quote(flags.dir)}")
-    print_result(flags, result, "\n".join(lines))
+        lines.append(next_command(f"engine shards up --dir {quote_path(flags.dir)}"))
+    print_result(flags, result, *lines)
 
 
 VERBS = (backup, restore, rebuild_controller)

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
+from engine.terminal import print_lines
 from engine_cmd import health_flags
 from engine_cmd.flags import non_negative_int, print_json, print_result
 from engine_cmd.kv import redis_flags
@@ -141,10 +142,10 @@ def cancel(argv: list[str]) -> int:
     result["handed_over"] = handed_over
     others = set(range(len(configuration.owners))) - {*stay, *handed_over}
     if flags.shard is not None or not (blocked := unreachable_sources(store, others)):
-        print_result(flags, result, "\n".join(lines) or "no move can be called off")
+        print_result(flags, result, *(lines or ["no move can be called off"]))
         return 0
     error = ConnectionFailed(blocked)
-    print_result(flags, result | error_json([error], error.exit_code), "\n".join(lines))
+    print_result(flags, result | error_json([error], error.exit_code), *lines)
     if not flags.json:
         raise error
     return error.exit_code
@@ -181,7 +182,7 @@ def query(argv: list[str]) -> int:
     for group in configuration.groups:
         owned = [shard for shard, owner in enumerate(configuration.owners) if owner == group]
         lines.append(f"group {group}: {format_shards(owned)}")
-    print_result(flags, configuration_json(configuration), "\n".join(lines))
+    print_result(flags, configuration_json(configuration), *lines)
     return 0
 
 
@@ -217,7 +218,7 @@ def _print_moves(
     result: dict[str, object] = {"configuration": configuration.number, "moves": rows}
     if not flags.json:
         lines = [f"shard {shard}: group {old} to {new}" for shard, (old, new) in moves.items()]
-        print("\n".join(lines) or "no shard moves", flush=True)
+        print_lines(*(lines or ["no shard moves"]), flush=True)
     try:
         if flags.wait:
             targets = {shard: new for shard, (_, new) in moves.items()}
@@ -227,7 +228,7 @@ def _print_moves(
             raise
         print_json(result | error_json([error], error.exit_code))
         return error.exit_code
-    print_result(flags, result, "")
+    print_result(flags, result)
     return 0
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
+from engine.terminal import quote_path
 from engine_cmd.flags import Parser, int_between
 from engine_cmd.kv import serve as kv_serve
 from engine_cmd.kv import upgrade as kv_upgrade
@@ -88,7 +88,7 @@ def create_group(flags: Namespace, store: Deployment) -> bool:
             "and --quota are flags of `serve` there."
         )
     before, group = store.file, store.add_group(parse_hosts(flags.hosts))
-    last = f"Run `engine shards join {group} --cluster {shlex.quote(flags.dir)}`: it gets shards."
+    last = f"Run `engine shards join {group:d} --cluster {quote_path(flags.dir)}`: it gets shards."
     print_steps(flags, before, store.file, last, group=group)
     return True
 

@@ -7,6 +7,7 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed
+from engine.terminal import print_lines
 from engine_cmd.flags import print_json
 from engine_cmd.kv.quota import quota_json, quota_suffix
 from engine_cmd.shards.flags import error_json, open_store, store_parser, wait_flags
@@ -76,15 +77,15 @@ def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int
 
     configuration, places = overview.configuration, overview.places
     if overview.controller_problem:
-        print("the shard controller does not answer: groups serve, but cannot be changed")
-    print(f"configuration {configuration.number}, {len(places)} shards")
+        print_lines("the shard controller does not answer: groups serve, but cannot be changed")
+    print_lines(f"configuration {configuration.number}, {len(places)} shards")
     owned = Counter(configuration.owners)
     for group, answer in overview.groups.items():
         suffix = "; has not joined" if group in overview.unjoined else "; has left"
         suffix = "" if group in configuration.groups else suffix
         if answer is None:
             shards = overview.faults[group].shards if group in overview.faults else ()
-            print(f"group {group}: down, with {format_shards(shards)}{suffix}")
+            print_lines(f"group {group}: down, with {format_shards(shards)}{suffix}")
             continue
         served = [one for one in answer.shards if one.state == "serving"]
         moving = len(answer.shards) - len(served)
@@ -92,8 +93,8 @@ def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int
         text = f"group {group}: owns {owned[group]} shards, serves {len(served)}, {keys:,} keys, "
         text += f"{size:,} bytes" + (f", {moving} moving" if moving else "")
         text += quota_suffix(leaders[group]) if group in leaders else ""
-        print(text + suffix)
-    print(f"{'shard':>5}  {'slots':<11}  {'group':>5}  {'keys':>10}  {'bytes':>13}  state")
+        print_lines(text + suffix)
+    print_lines(f"{'shard':>5}  {'slots':<11}  {'group':>5}  {'keys':>10}  {'bytes':>13}  state")
     for place in places:
         first, last = place.slots
         key_count = "" if place.keys is None else f"{place.keys:,}"
@@ -101,7 +102,7 @@ def _print_status(overview: Overview, leaders: dict[int, Status], stuck: set[int
         is_moving = place.state == "moving" and place.holder not in (0, place.owner)
         state = f"moving from group {place.holder}" if is_moving else place.state
         state += f", stuck: group {place.owner} has no room" if place.shard in stuck else ""
-        print(
+        print_lines(
             f"{place.shard:>5}  {f'{first}-{last}':<11}  {place.owner:>5}  {key_count:>10}  "
             f"{size_text:>13}  {state}"
         )

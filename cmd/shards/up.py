@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from engine.errors import RefusedError, UsageError
+from engine.terminal import next_command, print_lines, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import Old, int_between, print_json, print_result
 from engine_cmd.kv import redis_flags
@@ -194,10 +195,12 @@ def _print_started(
         suffix = f", Redis clients at {','.join(redis[name])}" if name in redis else ""
         suffix += f", probes at {','.join(health[name])}" if name in health else ""
         if group not in start.problems:
-            print(f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}")
+            print_lines(
+                f"group {group} with {count} shards at {','.join(endpoints.clients)}{suffix}"
+            )
     if "controller" in health:
-        print(f"controller with probes at {','.join(health['controller'])}")
-    print(f"engine shards status --cluster {flags.dir}", flush=True)
+        print_lines(f"controller with probes at {','.join(health['controller'])}")
+    print_lines(next_command(f"engine shards status --cluster {quote_path(flags.dir)}"), flush=True)
     return code
 
 
@@ -209,7 +212,7 @@ def down(argv: list[str]) -> int:
 
     _check_local(flags.dir, "stop `serve` on each host")
     pids = stop_stores(flags.dir)
-    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids}, "")
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pids})
     return 0
 
 

@@ -11,6 +11,7 @@ from engine.corpora.generate import generate
 from engine.errors import NotFoundError, UsageError
 from engine.mapreduce.units import format_bytes
 from engine.storage.files import sync_file
+from engine.terminal import quote_path
 
 STREAM_FOLDERS = ("/dev/fd/", "/dev/stdin", "/proc/self/")
 """Paths that mean another file in each process."""
@@ -33,7 +34,8 @@ def find_books(folder: str) -> list[Path]:
     if books := [path for path in paths if path.is_file() and path.stat().st_size]:
         return books
     raise NotFoundError(
-        f"--books {folder} has no *.txt: get books with `engine data fetch --out {folder}`."
+        f"--books {folder} has no *.txt: get books with `engine data fetch --out "
+        f"{quote_path(folder)}`."
     )
 
 

@@ -47,6 +47,7 @@ from engine.kv.socket_directory import SPARE, SocketDirectory, create_socket_dir
 from engine.record import Record
 from engine.storage.files import DirectoryLock, make_directories, write_atomically
 from engine.storage.member_dir import create_member_dir, read_member_id
+from engine.terminal import quote_path
 from engine.waiting import Deadline
 
 FILE_BYTES_MAX = 1 << 20
@@ -162,7 +163,7 @@ def load_cluster(folder: str) -> list[ReplicaInfo]:
         _is_copy(folder, recorded_identity)
         raise ConnectionFailed(
             f"{folder} was copied since its store was last up: start it with `engine kv up --dir "
-            f"{folder}`."
+            f"{quote_path(folder)}`."
         )
     return replicas
 

@@ -23,7 +23,7 @@ from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import remove_tree, unlink_if_exists
 from engine.storage.journal import Journal
-from engine.terminal import print_notice
+from engine.terminal import print_notice, quote, quote_path
 
 if TYPE_CHECKING:
     from engine.mapreduce.environments.job_environment import JobEnvironment
@@ -249,9 +249,11 @@ def _create_token(output: OutputDirectory, request: Request) -> str | None:
 
 
 def _print_join_flags(request: Request, listener: Listener, token: str | None) -> None:
-    credentials = " --keys KEYS" if request.keys else f" --token {token}" if token else ""
+    credentials = (
+        " --keys KEYS" if request.keys else f" --token {quote_path(token)}" if token else ""
+    )
     address = request.advertise or listener.address
-    print_notice(f"join with --join {address}{credentials}")
+    print_notice(f"join with --join {quote(address)}{credentials}")
 
 
 @contextmanager

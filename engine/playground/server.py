@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import time
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from engine.playground import writes
 from engine.playground.replicas import REPLICAS, SIGNALS, Replicas
 from engine.playground.rounds import WORKERS, Rounds
 from engine.static_files import fill, read_static
+from engine.terminal import quote
 from engine.testing.chaos.process_group import StopRequest
 from engine.web.health import CRITICAL, OK, WARNING
 from engine.web.http_server import PLAIN, HttpServer, Paths, Response, page_policy
@@ -49,11 +49,11 @@ class Playground:
         self.replicas = Replicas(os.path.join(folder, "store"), self.log)
         self.ledger = writes.WriteLedger(self.log)
         self.commands = (
-            f"export ENGINE_CLUSTER={shlex.quote(self.replicas.folder)}",
+            f"export ENGINE_CLUSTER={quote(self.replicas.folder)}",
             "engine kv status",
             "engine kv put greeting hello",
             "engine kv get greeting",
-            f"engine kv range --prefix {writes.PREFIX} --limit 5",
+            f"engine kv range --prefix {quote(writes.PREFIX)} --limit 5",
         )
 
     def log(self, text: str, *, is_action: bool = False) -> None:

@@ -27,6 +27,7 @@ from engine.raft.membership import LEARNER
 from engine.record import Record
 from engine.replica.address_messages import FindMember, MemberFound
 from engine.sansio import PEER, SECOND, Link, Nanos, Send, peer
+from engine.terminal import quote
 
 if TYPE_CHECKING:
     from engine.raft.node import Raft
@@ -261,7 +262,8 @@ class AddressTracker:
             return self._reject(
                 member,
                 f"it was moved to {recorded}, but runs at its former address; unless that is an "
-                f"outdated copy, run `engine raft member move {member}={reply.recorded}`",
+                "outdated copy, run `engine raft member move "
+                f"{quote(member)}={quote(reply.recorded)}`",
             )
         return reply.recorded
 

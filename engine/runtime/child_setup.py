@@ -17,7 +17,7 @@ from engine.errors import EngineError
 from engine.kernels.process import parent_death_signal, set_title
 from engine.runtime.termination import is_main_thread
 from engine.static_typing import Any
-from engine.terminal import printable, printable_lines
+from engine.terminal import print_notice, print_text
 
 Target = Callable[[int, str, tuple[Any, ...]], None]
 """Entry function of a worker: (node, address, arguments), all plain values."""
@@ -73,11 +73,10 @@ def run_target(target: Target, node: int, address: str, arguments: tuple[Any, ..
     try:
         target(node, address, arguments)
     except EngineError as error:
-        # One write with the newline, because other processes may write at the same moment.
-        sys.stderr.write(f"engine: worker {node}: {printable(str(error))}\n")
+        print_notice(f"worker {node}: {error}")
         sys.exit(error.exit_code)
     except Exception:
         import traceback
 
-        sys.stderr.write(printable_lines(traceback.format_exc()))  # also in one write
+        print_text(traceback.format_exc(), stderr=True)
         sys.exit(1)

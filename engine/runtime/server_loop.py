@@ -16,6 +16,7 @@ from engine.runtime.stderr_log import log_line
 from engine.sansio import Environment, Nanos
 from engine.sansio_server import Server
 from engine.static_typing import Protocol
+from engine.terminal import print_data
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 GC_PAUSE_MAX: Nanos = 8_000_000
@@ -100,7 +101,7 @@ def run(
     before = {number: signal.signal(number, lambda n, _: ended.append(n)) for number in _SIGNALS}
     try:
         if as_json:
-            print(json.dumps({"address": address, "pid": os.getpid(), **details}), flush=True)
+            print_data(json.dumps({"address": address, "pid": os.getpid(), **details}), flush=True)
         else:
             log_line(f"{name} at {address}")
         if on_started is not None:

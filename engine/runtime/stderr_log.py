@@ -12,6 +12,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from time import monotonic
 
+from engine.terminal import Verbatim, message_text
+
 STDERR = 2
 REPEAT_SECONDS = 0.0 if os.environ.get("ENGINE_LOG_ALL") == "1" else 10.0
 """Shortest time between two lines of a `ThrottledLog`."""
@@ -26,15 +28,18 @@ def set_log_name(name: str) -> None:
 
 
 def log_line(text: str) -> None:
-    """Write `engine: TEXT` as one line on stderr, in one system call. Never raises.
+    """Write `engine: TEXT` on stderr, in one system call. Never raises.
 
     stderr is often a file on the disk that the process itself writes to, and that may be full.
     """
+    _write(f"engine: {text}")
+
+
+def _write(line: str) -> None:
     if sys.__stderr__ is None:  # it was closed, and a file of the program may have its descriptor
         return
-    line = f"engine: {text}\n".encode("utf-8", "backslashreplace")
     try:
-        os.write(STDERR, line)
+        os.write(STDERR, message_text([line], sys.__stderr__).encode())
     except OSError:
         pass
 
@@ -56,7 +61,7 @@ def log_error(text: str) -> None:
 
 def _log_event(level: str, text: str) -> None:
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    log_line(f"{now} {level} {_name}{' '.join(text.splitlines())}")
+    _write(Verbatim(f"engine: {now} {level} {_name}{' '.join(text.splitlines())}"))
 
 
 class ThrottledLog:

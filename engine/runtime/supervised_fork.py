@@ -10,6 +10,7 @@ from collections.abc import Callable
 from engine.runtime.child_setup import become_child
 from engine.runtime.termination import flush_streams
 from engine.static_typing import NoReturn
+from engine.terminal import print_text
 
 
 class SupervisedFork:
@@ -55,7 +56,7 @@ def run_and_exit(*steps: Callable[[], None]) -> NoReturn:
     except BaseException:
         import traceback
 
-        traceback.print_exc()
+        print_text(traceback.format_exc(), stderr=True)
     finally:
         try:
             flush_streams()

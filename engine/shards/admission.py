@@ -60,7 +60,7 @@ def _number_is_taken(request: GetAdmission) -> str:
     return (
         f"this is not the group that has the number {request.group} in the store, but "
         f"{'another' if request.stage == MEMBER else 'a new'} one: start that group with its own "
-        f"data, or replace it with `engine shards restore --group {request.group}`"
+        f"data, or replace it with `engine shards restore --group {request.group:d}`"
     )
 
 

@@ -7,7 +7,6 @@ the latest sample, so their number does not affect the replicas.
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable
 from html import escape
 from threading import Event, Lock, Thread
@@ -15,6 +14,7 @@ from time import monotonic
 
 from engine.kv.admin.metrics import ClusterSample, format_group_metrics
 from engine.static_files import fill, read_static
+from engine.terminal import print_notice
 from engine.web.http_server import PROMETHEUS, Response, page_policy, serve, serve_text
 from engine.web.store_data import StoreDashboardData
 from engine.web.store_poller import MonitoredStore, StorePoller, StoreStatus
@@ -83,7 +83,7 @@ def metrics_text(store: StoreStatus) -> str:
     samples = {}
     for name, cluster in store.clusters.items():
         if cluster.problem:
-            sys.stderr.write(f"engine: {cluster.problem}\n")
+            print_notice(cluster.problem)
         samples[name] = ClusterSample(cluster.members, cluster.statuses, cluster.processes)
     return format_group_metrics(samples)
 

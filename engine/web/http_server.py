@@ -28,6 +28,7 @@ from urllib.parse import parse_qs
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.record import Record
+from engine.terminal import print_data, print_notice
 from engine.wire.addresses import describe_listener
 
 HOST = "127.0.0.1"
@@ -261,9 +262,9 @@ def serve_text(listen: str, text: Callable[[], str], *, as_json: bool) -> NoRetu
 def print_address(address: str, *, as_json: bool) -> None:
     """Print the address of the server, for the user or the calling program."""
     if as_json:
-        print(json.dumps({"address": address, "pid": os.getpid()}), flush=True)
+        print_data(json.dumps({"address": address, "pid": os.getpid()}), flush=True)
     else:
-        print(f"engine: served at {address}", file=sys.stderr, flush=True)
+        print_notice(f"served at {address}")
 
 
 def _exit(number: int, frame: object) -> NoReturn:

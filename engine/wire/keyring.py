@@ -52,6 +52,7 @@ from engine.permissions import (
     others_may,
 )
 from engine.record import Record
+from engine.terminal import quote_path
 from engine.wire.key_roles import READER
 
 ALLOWED = "allowed"
@@ -180,7 +181,8 @@ def check_key_folder(path: str) -> None:
         status = os.stat(path)
     except OSError:
         raise NotFoundError(
-            f"There is no key folder {path}: create one with `engine keys new NAME --dir {path}`."
+            f"There is no key folder {path}: create one with `engine keys new NAME --dir "
+            f"{quote_path(path)}`."
         ) from None
     if not stat.S_ISDIR(status.st_mode):
         raise RefusedError(f"{path} is not a key folder.")
@@ -193,7 +195,9 @@ def check_key_folder(path: str) -> None:
     else:
         is_open = others_may(status, WRITE) and status.st_mode & _MOUNT_BITS != _MOUNT_BITS
     if is_open and not is_read_only_mount(path):
-        raise RefusedError(f"The keys in {path} are open to other users: run chmod 700 {path}.")
+        raise RefusedError(
+            f"The keys in {path} are open to other users: run `chmod 700 {quote_path(path)}`."
+        )
 
 
 def read_private(path: str) -> str:
@@ -304,7 +308,7 @@ class Keyring:
         if not names:
             raise NotFoundError(
                 f"There is no secret key in {self.folder}: `engine keys new NAME --dir "
-                f"{self.folder}` creates one."
+                f"{quote_path(self.folder)}` creates one."
             )
         raise UsageError(
             f"There are several keys in {self.folder}: choose one, as {self.folder}/{min(names)}."

@@ -93,7 +93,7 @@ def test_comments_are_kept_and_malformed_file_is_not_overwritten(keys: Keys) -> 
     assert path.read_text() == "nonsense\n"
     os.chmod(path, 0o644)
     ran = keys("list")
-    assert (ran.code, "is open to other users: run chmod 600" in ran.err) == (6, True)
+    assert (ran.code, "is open to other users: run `chmod 600" in ran.err) == (6, True)
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ import pytest
 from code_rules import Found, Source, called, imports, parsed_sources, python_files
 
 LAYERS = (
-    ("engine.static_typing", "engine.old_names", "engine.closed_streams"),
-    ("engine.deprecation", "engine.interpreted", "engine.kernels"),
+    ("engine.static_typing", "engine.old_names", "engine.closed_streams", "engine.line_wrapping"),
+    ("engine.deprecation", "engine.interpreted", "engine.kernels", "engine.terminal"),
     (
         "engine",
         "engine.closeable",
@@ -22,7 +22,6 @@ LAYERS = (
         "engine.permissions",
         "engine.record",
         "engine.static_files",
-        "engine.terminal",
         "engine.waiting",
     ),
     ("engine.arguments", "engine.bounded_input"),

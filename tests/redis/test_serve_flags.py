@@ -146,7 +146,7 @@ def test_invalid_flags_and_files_are_refused(flags: ServeFlags) -> None:
     ):
         flags.assert_refused(error, reason, *options)
     os.chmod(key, 0o644)
-    flags.assert_refused(RefusedError, "run chmod 600", *both)
+    flags.assert_refused(RefusedError, "run `chmod 600", *both)
     users = ["--redis", "0", *flags.keys]
     flags.user_file.write("# nobody\n")
     flags.assert_refused(RefusedError, "has no users", *users)
@@ -154,7 +154,7 @@ def test_invalid_flags_and_files_are_refused(flags: ServeFlags) -> None:
     flags.assert_refused(RefusedError, "line 1 is not", *users)
     flags.user_file.write()
     os.chmod(flags.user_file.path, 0o644)
-    flags.assert_refused(RefusedError, "run chmod 600", *users)
+    flags.assert_refused(RefusedError, "run `chmod 600", *users)
     os.chmod(flags.user_file.path, 0o600)
     os.chmod(flags.user_file.folder, 0o755)
-    flags.assert_refused(RefusedError, "run chmod 700", *users)
+    flags.assert_refused(RefusedError, "run `chmod 700", *users)

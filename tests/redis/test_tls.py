@@ -435,7 +435,7 @@ def test_invalid_certificate_files_are_refused(tmp_path: Path) -> None:
         Certificate(certificate, key, other_key)
     for mode in (0o644, 0o604, 0o662):
         os.chmod(key, mode)
-        with pytest.raises(RefusedError, match=f"run chmod 600 {key}"):
+        with pytest.raises(RefusedError, match=f"run `chmod 600 {key}"):
             Certificate(certificate, key)
     os.chmod(key, 0o600)
     link = tmp_path / "link"

@@ -102,7 +102,7 @@ def test_changed_user_file_is_reloaded(tmp_path: Path) -> None:
 def test_invalid_user_files_are_refused(tmp_path: Path) -> None:
     given = UserFile(tmp_path / "keys")
     os.chmod(given.path, 0o644)
-    with pytest.raises(RefusedError, match="run chmod 600"):
+    with pytest.raises(RefusedError, match="run `chmod 600"):
         given.list()
     for text, why in (("# nobody\n", "has no users"), ("", "has no users"), ("x\n", "line 1")):
         given.write(text)

@@ -69,7 +69,7 @@ def test_invalid_key_name_is_rejected() -> None:
 @pytest.mark.parametrize("mode", [0o604, 0o602, 0o601, 0o644])
 def test_secret_readable_by_others_is_rejected(people: KeyFolders, mode: int) -> None:
     (people.folder / "n1" / "n1.secret").chmod(mode)
-    with pytest.raises(RefusedError, match=r"n1\.secret is open to other users: run chmod 600"):
+    with pytest.raises(RefusedError, match=r"n1\.secret is open to other users: run `chmod 600"):
         people.ring("n1")
 
 
@@ -80,13 +80,13 @@ def test_file_writable_by_others_is_rejected(people: KeyFolders, name: str) -> N
     people.ring("n1")
     for mode in (0o666, 0o646):
         path.chmod(mode)
-        with pytest.raises(RefusedError, match="open to other users: run chmod 644"):
+        with pytest.raises(RefusedError, match="open to other users: run `chmod 644"):
             people.ring("n1")
 
 
 def test_key_folder_open_to_others_is_rejected(people: KeyFolders) -> None:
     (people.folder / "n1").chmod(0o755)
-    with pytest.raises(RefusedError, match="open to other users: run chmod 700"):
+    with pytest.raises(RefusedError, match="open to other users: run `chmod 700"):
         people.ring("n1")
 
 

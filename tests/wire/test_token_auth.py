@@ -31,7 +31,7 @@ def test_token_file_open_to_others_is_rejected(tmp_path: Path, mode: int) -> Non
     path = tmp_path / "token"
     make_token(str(path))
     path.chmod(mode)
-    with pytest.raises(RefusedError, match=r"run chmod 600"):
+    with pytest.raises(RefusedError, match=r"run `chmod 600"):
         read_token(str(path))
 
 

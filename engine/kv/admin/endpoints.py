@@ -15,6 +15,7 @@ from engine.kv.cluster_config import ReplicaInfo, has_cluster_file, load_cluster
 from engine.kv.socket_directory import has_listener
 from engine.record import Record
 from engine.replica.client import AdminClient
+from engine.terminal import quote
 from engine.waiting import Deadline
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class ClusterEndpoints(Record):
             command = "shards" if self.file.is_sharded else "kv"
             return RefusedError(
                 f"{keys} has the key of a {role}, but this command needs the folder with the admin "
-                f"key: give --cluster the folder that `engine {command} init` has created."
+                f"key: give --cluster the folder that `engine {quote(command)} init` has created."
             )
         return error
 

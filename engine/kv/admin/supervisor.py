@@ -319,7 +319,9 @@ def _guard_data(replica: ReplicaInfo) -> None:
     which takes all replicas.
     """
     if loss := lost_data(replica):
-        raise RefusedError(f"{loss}: put it back, or use `engine kv member replace {replica.id}`.")
+        raise RefusedError(
+            f"{loss}: put it back, or use `engine kv member replace {replica.id:d}`."
+        )
     with suppress(EngineError, OSError), closing(MemberDirectory(replica.folder)) as data:
         if data.version == FIRST_LEVEL:  # the replica itself reports problems with its folder
             data.raise_version(FIRST_LEVEL + 1)

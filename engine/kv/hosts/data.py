@@ -43,6 +43,7 @@ from engine.storage.member_dir import FORCED, MemberDirectory, create_member_dir
 from engine.storage.segments import WalConfig
 from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WriteAheadLog
+from engine.terminal import quote
 from engine.wire.endpoint import Listener
 
 MARKER = "first-start"
@@ -88,11 +89,11 @@ def lost_data_error(replica: HostReplica, path: str) -> RefusedError:
     elif replica.group == CONTROLLER:
         whole = "; if a majority is lost, `engine shards rebuild-controller`"
     else:
-        whole = f"; if a majority is lost, `engine shards restore FILE --group {replica.group}`"
+        whole = f"; if a majority is lost, `engine shards restore FILE --group {replica.group:d}`"
     return RefusedError(
         f"R{replica.name[1:]} has already run, but {path} has none of its data, so it would forget "
         "its votes and acknowledged writes: put the data back, or run `engine kv member replace "
-        f"{replica.id} {replica.address}` and use the folder that it creates{whole}."
+        f"{replica.id:d} {quote(replica.address)}` and use the folder that it creates{whole}."
     )
 
 

@@ -19,6 +19,7 @@ from engine.replica.reporting import reporting
 from engine.runtime.health import start_thread
 from engine.runtime.stderr_log import log_info, log_warning
 from engine.runtime.termination import Termination
+from engine.terminal import quote
 from engine.waiting import Deadline
 from engine.wire.keyring import file_fingerprint
 
@@ -32,8 +33,8 @@ def read_host_folder(folder: str) -> ClusterFile:
     if not host_keys(cluster.folder):
         raise UsageError(
             f"{folder} is not the folder of a host: `engine "
-            f"{'shards' if cluster.is_sharded else 'kv'} init` has created one for each host, with "
-            "its name, inside the cluster's folder."
+            f"{quote('shards' if cluster.is_sharded else 'kv')} init` has created one for each "
+            "host, with its name, inside the cluster's folder."
         )
     update_allowed(cluster)
     return cluster

@@ -19,7 +19,7 @@ from engine.mapreduce.outputs.output_formats import COMPRESSIONS, OutputFormat
 from engine.mapreduce.request import Request
 from engine.static_typing import Any, BinaryIO, Callable, Iterator
 from engine.storage.files import sync_file
-from engine.terminal import printable_lines
+from engine.terminal import data_writer
 
 FORMATS = ("csv", "tsv", "jsonl", "parquet")
 FIRST_ROWS = 10
@@ -72,10 +72,10 @@ class TableFile:
                 self._write_rows(write, ROW_GROUP_ROWS)
             return
         header, writer = self._line_writer()
-        shown = _printable if file.isatty() else bytes
         with self._files.stream(file, "wb") as stream:
-            stream.write(shown(header))
-            self._write_rows(lambda batch: stream.write(shown(writer.text(batch))), BATCH_ROWS)
+            put = data_writer(file) if file.isatty() else stream.write
+            put(header)
+            self._write_rows(lambda batch: put(writer.text(batch)), BATCH_ROWS)
 
     def _write_rows(self, write: Callable[[Batch], object], rows_max: int) -> None:
         if self.path is not None:
@@ -121,10 +121,6 @@ class TableFile:
                     "one, write it as CSV with --spreadsheet."
                 )
         return text
-
-
-def _printable(lines: bytes) -> bytes:
-    return printable_lines(lines.decode()).encode()
 
 
 def _encode(text: str) -> bytes:

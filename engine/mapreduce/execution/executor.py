@@ -12,7 +12,6 @@ and the tests use the same one.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -385,10 +384,10 @@ def _exit_copy(error: BaseException | None) -> NoReturn:
         elif error is None:
             code = 0
         else:
-            from engine.terminal import printable_lines
+            from engine.terminal import print_text
 
             text = format_traceback(error) if last is None else f"{last}\n"
-            sys.stderr.write(printable_lines(text))
+            print_text(text, stderr=True)
         flush_streams()
     finally:
         os._exit(code & 0xFF)

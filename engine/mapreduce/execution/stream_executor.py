@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing
@@ -28,6 +27,7 @@ from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 from engine.storage.external_merge import open_temp_file
 from engine.storage.sorted_runs import SegmentRange
+from engine.terminal import print_data
 
 SHELL = "/bin/sh"
 BATCH_BYTES = 1 << 20
@@ -184,8 +184,8 @@ class StreamExecutor(PythonExecutor):
             if found := _counter_line.fullmatch(line):
                 if method in self.counted_commands:
                     self.job.increment(found[1].decode("utf-8", "replace"), int(found[2]))
-            elif sys.stderr is not None and not line.startswith(b"reporter:status:"):
-                sys.stderr.write(line.decode("utf-8", "replace"))
+            elif not line.startswith(b"reporter:status:"):
+                print_data(line.decode("utf-8", "replace"), end="", stderr=True)
 
 
 def _sorted_texts(batches: Iterable[list[str]], memory: int) -> Iterator[str]:

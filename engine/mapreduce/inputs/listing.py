@@ -34,6 +34,7 @@ from engine.mapreduce.outputs.output_committer import MANIFEST, OUTPUT_PREFIX, S
 from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.mapreduce.store_url import is_store_url, parse_store_url
 from engine.static_typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator
+from engine.terminal import quote, quote_path
 
 if TYPE_CHECKING:
     from engine.mapreduce.inputs.folder_rules import FolderRules
@@ -409,7 +410,6 @@ def _is_chosen(paths: PathFilter, path: str, is_named: bool) -> bool:
 def _check_outside_archives(name: str) -> None:
     """Raise UsageError for a path or pattern that goes on into an archive."""
     from glob import iglob
-    from shlex import quote
 
     from engine.mapreduce.inputs.path_filter import is_archive_name
 
@@ -421,7 +421,8 @@ def _check_outside_archives(name: str) -> None:
             if found and not any(map(os.path.isdir, found)):
                 raise UsageError(
                     f"{name}: a path ends at an archive; to choose among its members, "
-                    f"give {quote(archive)} --include {quote(members)}."
+                    f"give {quote_path(archive)} --include{'=' if members[0] == '-' else ' '}"
+                    f"{quote(members)}."
                 )
 
 

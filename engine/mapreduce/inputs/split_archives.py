@@ -10,6 +10,7 @@ import re
 import struct
 
 from engine.mapreduce.inputs.file_types import UnreadableFile, is_packed
+from engine.terminal import quote, quote_path
 
 _PACKED = r"\.(?:zip|7z|rar|tar|t[gx]z|tbz2|tzst|gz|bz2|xz|zst)"
 _PART = r"[._-]?(?:part[._-]?)?"
@@ -53,18 +54,14 @@ def _name(path: str) -> str:
 
 
 def _zip_message(path: str, last: str) -> str:
-    from shlex import quote
-
     # `zip -s 0` of Info-ZIP 3.0 writes a damaged file for more than two parts.
-    return _message(path, "folder", f"7z x {quote(last)} -ojoined")
+    return _message(path, "folder", f"7z x {quote_path(last)} -ojoined")
 
 
 def _piece_message(path: str, prefix: str) -> str:
-    from shlex import quote
-
     found = re.search(rf"(?i)(\.tar)?{_PACKED}(?={_PART}$)", prefix)
     name = f"joined{found[0] if found else ''}"
-    return _message(path, "file", f"cat {quote(prefix)}* > {name}")
+    return _message(path, "file", f"cat {quote_path(prefix)}* > {quote(name)}")
 
 
 def _message(path: str, what: str, command: str) -> str:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import TYPE_CHECKING
 
 from engine.mapreduce.units import format_bytes, format_duration, plural
+from engine.terminal import can_redraw, print_notice, redraw_line, terminal_width
 
 if TYPE_CHECKING:
     from engine.mapreduce.monitoring.progress_meter import Estimate, ProgressMeter
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 REFRESH_SECONDS = 0.2
 LOG_SECONDS = 10.0
 """Interval between the lines of one phase, if stderr is not a terminal."""
-_ERASE = "\r\x1b[K"
 
 
 class ProgressBar:
@@ -23,7 +22,7 @@ class ProgressBar:
 
     def __init__(self, meter: ProgressMeter, now: float) -> None:
         self._meter = meter
-        self._in_place = _can_redraw()
+        self._in_place = can_redraw()
         self._next_refresh = now + REFRESH_SECONDS
         self._phase = ""
         """Phase of the last line; "" before the first."""
@@ -38,15 +37,13 @@ class ProgressBar:
         self._next_refresh = now + (REFRESH_SECONDS if self._in_place else LOG_SECONDS)
         self._phase = status.phase
         parts = line_parts(self._meter.estimate(now), status, self._meter.plan.request.step)
-        if self._in_place:
-            _write(_ERASE + fit_line(parts, _columns()))
-        else:
-            _write(f"engine: {'  '.join(parts)}\n")
+        width = terminal_width(sys.stderr)
+        show_line(fit_line(parts, width) if width else "  ".join(parts))
 
     def close(self) -> None:
         """Erase the line from a terminal."""
         if self._in_place and self._phase:
-            _write(_ERASE)
+            show_line("")
 
 
 def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -> list[str]:
@@ -81,27 +78,10 @@ def fit_line(parts: list[str], columns: int) -> str:
 
 def show_line(text: str) -> None:
     """Show any progress line at once; "" erases it from a terminal."""
-    if _can_redraw():
-        _write(_ERASE + fit_line([text], _columns()))
-    elif text:
-        _write(f"engine: {text}\n")
-
-
-def _can_redraw() -> bool:
-    return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
-
-
-def _columns() -> int:
-    """Return the current width of the terminal; 80 if it has none."""
     try:
-        return os.get_terminal_size(sys.stderr.fileno()).columns or 80
-    except OSError:
-        return 80
-
-
-def _write(text: str) -> None:
-    try:
-        sys.stderr.write(text)
-        sys.stderr.flush()
+        if can_redraw():
+            redraw_line(text)
+        elif text:
+            print_notice(text)
     except OSError:
         pass  # a closed terminal or a full log must not end the job

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import os
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from engine.mapreduce.monitoring.progress_bar import LOG_SECONDS
+from engine.mapreduce.monitoring.progress_bar import LOG_SECONDS, show_line
 from engine.mapreduce.request import Request
 from engine.mapreduce.spark.messages import MAP, PROBE, REDUCE, ClusterStatus
 from engine.mapreduce.units import format_duration, plural
-from engine.terminal import printable
+from engine.terminal import can_redraw, print_notice
 
 NOTICE_SECONDS = 30.0
 """Time without any executor, or without an answer, after which the user gets a notice."""
-_ERASE = "\r\x1b[K"
 
 
 class StatusLine:
@@ -24,8 +21,7 @@ class StatusLine:
 
     def __init__(self, kind: str, request: Request, now: float) -> None:
         self._kind, self._request = kind, request
-        self._in_place = request.progress and sys.stderr.isatty()
-        self._in_place &= os.environ.get("TERM") != "dumb"
+        self._in_place = request.progress and can_redraw()
         self._starved_since: float | None = None
         self._noticed = False
         self._phase, self._next_log = "", now
@@ -61,7 +57,7 @@ class StatusLine:
     def erase(self) -> None:
         """Remove the line from a terminal."""
         if self._in_place:
-            _write(_ERASE)
+            show_line("")
 
     def _seconds_left(self, phase: str, status: ClusterStatus, now: float) -> float:
         """Estimate the rest of the phase from its finished tasks; not positive if it is unknown."""
@@ -89,10 +85,10 @@ class StatusLine:
 
     def _show(self, phase: str, details: str, now: float) -> None:
         if self._in_place:
-            _write(_ERASE + phase + details)
+            show_line(phase + details)
         elif self._request.progress and (phase != self._phase or now >= self._next_log):
             self._phase, self._next_log = phase, now + LOG_SECONDS
-            _write(f"engine: {phase}{details}\n")
+            show_line(phase + details)
 
 
 @contextmanager
@@ -116,11 +112,7 @@ def awaiting_connect(is_connect: bool) -> Iterator[Callable[[], None]]:
 
 def notice(sentence: str) -> None:
     """Tell the user something that cannot wait for the end of the job."""
-    _write(f"engine: {printable(sentence)}\n")
-
-
-def _write(text: str) -> None:
     try:
-        print(text, end="", file=sys.stderr, flush=True)
+        print_notice(sentence)
     except OSError:
         pass  # a closed terminal or a full log must not end the job

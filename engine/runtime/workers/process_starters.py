@@ -10,7 +10,6 @@ from __future__ import annotations
 import gc
 import os
 import signal
-import sys
 from typing import Any, Protocol
 
 import msgpack  # type: ignore[import-untyped]
@@ -19,6 +18,7 @@ from engine.record import Record
 from engine.runtime import child_setup
 from engine.runtime.child_setup import Target
 from engine.runtime.interpreter import Interpreter, import_function, import_name
+from engine.terminal import print_notice
 
 PACKET_MAX = 1 << 16
 
@@ -137,5 +137,4 @@ def unpack(packet: bytes) -> tuple[Any, ...]:
 
 def report_failure(node: int, error: OSError) -> None:
     """Print why a process could not be started; its exit code cannot say it."""
-    sys.stderr.write(f"engine: worker {node} cannot be started: {error.strerror}.\n")
-    sys.stderr.flush()
+    print_notice(f"worker {node} cannot be started: {error.strerror}.")

@@ -58,6 +58,7 @@ from engine.shards.group.group_snapshot import read_served_shards, store_chunks
 from engine.storage.files import remove_tree, sync_directory
 from engine.storage.filesystem import LocalDirectory, LocalFile
 from engine.storage.snapshots import Snapshot, SnapshotStore, read_file_chunks
+from engine.terminal import quote_path
 from engine.waiting import Deadline
 
 VERSION = 1
@@ -152,7 +153,7 @@ def _revisions(store: Deployment, records: GroupRecords, timeout: float | None) 
 def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFailed:
     return ConnectionFailed(
         f"No group serves {format_shards(shards)}, so there is no backup: see `engine shards "
-        f"status --cluster {store.location}`."
+        f"status --cluster {quote_path(store.location)}`."
     )
 
 

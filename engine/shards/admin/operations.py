@@ -78,7 +78,9 @@ def remove_group(store: Deployment, group: int) -> str:
     if overview.controller_problem:
         raise ConnectionFailed(overview.controller_problem)
     if group in overview.configuration.groups:
-        raise RefusedError(f"Group {group} has not left: run `engine shards leave {group} --wait`.")
+        raise RefusedError(
+            f"Group {group} has not left: run `engine shards leave {group:d} --wait`."
+        )
     if needed := _shards_that_need(overview, group):
         raise RefusedError(
             f"Group {group} may still be needed for {format_shards(needed)}: start all groups, and "

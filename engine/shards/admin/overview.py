@@ -21,6 +21,7 @@ from engine.shards.admin.shard_map import (
 from engine.shards.deployments.deployment import ANSWER_SECONDS, CONTROLLER, Deployment
 from engine.shards.messages import GroupShards
 from engine.shards.registry import Registry
+from engine.terminal import command_line
 
 
 class GroupFault(Record):
@@ -54,7 +55,8 @@ class Overview(Record):
             without = " ".join(f"--without {group}" for group in self.faults)
             found.append(
                 "If the data of the controller and of a group is lost, run `engine shards "
-                f"rebuild-controller {without}` first, then `engine shards restore FILE --group N`."
+                f"rebuild-controller {command_line(without.split())}` first, then `engine shards "
+                "restore FILE --group N`."
             )
         return found
 
@@ -133,7 +135,7 @@ def group_problems(
         elif not report.is_of(group, registry):
             found[group] = (
                 f"The replicas at the endpoints of group {group} do not have its data: start them "
-                f"with the right folders, or run `engine shards restore FILE --group {group}`."
+                f"with the right folders, or run `engine shards restore FILE --group {group:d}`."
             )
     return found
 

@@ -46,6 +46,7 @@ from engine.shards.deployments.store_folders import (
 )
 from engine.shards.deployments.store_process import StoreProcess, is_running
 from engine.storage.files import sync_directory
+from engine.terminal import quote_path
 
 _PART_FILE = re.compile(rf"\d+(\.log(\.\d+)?)?|cluster\.json|{SHARDED}")
 """Files of a part. Its folder may have others: that of group 1 is also that of the whole store."""
@@ -156,7 +157,9 @@ class Replacement:
         if not self.is_local:
             return "stop all its replicas"
         file = os.path.join(self._path(part), "cluster.json")
-        return f"run `engine shards down --cluster {self._store.location}`, rename {file}"
+        return (
+            f"run `engine shards down --cluster {quote_path(self._store.location)}`, rename {file}"
+        )
 
     def _check_sockets(self, part: int) -> None:
         """Raise RefusedError if a part runs although its folder was moved or deleted."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,6 +13,7 @@ from engine.kv.sharding import GroupEndpoints
 from engine.kv.store_parts import CONTROLLER
 from engine.shards.deployments.deployment import Deployment
 from engine.shards.group_client import enable_sharding
+from engine.terminal import command_line, quote_path
 
 
 class HostDeployment(Deployment):
@@ -60,8 +60,8 @@ class HostDeployment(Deployment):
     def advice(self, part: int) -> str:
         verb = "rebuild-controller" if part == CONTROLLER else f"restore FILE --group {part}"
         return (
-            f"{self._start_advice(part)}; if the data is lost, run `engine shards {verb} --cluster "
-            f"{shlex.quote(self.location)}`."
+            f"{self._start_advice(part)}; if the data is lost, run `engine shards "
+            f"{command_line(verb.split())} --cluster {quote_path(self.location)}`."
         )
 
     def _start_advice(self, part: int) -> str:

@@ -44,6 +44,7 @@ from engine.shards.deployments.store_folders import (
 )
 from engine.shards.deployments.store_process import is_running, start_stores
 from engine.shards.group_client import WAIT_SECONDS, GroupClient, enable_sharding
+from engine.terminal import quote_path
 from engine.waiting import wait_until
 
 __all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", "start_stores"]
@@ -83,7 +84,7 @@ class LocalDeployment(Deployment):
         name = part_name(part) if _running_parts(self.location) else "the store"
         return (
             f"{name.capitalize()} in {self.location} is down: start it with `engine shards up "
-            f"--dir {self.location}`."
+            f"--dir {quote_path(self.location)}`."
         )
 
     def prepare_group(self, group: int, timeout: float | None) -> None:

@@ -41,6 +41,7 @@ from engine.kv.part_list import (
 from engine.kv.sharding import GroupEndpoints
 from engine.kv.socket_directory import SPARE
 from engine.kv.store_parts import CONTROLLER, part_name
+from engine.terminal import quote_path
 
 CONTROLLERS = "controllers"
 
@@ -120,7 +121,7 @@ def group_numbers(folder: str) -> list[int]:
         return [number for number, part in parts if number != CONTROLLER and part.state != REMOVED]
     if not has_cluster(folder):
         raise NotFoundError(
-            f"{folder} has no store: create one with `engine shards up --dir {folder}`."
+            f"{folder} has no store: create one with `engine shards up --dir {quote_path(folder)}`."
         )
     return [1]
 
@@ -183,13 +184,11 @@ def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
 def remedy(folder: str, part: int) -> str:
     """Return what an operator can do about the lost folder of a part."""
     if part == CONTROLLER:
-        return (
-            f"put the right one back, or run `engine shards rebuild-controller --cluster {folder}`"
-        )
+        return f"put the right one back, or run `engine shards rebuild-controller --cluster {quote_path(folder)}`"
     return (
-        f"put the right one back, or run `engine shards restore FILE --group {part} --cluster "
-        f"{folder}`; if the group holds no shards, run `engine shards remove {part} --cluster "
-        f"{folder}`"
+        f"put the right one back, or run `engine shards restore FILE --group {part:d} --cluster "
+        f"{quote_path(folder)}`; if the group holds no shards, run `engine shards remove {part:d} "
+        f"--cluster {quote_path(folder)}`"
     )
 
 

@@ -11,6 +11,7 @@ from engine.kv.admin.cluster_control import is_listening, supervisor_pid
 from engine.kv.admin.supervisor_process import SupervisorProcess
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, read_cluster
 from engine.shards.deployments.store_folders import has_cluster
+from engine.terminal import quote_path
 from engine.waiting import Deadline
 
 
@@ -29,7 +30,7 @@ def _is_up(folder: str) -> bool:
         if not deadline.wait():
             raise ConnectionFailed(
                 f"The supervisor of {folder} runs, but none of its replicas: see the logs there, "
-                f"and stop it with `engine kv down --cluster {folder}`."
+                f"and stop it with `engine kv down --cluster {quote_path(folder)}`."
             )
     return False
 

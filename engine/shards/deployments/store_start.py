@@ -28,6 +28,7 @@ from engine.shards.deployments.store_folders import (
     part_folder,
 )
 from engine.shards.deployments.store_process import StoreProcess, is_running
+from engine.terminal import quote_path
 
 GROUPS = 2
 CONTROLLERS_MAX = 3
@@ -92,11 +93,11 @@ class StoreStart:
         paths = {part: part_folder(self._folder, part) for part in self.processes}
         return [
             f"Group {group} has left and does not run: remove it with `engine shards remove "
-            f"{group} --cluster {self._folder}`."
+            f"{group:d} --cluster {quote_path(self._folder)}`."
             for group in self._unneeded(configuration)
         ] + [
             f"Replica {replica.id} of {part_name(part)} is not started, since {loss}: put it back, "
-            f"or run `engine kv member replace {replica.id} --cluster {path}`."
+            f"or run `engine kv member replace {replica.id:d} --cluster {quote_path(path)}`."
             for part, path in paths.items()
             for replica in read_cluster(path)[0]
             if (loss := lost_data(replica))

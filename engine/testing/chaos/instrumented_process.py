@@ -17,6 +17,7 @@ import signal
 import sys
 
 from engine.runtime.child_setup import die_with_parent
+from engine.terminal import print_lines
 
 MAX_SECONDS = 600
 
@@ -78,7 +79,7 @@ class _ListPoints(argparse.Action):
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         from engine.testing.chaos.failpoints import all_points
 
-        print("\n".join(all_points()))
+        print_lines(*all_points())
         parser.exit()
 
 

@@ -25,6 +25,7 @@ from engine.errors import UsageError
 from engine.kernels.process import set_title
 from engine.runtime.child_setup import die_with_parent
 from engine.storage.files import DirectoryLock
+from engine.terminal import print_text
 from engine.wire.addresses import SOCKET_NAME_MAX, private_address
 
 OWNER_CHECK_SECONDS = 0.2
@@ -154,7 +155,7 @@ def exit_after(function: Callable[[], object]) -> NoReturn:
         except SystemExit as end:
             code = end.code if isinstance(end.code, int) else int(end.code is not None)
             if isinstance(end.code, str):
-                print(end.code, file=sys.stderr)
+                print_text(str(end.code), stderr=True)
         except BaseException as error:
             sys.__excepthook__(type(error), error, error.__traceback__)
         sys.stdout.flush()

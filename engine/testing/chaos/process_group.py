@@ -24,6 +24,7 @@ import psutil
 from engine.errors import EngineError, UsageError
 from engine.kernels.process import set_title
 from engine.kv.admin.lifecycle import SignalReceiver
+from engine.terminal import print_text
 from engine.waiting import Deadline
 
 STOP_SECONDS = 5.0
@@ -103,7 +104,7 @@ def _run_child(function: Callable[[str, StopRequest], int], folder: str, pipe: i
         code = function(folder, StopRequest(signals, pipe))
         sys.stdout.flush()
     except BaseException:
-        traceback.print_exc()
+        print_text(traceback.format_exc(), stderr=True)
     finally:
         try:
             _clean_up(os.getpid(), folder)

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from engine.record import Record
-from engine.terminal import printable
+from engine.terminal import printable, quote
 from engine.testing.crash.crash_states import Crash
 from engine.testing.crash.findings import CAUSES, FailureGroup
 from engine.testing.crash.settings import KILL, CrashSettings
@@ -90,17 +90,23 @@ class CrashReport:
             ("result", finding.problem),
             *(("", line) for line in _last_lines(finding.output)),
             ("cure", finding.cure),
-            ("state", finding.kept or f"add --replay {group.states[0]} to get it in a folder"),
+            (
+                "state",
+                finding.kept or f"add --replay {quote(group.states[0])} to get it in a folder",
+            ),
         ]
 
     def text(self) -> str:
+        return "\n".join(map(printable, self.lines()))
+
+    def lines(self) -> list[str]:
         lines: list[str] = []
         for finding in self.findings:
             lines += ["", finding.explanation] if lines else [finding.explanation]
             lines += [f"  {label:<8}{text}" for label, text in self.details(finding)]
         lines += [f"  {line}" for line in _last_lines(self.output)]
         lines += [f"note: {note}" for note in self.notes]
-        return "\n".join(map(printable, [*lines, f"{self.verdict}: {self.summary}"]))
+        return [*lines, f"{self.verdict}: {self.summary}"]
 
     def to_json(self) -> dict[str, object]:
         return {

@@ -32,6 +32,7 @@ from engine.replicated.model import ClassModel
 from engine.replicated.outside_state import OutsideState
 from engine.replicated.ropes import crc_of
 from engine.replicated.values import UnsupportedValue, attributes_of, is_own_module, set_attributes
+from engine.terminal import print_data
 from engine.verify.history import Operation
 
 HASH_SEEDS = ("1", "1", "2", "3")
@@ -207,7 +208,7 @@ def main(class_name: str, history: str, *options: str) -> None:
         result: dict[str, Any] = {"steps": replay.run(observes=bool(options))}
         if options:
             result |= {"second": replay.run(), "reloaded": replay.run(reloads=True)}
-    print(json.dumps({**result, "reads": replay.reads, "changes": replay.changes}))
+    print_data(json.dumps({**result, "reads": replay.reads, "changes": replay.changes}))
 
 
 if __name__ == "__main__":

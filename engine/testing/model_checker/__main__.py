@@ -7,6 +7,7 @@ invariants.
 from __future__ import annotations
 
 from engine.storage.entries import NOOP, Entry
+from engine.terminal import print_lines, print_text
 from engine.testing.model_checker.node_state import DurableState, StepOptions
 from engine.testing.model_checker.search import Bounds, ModelChecker, SearchResult
 
@@ -95,10 +96,12 @@ def main(arguments: list[str] | None = None) -> int:
     result = check_bounds(options.bounds, options.with_bug, options.states)
     rate = result.states / (time.perf_counter() - started)
     complete = ", and there are no more" if result.complete else ""
-    print(f"{result.states} states, all of {result.depth} steps{complete}; {rate:.0f} states/s")
-    print(f"{result.steps_run} steps executed by the core")
+    print_lines(
+        f"{result.states} states, all of {result.depth} steps{complete}; {rate:.0f} states/s"
+    )
+    print_lines(f"{result.steps_run} steps executed by the core")
     if result.problem:
-        print(*result.steps, result.problem, sep="\n")
+        print_text("\n".join(map(str, [*result.steps, result.problem])))
     return 1 if result.problem else 0
 
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from engine.record import Record
+from engine.terminal import print_data, print_lines
 from engine.testing.simulator.event_queue import EventQueue, StepLimitReached
 from engine.testing.simulator.mutation import Patch, apply_patches
 
@@ -162,7 +163,7 @@ class SimulationRunner:
             unsupported_fault=options.beyond,
             steps=options.steps,
         )
-        print(report.as_json() if options.json else report.as_table())
+        print_data(report.as_json() if options.json else report.as_table())
         return 1 if report.problem else 0
 
     def parser(self) -> ArgumentParser:
@@ -213,11 +214,11 @@ class SimulationRunner:
             report = self.run_seed(seed, mutant, unsupported_fault=fault, trace=json)
             failed += bool(report.problem)
             if json:
-                print(report.as_json())
+                print_data(report.as_json())
             elif report.problem:
-                print(f"seed {seed}: {report.problem}")
+                print_lines(*f"seed {seed}: {report.problem}".split("\n"))
         if not json:
-            print(f"{len(seeds)} seeds, {failed} with a problem")
+            print_lines(f"{len(seeds)} seeds, {failed} with a problem")
         return 1 if failed else 0
 
     def _measure_mutants(self, first: int, limit: int, as_json: bool) -> int:
@@ -226,7 +227,9 @@ class SimulationRunner:
         import json
 
         if not as_json:
-            print(f"{'bug':<32} {'median':>6} {'worst':>6}   seeds until found, at most {limit}")
+            print_lines(
+                f"{'bug':<32} {'median':>6} {'worst':>6}   seeds until found, at most {limit}"
+            )
         missed = 0
         for mutant in self.mutants:
             starts = range(first, first + 9 * limit, limit)
@@ -235,7 +238,7 @@ class SimulationRunner:
             missed += found.count(None)
             tried = sorted(count or limit + 1 for count in found)
             if as_json:
-                print(json.dumps({"bug": mutant, "median": tried[4], "worst": tried[-1]}))
+                print_data(json.dumps({"bug": mutant, "median": tried[4], "worst": tried[-1]}))
             else:
-                print(f"{mutant:<32} {tried[4]:>6} {tried[-1]:>6}")
+                print_lines(f"{mutant:<32} {tried[4]:>6} {tried[-1]:>6}")
         return 1 if missed else 0

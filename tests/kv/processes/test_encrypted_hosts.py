@@ -293,7 +293,7 @@ def test_server_without_valid_keys_does_not_listen(tmp_path: Path) -> None:
     os.chmod(tmp_path / "keys" / "n1.secret", 0o644)
     environment = {**os.environ, "ENGINE_KEYS": str(tmp_path / "keys")}
     ran = engine(*serve, env=environment)
-    assert (ran.code, "run chmod 600" in ran.err) == (6, True)
+    assert (ran.code, "run `chmod 600" in ran.err) == (6, True)
 
 
 def make_keyring(folder: Path, **roles: dict[str, str]) -> None:

@@ -25,6 +25,7 @@ from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.runtime.child_setup import become_child
 from engine.runtime.termination import flush_streams
+from engine.terminal import print_text
 from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, Fault
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
@@ -122,7 +123,7 @@ class JobRun:
             os.dup2(log, 2)
             run_coordinator(request, channel, self.variation)
         except BaseException:
-            traceback.print_exc()
+            print_text(traceback.format_exc(), stderr=True)
         finally:
             flush_streams()
             os._exit(0)

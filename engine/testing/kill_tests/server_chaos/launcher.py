@@ -25,6 +25,7 @@ from typing import NoReturn
 
 from engine.errors import EngineError
 from engine.runtime.child_setup import die_with_parent
+from engine.terminal import print_progress
 from engine.testing.chaos.keeper_process import adopt_orphans
 from engine.testing.kill_tests.server_chaos.disk import Aim, RecordedDisk
 
@@ -40,7 +41,7 @@ def _execute(command: list[str], launcher: int) -> NoReturn:
             signal.signal(number, signal.SIG_DFL)
         os.execvp(command[0], command)
     except OSError as error:
-        print(f"{command[0]} cannot be started: {error.strerror}", file=sys.stderr, flush=True)
+        print_progress(f"{command[0]} cannot be started: {error.strerror}")
     finally:
         os._exit(127)
 

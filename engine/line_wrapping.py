@@ -1,0 +1,116 @@
+"""Wrapping of a message for a terminal, which keeps commands and paths in one piece.
+
+A piece that is wider than the terminal gets a line of its own. The terminal then continues it in
+the next row without a line end, so that it can still be copied. A small job may wrap its summary,
+so this module does without `re` and `textwrap`, which are slow to import.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+COMMAND_FOLLOWS = "with:"
+"""After this word, the rest of a message is a command."""
+PATH_WORDS_MAX = 12
+PARENTHESIS_MAX = 32
+"""Length up to which a remark in parentheses stays in one piece."""
+
+
+def display_width(text: str) -> int:
+    """Return the number of columns that a text takes on a terminal."""
+    text = text.expandtabs()
+    if text.isascii():
+        return len(text)
+    from unicodedata import combining, east_asian_width
+
+    return sum(1 + (east_asian_width(one) in "WF") for one in text if not combining(one))
+
+
+def truncate(text: str, width: int) -> str:
+    """Return the beginning of a text that fits a number of columns."""
+    text = text[:width]
+    while display_width(text) > width:
+        text = text[:-1]
+    return text
+
+
+def wrap(text: str, width: int, indent: int | None = None) -> list[str]:
+    """Return the lines of a text. By default, the row of a table continues in its last column, and
+    other text is indented by two more spaces."""
+    margin = len(text) - len(text.lstrip(" "))
+    if indent is None:
+        gap = text.rfind("  ", margin, width // 2)
+        indent = 2 + (margin if gap < 0 else display_width(text[:gap]))
+    words, start = text[margin:].split(" "), 0
+    lines: list[str] = []
+    while start < len(words):
+        end = _piece_end(words, start)
+        piece, start = " ".join(words[start:end]), end
+        if not lines:
+            lines.append(" " * margin + piece)
+        elif display_width(f"{lines[-1]} {piece}") <= width or _is_label(lines, piece, width):
+            lines[-1] += f" {piece}"
+        elif piece:
+            room = width - display_width(piece)
+            lines.append(" " * (indent if indent <= room else min(indent, 2, abs(room))) + piece)
+    return [line.rstrip(" ") for line in lines]
+
+
+def _is_label(lines: list[str], piece: str, width: int) -> bool:
+    """Return whether only a label, such as `engine:`, precedes a piece that fits no line."""
+    return " " not in lines[-1] and lines[-1].endswith(":") and display_width(piece) > width
+
+
+def _piece_end(words: list[str], start: int) -> int:
+    """Return the index after the words that must stay together with `words[start]`."""
+    if start and words[start - 1] == COMMAND_FOLLOWS:
+        return len(words)
+    end = start
+    while True:
+        word = words[end]
+        has_option = end > start and words[end - 1].startswith("--")
+        end = max(_quoted_end(words, end), _path_end(words, end), _remark_end(words, end))
+        if end == len(words) or words[end - 1].endswith((",", ";", ":", ".")):
+            return end
+        has_unit = word[-1:].isdigit() and word[0].isdigit() and not words[end][:1].isdigit()
+        has_value = word.startswith("--")
+        if not (has_unit or has_value or (has_option and words[end].startswith("--"))):
+            return end
+
+
+def _quoted_end(words: list[str], start: int) -> int:
+    """Return the end of a command in backticks, or of a quoted word, that begins at `start`."""
+    if words[start].lstrip("($").startswith(("`", "'")):
+        in_command, quote = False, ""
+        for end in range(start, len(words)):
+            for one in words[end]:
+                if quote:
+                    quote = "" if one == quote else quote
+                elif one in "'\"":
+                    quote = one
+                elif one == "`":
+                    in_command = not in_command
+            if not in_command and not quote:
+                return end + 1
+    return start + 1
+
+
+def _path_end(words: list[str], start: int) -> int:
+    """Return the end of a path with spaces. Messages do not mark their paths, so it is recognised
+    as an argument of this program, or as something that exists or whose folder does."""
+    for end in range(min(start + PATH_WORDS_MAX, len(words)), start + 1, -1):
+        path = " ".join(words[start:end]).lstrip("(").rstrip(".,:;")
+        folder = " ".join([*words[start : end - 1], words[end - 1].partition("/")[0]])
+        if path in sys.argv or any(map(os.path.lexists, {path, path.rstrip(")"), folder})):
+            return end
+    return start + 1
+
+
+def _remark_end(words: list[str], start: int) -> int:
+    if words[start].startswith("("):
+        following = " ".join(words[start : start + PARENTHESIS_MAX])
+        remark, closed, _ = following[:PARENTHESIS_MAX].partition(")")
+        if closed and "'" not in remark and "`" not in remark:
+            return start + 1 + remark.count(" ")
+    return start + 1
