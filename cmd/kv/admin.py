@@ -162,7 +162,16 @@ def down(argv: list[str]) -> int:
 
 def status(argv: list[str]) -> int:
     """print the status of all replicas"""
-    parser = kv_parser("status", "Print the status of each replica of a cluster.")
+    parser = kv_parser(
+        "status",
+        "Print the status of each replica of a cluster; exit code 4 without a leader.\n"
+        "While a majority answers, it first waits up to 5 s for an election.\n\n"
+        "--json prints leader, term and replicas; a sharded store has these for each\n"
+        "group and the controller in `groups`. A replica that is `reachable` has, among\n"
+        "others, pid, version, role, commit, applied, revision, disk_full, redis (its\n"
+        "port), slow (requests, with their keys) and quota. The quota has bytes,\n"
+        "used_bytes, limited_by_memory and state, which is ok, warning or full.",
+    )
     group_flag(parser)
     flags = parse_flags(parser, argv)
     ask = partial(_group_status, timeout=flags.timeout)

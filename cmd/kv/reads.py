@@ -31,7 +31,10 @@ def get(argv: list[str]) -> int:
         "For a copy of the value, byte for byte, use --raw or --output. Several keys are\n"
         "read at one moment and printed as by `engine kv range`; so is one key with\n"
         "--escape or --null. Of a hash, list, set, sorted set or stream, the members\n"
-        "are printed, one per line.",
+        "are printed, one per line.\n\n"
+        "--json prints key, value, created, modified, version and lease. For several\n"
+        "keys, `keys` is a list of these, and `missing` names the others. A container\n"
+        "has a null value, a `kind`, and `members` as in an export.",
     )
     parser.add_argument("key", metavar="KEY", nargs="+")
     parser.flag("--raw", "print the value without a newline")
@@ -110,7 +113,15 @@ def _not_found(keys: list[str], revision: int | None) -> NotFoundError:
 
 def range_(argv: list[str]) -> int:
     """list keys in order"""
-    parser = kv_parser("range", "List keys and values in order, from START to before END.")
+    parser = kv_parser(
+        "range",
+        "List keys and values in order, from START to before END. The value of a\n"
+        "container is shown as its kind, such as <hash>, or \\<hash> with --escape;\n"
+        "--null refuses it.\n\n"
+        "--json prints keys, revision, and `more`, which is true if --limit left keys\n"
+        "out. If the store fails after the first page, `keys` is incomplete, so check\n"
+        "`error`. In a sharded store, the revision is text.",
+    )
     parser.add_argument("start", metavar="START", nargs="?", default="")
     parser.add_argument("end", metavar="END", nargs="?", default="")
     parser.flag("--prefix", "all keys with the prefix START")

@@ -21,6 +21,10 @@ The keys are those of the printed revision, and `watch --after REVISION` has all
 the store discards that revision during the export, the remaining keys are read as they are then,
 and a warning is printed. The same holds for a hash, list, set, sorted set or stream that changes
 before it is read.
+
+With --json, `consistent` is false if the revision was discarded. Keys whose
+lease ends during the export are left out. A large container takes several
+lines, and must fit into the memory of this command.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
@@ -29,11 +33,22 @@ Write the keys of `engine kv export`, one JSON object per line; other keys stay 
   {"key": "user", "kind": "hash", "members": [["name", "Ada"]]}
 All lines are checked before a key is written. An import that was interrupted can be repeated.
 
+The file may be compressed, and may have the output of `get --json` or
+`range --json` for keys without a lease. A pipe is first copied into $TMPDIR.
+The last line with a key counts. Each container replaces its key in one step;
+a large one is built under a key that begins with _import/, which expires five
+minutes after an interruption.
+
 Or copy the keys of a Redis server, of all its databases unless the URL has one:
   engine kv import redis://HOST:6379
   REDISCLI_AUTH=PASSWORD engine kv import 'rediss://USER@HOST:6379/2?ssl_ca_certs=ca.pem'
 What the store cannot hold is named, and the exit code is then 6. Stop the server's writers first:
 each key is copied as it was at some moment of the import.
+
+The user needs +@read +@transaction +info +select +time. The URL may also be
+unix://PATH?db=N, and may have :PASSWORD@, which other users of the machine can
+see. rediss:// also takes ssl_certfile and ssl_keyfile. --json lists the first
+1000 omissions in `left_out`.
 """
 SOURCE_CHANGED = (
     "engine: warning: Redis has executed writes or a save during the import, so the copy may lack "

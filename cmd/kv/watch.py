@@ -25,7 +25,14 @@ order and one at a time. The command has the value on stdin, and these variables
   ENGINE_WATCH_KIND         string; or hash, list, set, zset or stream, which have no value
   ENGINE_WATCH_REVISION     the revision of the change
   ENGINE_WATCH_AFTER        the --after with which a later watch continues
-If the command fails, the watch ends with its exit code. Signals are passed on to the command.
+If the command fails, the watch ends with its exit code, and names the --after
+that repeats the change, and possibly others of the same transaction. The
+command has no terminal. Signals are passed on to it and its children, but a
+SIGKILL of the watch does not end the children.
+
+--json prints event, revision, key and value. A sharded store adds `after`, as
+text, because JSON parsers round large numbers. An outage is reported on stderr
+after two seconds.
 """
 CHECK_SECONDS = 0.25
 """Interval in which an idle watch checks for signals and for a closed pipe."""

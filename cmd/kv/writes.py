@@ -21,6 +21,10 @@ Run the operations in `then` if all compares hold, else those in `else`. FILE ha
 Compares test value, version, create, mod or lease, with = != < >. Exit code 3 if they do not hold
 and there is no `else`. Binary keys and values are written as {"base64": "/w=="}; so are
 `exact_value` in the answer to a get, and `rows` in that to a range.
+
+Read these two fields, since `value` and `keys` are ambiguous for binary data.
+A missing key is null, and a value that does not fit into the response is an
+object with `error`.
 """
 
 
