@@ -42,8 +42,15 @@ __all__ = ["AsyncLease", "AsyncPipeline", "AsyncStore", "AsyncWatchStream"]
 
 
 class AsyncStore:
-    """Asynchronous `Store`. It may be created before any event loop runs; each loop, and each
-    forked child, gets connections of its own. An asynchronous context manager."""
+    """Client of a store for asyncio, with the arguments and methods of `Store`. Any number of tasks
+    may share it, and `async with` closes it.
+
+    It may be created before any event loop runs; each loop, and each forked child, gets connections
+    of its own. A watch belongs to its loop until that is closed.
+
+    The cancellation of a task ends only that task's call. Its write is not sent from then on, but
+    may have been sent before.
+    """
 
     def __init__(
         self,
@@ -147,8 +154,8 @@ class AsyncStore:
         return bool(await self.run(operations.cas(key, expected, value, lease)))
 
     async def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if `expected` is its modification revision (0: no such key); return whether
-        it is."""
+        """Write a key if it was last modified at the revision `expected` (0: no such key), and
+        return whether it was written."""
         return bool(await self.run(operations.cas_revision(key, expected, value, lease)))
 
     async def put_version(self, key: Text, value: Text, version: int) -> int:

@@ -138,8 +138,12 @@ def connect_async(
     token: str | None = None,
     via: Mapping[str, str] | None = None,
 ) -> Any:
-    """Return a client as `connect` does, whose methods are coroutines. Commands run in the order
-    of their calls. A cancelled one is not sent; if it was sent before, its outcome is unknown."""
+    """Return a client as `connect` does, whose methods are coroutines.
+
+    The commands of one client and event loop share requests, and run in the order of their calls,
+    also through a change of leader. A command whose task is cancelled is not sent from then on; if
+    it was sent before, its outcome is unknown.
+    """
     definition = definition_of(cls)
     store = AsyncStore(checked_cluster(cluster), timeout=timeout, token=token, via=via)
     return Proxy(definition, _Caller(definition, store).call, store.close)

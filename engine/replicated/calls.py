@@ -40,8 +40,8 @@ Outcome = tuple[str, bytes]
 
 
 class MethodFailed(EngineError):
-    """A command or query was run, but its outcome cannot be returned or raised as it is. What a
-    command has changed stays changed."""
+    """A command or query has run, but its result or exception cannot be sent to the client, or it
+    has left a state that is not allowed. What a command has changed stays changed."""
 
 
 def pack_arguments(

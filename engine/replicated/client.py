@@ -118,6 +118,9 @@ def connect(
     The other arguments are those of `engine.kv.client.Store`. A call raises what the method has
     raised, OutcomeUnknown if a command may have been carried out, MethodFailed, or another
     EngineError if nothing was done.
+
+    A `with` block closes the client. A process pool can take the client or one of its methods; the
+    copy opens its own connections.
     """
     definition = definition_of(cls)
     store = Store(checked_cluster(cluster), timeout=timeout, token=token, via=via)

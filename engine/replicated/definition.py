@@ -27,12 +27,48 @@ _importing: list[str] = []
 
 def command(method: Method) -> Method:
     """Mark a method that may change the object. Every replica runs it, so it must depend only on
-    its arguments and on the object."""
+    its arguments and on the object.
+
+    Arguments, results and the attributes of the object may have these types, nested to any depth:
+
+    * None, bool, int, float, complex, str, bytes, `Decimal`, `Fraction`, `UUID`, `date`, `time`,
+      `datetime` and `timedelta`;
+    * list, tuple, set, frozenset, dict, `deque`, `defaultdict`, `OrderedDict`, `Counter`, and a
+      seeded `random.Random`;
+    * dataclasses, named tuples, enums and plain objects of classes that the class's module defines
+      or imports.
+
+    Values keep their types, except that a `bytearray` is sent as bytes, and NumPy's integers,
+    floats, bools and strings in arguments as Python's.
+
+    An object with several references to it costs its size once, and stays shared in a snapshot. In
+    arguments and results it arrives as separate copies, unless those would exceed the size limit or
+    the value is many hundred levels deep. No value may contain itself.
+
+    A time keeps its zone if that is a `ZoneInfo`, a `datetime.timezone`, a zone of pytz, or
+    dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. Others are refused: `tzlocal`, your own
+    subclasses of `tzinfo`, and a `time` in a zone of pytz or dateutil whose offset depends on the
+    date.
+    """
     return _mark(method, COMMAND)
 
 
 def query(method: Method) -> Method:
-    """Mark a method that only reads the object. The leader runs it."""
+    """Mark a method that only reads the object. Its result is linearizable.
+
+    The leader runs it in a forked process, on a copy of the object that it keeps up to date by
+    running the commands there too. The copy can take as much memory as the object. It has the open
+    files of your code, but not its threads, nor connections that a command has opened.
+
+    A query may take up to a minute. It delays other queries, but no command and no heartbeat. One
+    that never returns is ended within eight seconds after its client has given up.
+
+    A query must not change the object. Reading a missing key of a `defaultdict` is a change (use
+    `get`), and so is the first read of a `functools.cached_property` (use `@property`). The call
+    raises MethodFailed if the change is noticed, which is certain only for a small object, or for a
+    change of an attribute's own value or length. Otherwise other queries may see the change for a
+    second. Commands, snapshots and backups never see it.
+    """
     return _mark(method, QUERY)
 
 

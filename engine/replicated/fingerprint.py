@@ -108,7 +108,8 @@ class ReachedCode:
         self.statements = self._reach([*pending, *self._value_classes()])
 
     def _reach(self, places: Iterable[Place]) -> dict[Place, list[ast.AST]]:
-        """Return the statements of places, and of all places that they refer to."""
+        """Return the statements that define these names, and every name that those statements use,
+        directly or through others."""
         reached, pending = {}, list(places)
         for place in pending:
             if place not in reached and (found := self._names(place[0]).get(place[1])):
@@ -143,7 +144,13 @@ class ReachedCode:
                     yield source, value.__qualname__.partition(".")[0]
 
     def _find_fillers(self) -> dict[Place, list[tuple[str, ast.AST]]]:
-        """Return for each variable the statements whose decorators or calls can change it."""
+        """Return for each global variable the top-level statements that may change it at import.
+
+        For example, `@register` above a function fills the dict `HANDLERS` if the code of
+        `register` uses that name. So this follows the decorators and calls of each statement in the
+        user's modules, and records the statement for each variable that they reach, provided that
+        the variable is mutable or is named in a `global` statement.
+        """
         fillers: dict[Place, list[tuple[str, ast.AST]]] = {}
         modules = [self._home]
         for module in modules:

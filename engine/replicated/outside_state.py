@@ -3,6 +3,10 @@ variables, attributes of classes and of members of enums, default factories of d
 defaults, closures and attributes of functions.
 
 Objects of libraries, such as loggers, locks and the caches of `functools`, count as constants.
+
+The check looks into containers, bound methods, `functools.partial`, iterators, queues, random
+generators and buffers. It reads all variables at each snapshot, and after the first, second,
+fourth, eighth… call of each command.
 """
 
 from __future__ import annotations

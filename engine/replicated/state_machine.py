@@ -181,7 +181,13 @@ class ClassStateMachine(KvStateMachine):
         return self._pack((commands.OK, self.revision, outcomes))
 
     def _run_command(self, method: str, arguments: bytes, is_last: bool) -> Outcome:
-        """Run a command. Unless it is singled out, only the last one of a request is checked."""
+        """Run a command, and add its outcome to the digest.
+
+        A checksum of the whole object is expensive. It is taken around the first, second, fourth,
+        eighth… call of each method, and otherwise only after the last command of a request
+        (`is_last`), once enough calls have passed for the size of the object. A shared object
+        counts for each path to it, and one that is many hundred levels deep gets no checksum.
+        """
         checks, self._saved = self._command_checks, None
         is_singled_out = checks.add_call(method)
         before = self._check_object() if is_singled_out and not self._is_checked else UNCHECKED

@@ -10,7 +10,12 @@ from engine.kv.containers import NoValue as NoValue
 
 
 class WrongKind(RefusedError):
-    """`key` holds another `kind` of data than the request needs; nothing was done."""
+    """`key` holds another `kind` of data than the request needs; nothing was done.
+
+    `get`, `get_many`, `append` and `cas` raise it for a container, and `members` for a string. In a
+    transaction, a container equals no value, and the answer to a `get` of it has the code
+    `commands.WRONG_KIND`.
+    """
 
     def __init__(self, key: bytes, kind: str) -> None:
         super().__init__(key, kind)

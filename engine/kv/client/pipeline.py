@@ -162,8 +162,20 @@ class _Requests:
 
 
 class Pipeline(_Requests):
-    """Requests that `execute` sends together, for one thread: see `Store.pipeline`. As a context
-    manager it executes what is left at the end of a block without an exception."""
+    """Requests that `execute` sends together. `Store.pipeline` creates one, for a single thread.
+
+    Each method that adds a request returns the pipeline, so calls can be chained. A `with` block
+    executes the remaining requests at its end, unless it raises.
+
+    Requests go in batches of up to 512, or about 1 MiB, and the store's `timeout` applies to each
+    batch. A batch ends before a key repeats, unless both requests only read it, so many writes to
+    one key are as slow as a loop.
+
+    After an error, the rest of its batch may still be carried out, and later batches are dropped.
+    If the store has accepted a write by then, the error is OutcomeUnknown, with the number of
+    accepted writes and the first error as `__cause__`. `results` then has the batches that were
+    answered, with the error in the place of a refused request.
+    """
 
     def __init__(self, run_all: Callable[[Sequence[PreparedRequest]], list[Any]]) -> None:
         super().__init__()
@@ -186,7 +198,7 @@ class Pipeline(_Requests):
 
 
 class AsyncPipeline(_Requests):
-    """Asynchronous `Pipeline`."""
+    """`Pipeline` of an `AsyncStore`, for `await pipeline.execute()` or `async with`."""
 
     def __init__(
         self, run_all: Callable[[Sequence[PreparedRequest]], Awaitable[list[Any]]]

@@ -62,15 +62,30 @@ NO_STORE = "No store given: name the folder of `engine kv up`, or the endpoints.
 
 
 class Store(Closeable):
-    """Client of a store, which threads may share. A forked child gets connections of its own, and
-    so does a copy that a process pool receives. It is a context manager.
+    """Client of a store. As a context manager, it closes its connections at the end of the block.
 
-    `cluster` is the list of the replicas' client endpoints, the folder of `engine kv up`, or a
-    cluster file of `engine kv init` or its folder, whose keys are then used.
-    `timeout` is in seconds; None waits without limit. `token` is the path of a token file or of a
-    folder of keys (see `engine keys`), for TCP. Reads are linearizable; with `local=True` a single
-    replica answers, which may lag behind. Every method raises OutcomeUnknown if its request may
-    have been carried out, and another EngineError if it was not.
+    * `cluster` is the folder of `engine kv up`, a list of the replicas' client endpoints, or a
+      cluster file of `engine kv init` or its folder, whose keys are then used.
+    * `timeout` limits each request, in seconds; None waits without limit.
+    * `token` is the path of a token file or of a key folder (see `engine keys`), for TCP.
+    * `via` maps the address of a replica to that of a proxy or tunnel that leads to it.
+
+    Keys and values are bytes, or text that is encoded as UTF-8; results have bytes. Integers may be
+    NumPy's, but not floats. A time is a number of seconds or a `timedelta`. Reads are linearizable;
+    with `local=True` a single replica answers, which may lag behind.
+
+    Every method raises OutcomeUnknown if its request may have been carried out, and another
+    EngineError if it was not. An invalid argument raises UsageError at the call, and affects no
+    other request. Ctrl-C ends only the interrupted call: its write is not sent from then on, but
+    may have been sent before.
+
+    Threads and signal handlers may share one client. Their requests are in flight together, over at
+    most two connections to each replica, and a thread that waits delays no other.
+
+    The client, its leases, results and exceptions can be pickled and copied. An unpickled client,
+    or one in a forked child, opens its own connections and sessions, and the child's exit changes
+    nothing for the parent. A child does not hold the parent's locks and cannot read its watches;
+    continue one with `store.watch(key, after=watch.after)`.
     """
 
     def __init__(
@@ -104,6 +119,10 @@ class Store(Closeable):
 
         With `revision`, return the key as it was then. Raises `Compacted` if the history no longer
         has that revision, and RefusedError if it does not exist yet.
+
+        The changes since that revision, at most 65,536, must still be in the event history. So must
+        the values that they replaced, which are kept separately, up to the same number of bytes. A
+        replica that has loaded a snapshot, at a restart or when a shard moves, lacks some of them.
         """
         if revision is None:
             request = operations.get(key, local=local)
@@ -122,12 +141,17 @@ class Store(Closeable):
         return found
 
     def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
-        """Return the members of a container of the Redis port, or None if the key does not exist.
+        """Return the members of a container that a Redis client wrote, or None if there is no such
+        key. Raises `WrongKind` for a string.
 
-        A hash is a dict, a list a list, a set a set, a sorted set a dict of scores in their order,
-        and a stream a list of (ID, dict). Raises `WrongKind` for a string, and RefusedError if a
-        container of several pages changes all the time. With `consistent=False` that one is read
-        anyway, and members that come or go meanwhile may be missing.
+        A hash is returned as a dict, a list as a list, a set as a set, a sorted set as a dict of
+        scores with the lowest first, and a stream as a list of (ID, dict).
+
+        Members are read in pages of 10,000 or 1 MiB, and the read starts again if the key changes
+        between two pages. For a long and busy queue that would never end, so it soon raises
+        RefusedError. With `consistent=False` the result has every member that existed during the
+        whole read, and some of those that came or went; an LINSERT may then hide or repeat elements
+        near it. `engine kv get` and `export` read such a key in this way, with a warning.
         """
         from engine.kv.client.members import read_members
 
@@ -135,8 +159,13 @@ class Store(Closeable):
         return method_of(self, Store, "run_steps")(steps)
 
     def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
-        """Write a key and return the new revision. With `ttl` the key gets a lease of its own, and
-        is deleted after that many seconds unless it is written again."""
+        """Write a key and return the new revision. With the `id` of a `lease`, the key is deleted
+        when that lease ends.
+
+        With `ttl`, the key is deleted after that many seconds unless it is written again. It gets a
+        lease of its own, which takes a second write. That lease counts towards the limit of leases
+        until it expires, even if the key is overwritten.
+        """
         if ttl is None:
             return int(self.run(operations.put(key, value, lease)))
         lease, _ = self.run(operations.grant_for_put(key, value, lease, ttl))
@@ -152,6 +181,9 @@ class Store(Closeable):
 
         Hundreds are sent together, which is many times as fast as a loop of `put`. It is no
         transaction: after OutcomeUnknown some of them are written, and the call can be repeated.
+
+        `Pipeline` describes the batches and their errors. An exception that `pairs` raises keeps
+        its type.
         """
         batches = Batches(put_requests(pairs, lease))
         with batches.reporting_progress():
@@ -180,7 +212,8 @@ class Store(Closeable):
         """Delete all keys from `start` to before `end` (b"": no end) and return their count.
 
         Up to 10,000 keys are deleted atomically; in a sharded store, those of each shard. More are
-        deleted in parts, between which other requests are carried out.
+        deleted in several steps, between which other requests are carried out. Repeat the call if
+        it fails midway.
         """
         deletion = RangeDeletion(start, end)
         with deletion.reporting_progress():
@@ -198,8 +231,8 @@ class Store(Closeable):
         return bool(self.run(operations.cas(key, expected, value, lease)))
 
     def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if `expected` is its modification revision (0: no such key); return whether
-        it is."""
+        """Write a key if it was last modified at the revision `expected` (0: no such key), and
+        return whether it was written."""
         return bool(self.run(operations.cas_revision(key, expected, value, lease)))
 
     def put_version(self, key: Text, value: Text, version: int) -> int:
@@ -219,14 +252,22 @@ class Store(Closeable):
         otherwise: Sequence[commands.Command] = (),
     ) -> Txn:
         """Run the operations `then` if all compares hold, else `otherwise`. `engine.kv.commands`
-        builds compares and operations."""
+        builds compares and operations.
+
+        All of it happens at one revision. Each list has at most 128 items, and may write a key only
+        once. In a sharded store, all keys need the same hash tag, and ranges are refused.
+        """
         result: Txn = self.run(operations.txn(compares, then, otherwise))
         return result
 
     def page(
         self, start: Text, end: Text | None, limit: int = 0, flags: int = 0, *, local: bool = False
     ) -> Page:
-        """Return one page of a range, read at a single revision."""
+        """Return the first page of a range, read at a single revision; `range` reads all pages.
+
+        With `end=None` the range is the key `start` alone. `flags` combines `KEYS_ONLY`,
+        `COUNT_ONLY` and `REVERSE` of `engine.kv.commands`.
+        """
         result: Page = self.run(operations.page(start, end, limit, flags, local=local))
         return result
 
@@ -234,7 +275,10 @@ class Store(Closeable):
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> Iterator[Page]:
         """Yield the pages that `range` reads, at least one. `more` of the last page is set if
-        `limit` has left keys out."""
+        `limit` has left keys out.
+
+        A watch after the revision of the first page misses no change, though it may repeat one.
+        """
         return _read_pages(self, reads.RangeCursor(start, end, **options))
 
     def range(
@@ -333,10 +377,21 @@ class Store(Closeable):
     ) -> WatchStream:
         """Watch a key, a range or a `prefix` for events after a revision (None: from now on).
 
-        The iterator yields every event once and in order, and blocks while there is none. It
-        continues on another replica if one fails. Raises `Compacted` if events that it has not seen
-        were discarded. It waits through an outage, unless that lasts for `outage_timeout` seconds:
-        then it ends with ConnectionFailed.
+        The iterator yields every event once and in order, and blocks while there is none. Whether
+        or not it is being read, the watch continues on another replica if one fails, and follows
+        its shard to another group. It waits through an outage, unless that lasts for
+        `outage_timeout` seconds: then it raises ConnectionFailed, and a new watch with
+        `after=watch.after` continues.
+
+        A watch that falls behind the event history raises `Compacted`, unless the replica can prove
+        that the watched keys have not changed in the gap. It cannot if keys with a similar prefix
+        were deleted, if the range has more than 10,000 keys, or if the gap began before a `compact`
+        or before the snapshot that the replica has loaded.
+
+        Idle watches cost other requests nothing. One that is not read buffers 16 messages of
+        events, and delays no other. The watches of a client share 3,072 messages in flight, with at
+        least one for each. So thousands of watches get fewer, larger messages, and fall behind
+        sooner while their event loop is blocked.
         """
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
@@ -367,9 +422,11 @@ class Store(Closeable):
         return plan.decode(request.answer, request.send_count)
 
     def run_all(self, plans: Sequence[PreparedRequest]) -> list[Any]:
-        """Send all requests at once, and return their results. Raises the first error.
+        """Send several requests of `engine.kv.client.operations` at once, and return their results
+        in the same order. Raises the first error.
 
-        They are carried out in any order. Each write with `deduplicate` takes a session.
+        The store carries them out in any order, and each write with `deduplicate` takes one of its
+        sessions. For many requests, or several about one key, use `pipeline`.
         """
         plans = operations.all_checked(plans)
         requests = self._engine_connections.current().exchange(plans, self._engine_timeout_ns)
@@ -379,7 +436,8 @@ class Store(Closeable):
         ]
 
     def run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
-        """Run a procedure of several requests, and return its result."""
+        """Run a generator that yields lists of requests and is sent their results, as from
+        `run_all`. Return the generator's return value."""
         reads.check_steps(steps)
         try:
             requests = next(steps)
@@ -408,8 +466,15 @@ def _read_pages(store: Store, cursor: reads.RangeCursor) -> Iterator[Page]:
 
 
 class Lease:
-    """Lease: keys that were written with its `id` are deleted when it ends. A context manager that
-    revokes the lease, except in another process than the one that made it."""
+    """Lease from `Store.lease`: keys that were written with its `id` are deleted when it ends.
+
+    It does not renew itself: call `keep_alive` within every `ttl` seconds. As a context manager, it
+    is revoked at the end of the block, but only in the process that created it. Other processes can
+    call `keep_alive` and `revoke`.
+
+    While a store has leases, its leader writes the time to the log twice a second, even if it is
+    otherwise idle.
+    """
 
     def __init__(
         self, store: Store, number: int, ttl: float, until: float, key: Text | None = None
@@ -422,7 +487,8 @@ class Lease:
         self._engine_process = process_identity()
 
     def keep_alive(self, timeout: float | None = None) -> float:
-        """Renew the lease for `ttl` seconds. Raises NotFoundError if it has ended."""
+        """Renew the lease for `ttl` seconds, and return the seconds that it has left. Raises
+        NotFoundError if it has ended."""
         now = monotonic()
         request = operations.in_shard_of(self.key, operations.lease_keep_alive(self.id))
         left = float(self.store.run(request, timeout))
@@ -430,7 +496,8 @@ class Lease:
         return left
 
     def revoke(self, timeout: float | None = None) -> None:
-        """End the lease and delete its keys."""
+        """End the lease, and return when its keys are deleted, 250 in each revision. Raises
+        NotFoundError if it has ended before."""
         request = operations.in_shard_of(self.key, operations.lease_revoke(self.id))
         self.store.run(request, timeout)
 

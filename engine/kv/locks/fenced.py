@@ -44,24 +44,39 @@ __all__ = [
 
 
 class FencedLock(LockProtocol[Store]):
-    """A named lock with a fencing token. A context manager, whose value is the token.
+    """Named lock that one client of a store holds at a time. A `with` block waits for the lock,
+    gets its fencing token, and releases it at the end.
 
-    `ttl` in seconds is how long a dead holder blocks others, until lease expiry. `value` describes
-    the holder to others, which read it with `holder`.
+    The token is greater than that of every earlier holder. A slow holder can outlive its lease, so
+    the protected resource must refuse a token that is smaller than one it has seen.
 
-    A thread renews the lease during a `with` block, unless `auto_renew` is False. If it finds the
-    lock lost, or fails until a sixth of the lease is left, it calls `on_lost` with the error, and
-    `check_held` raises that. After `acquire`, use `renewing` or call `keep_alive` in time.
+    * `ttl` is the duration of the lease in seconds: how long a dead holder blocks others.
+    * `value` describes the holder to others, which read it with `holder`.
+    * `auto_renew` lets a thread renew the lease during a `with` block. Set it to False, and call
+      `keep_alive` yourself, if a holder that hangs should lose the lock.
+    * `on_lost` is a function that this thread calls with the error if the lock is lost.
 
-    Any thread may renew or release it, but each contender needs an object of its own. A forked
-    child does not hold the lock of its parent, and leaves it alone at the end of a `with` block.
+    The thread renews after each third of `ttl`, but not while a C function holds the GIL. It
+    reports a loss when a renewal finds one, or when renewals have failed until a sixth of the lease
+    is left; `check_held` then raises LockLost.
+
+    Any thread may renew or release the lock, but each contender needs an object of its own. A
+    forked child does not hold the lock of its parent, and leaves it alone at the end of a block.
+
+    Each client that holds or awaits the lock has one key: `NAME/` and the id of its lease in 16 hex
+    digits. No other key counts, so `users/1` does not block the lock `users`, nor does the lock
+    `deploy/prod` block `deploy`. In a sharded store the key begins with `{NAME}/`, unless the name
+    has a hash tag, so `a` and `{a}` are the same lock there.
     """
 
     __renewal: tuple[int, threading.Event] | None = None
     """Process whose thread renews the lease, and the event that stops it."""
 
     def acquire(self, timeout: float | None = None) -> int:
-        """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds."""
+        """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds.
+
+        The lease is not renewed afterwards: use `renewing`, or call `keep_alive` within each `ttl`.
+        """
         claim = self._new_claim()
         try:
             return self._run(self._acquire(claim, timeout))
@@ -96,7 +111,11 @@ class FencedLock(LockProtocol[Store]):
 
     def release(self) -> None:
         """Release the lock. Raises LockLost if the lease had ended, so that others may have held
-        it."""
+        it.
+
+        If the store does not respond, the lock stays held until its lease expires, or until the
+        next `release` or `acquire` of this object.
+        """
         self._run(self._release())
 
     def abandon(self) -> None:
@@ -164,11 +183,22 @@ class FencedLock(LockProtocol[Store]):
 
 
 class Election(FencedLock):
-    """Leader election: the same as a lock, with the usual names."""
+    """Leader election among the processes of your own program, for work that only one may do.
+
+    It is a `FencedLock` whose holder is called the leader, and has nothing to do with the leader of
+    the store's replicas. All candidates use the same `name`, and each gives its own `value`, such
+    as its address, which any client can read with `leader`. A `with` block waits until this
+    candidate is elected, and resigns at its end. If the leader dies, the candidate that has waited
+    longest takes over once the lease has expired.
+    """
 
     def campaign(self, timeout: float | None = None) -> int:
         """Wait until elected, and return the token, which is greater than that of every earlier
-        leader."""
+        leader.
+
+        Raises NotAcquired after `timeout` seconds. To stay the leader, use `renewing`, or call
+        `keep_alive` within each `ttl`.
+        """
         return self.acquire(timeout)
 
     def resign(self) -> None:

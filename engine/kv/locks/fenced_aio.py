@@ -36,8 +36,11 @@ CANCEL_SECONDS = 1.0
 
 
 class AsyncFencedLock(LockProtocol[AsyncStore]):
-    """Asynchronous `FencedLock`. An asynchronous context manager, whose value is the token.
-    A task renews the lease during its block, so the loop must not be blocked for long."""
+    """`FencedLock` for an `AsyncStore`: `async with` waits for the lock and gets its token.
+
+    A task renews the lease during the block, so the event loop must not be blocked for long. To
+    cancel the block when the lock is lost, write `async with lock as token, lock.renewing()`.
+    """
 
     __renewal: tuple[int, asyncio.Future[None], asyncio.Task[None]] | None = None
     """Process whose task renews the lease, the future that stops the task, and the task."""
@@ -153,7 +156,7 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
 
 
 class AsyncElection(AsyncFencedLock):
-    """Asynchronous `Election`: the same as a lock, with the usual names."""
+    """`Election` for an `AsyncStore`: it chooses one leader among the candidates of a name."""
 
     async def campaign(self, timeout: float | None = None) -> int:
         """Wait until elected, and return the token."""

@@ -147,8 +147,9 @@ class Fallback:
             for key, (code, revision, *fields) in zip(some, responses, strict=True):
                 revisions.add(revision)
                 if code == OK:
-                    state.key_table.write(key, pack_record(*fields[1:], fields[0]))  # type: ignore[call-arg]
-                    leases.add(fields[4])
+                    value, create, mod, version, lease = fields
+                    state.key_table.write(key, pack_record(create, mod, version, lease, value))
+                    leases.add(lease)
                 elif code != NOT_FOUND:  # a container: the level has risen
                     raise _FailedError(None)
             if state.size > READ_BYTES_MAX:
@@ -157,7 +158,10 @@ class Fallback:
             yield WRITE, [commands.txn((), ())]  # the clock of 0.2 advances only with entries
             responses = yield READ, list(map(commands.lease_get, ids))
             for lease, response in zip(ids, responses, strict=True):
-                ttl, remaining = response[2:4] if response[0] == OK else (1, 0)
+                if response[0] == OK:
+                    _code, _revision, ttl, remaining, *_ = response
+                else:  # the lease has ended since its key was read
+                    ttl, remaining = 1, 0
                 state.leases.extend([LeaseEntry(lease, ttl, remaining * MILLISECOND)])
         return state, len(revisions) <= 1
 

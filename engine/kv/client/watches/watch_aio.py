@@ -98,12 +98,14 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
         return state.outage_seconds(self._created_at, now)
 
     async def asend(self, value: None) -> Event:
+        """Return the next event, as `anext` does."""
         event = await self._next_event(None)
         if event is None:
             raise StopAsyncIteration
         return event
 
     async def athrow(self, *error: Any) -> Event:
+        """Cancel the watch, and raise the given exception."""
         await self.aclose()
         raise next((one for one in error if isinstance(one, BaseException)), error[0])
 
