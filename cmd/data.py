@@ -69,7 +69,8 @@ def generate(argv: list[str]) -> int:
     kinds = "natural: like a library of novels; cardinal: up to 5 million different words"
     presets = ("natural", "cardinal")
     parser.add_argument("--preset", choices=presets, default="natural", help=kinds)
-    parser.add_argument("--script", choices=("latin", "cyrillic", "greek", "han"), default="latin")
+    scripts, help_text = ("latin", "cyrillic", "greek", "han"), "script of the words (latin)"
+    parser.add_argument("--script", choices=scripts, default="latin", help=help_text)
     parser.option("--distinct", "N", "different words, ignoring case", type=int)
     parser.option("--files", "N", "files (one per 64 MiB)", type=int)
     parser.option("--exponent", "S", "of Zipf-Mandelbrot: 1/(rank + shift)^S")

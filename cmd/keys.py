@@ -42,7 +42,7 @@ def new(argv: list[str]) -> int:
     parser.add_argument(
         "name", metavar="NAME", help="name of this host or user, as shown to others"
     )
-    parser.option("--dir", "KEYS", required=True)
+    parser.option("--dir", "KEYS", "key folder", required=True)
     flags = _parse(parser, argv)
     from engine.storage.files import make_directories
     from engine.wire import keyring

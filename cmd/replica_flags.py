@@ -39,14 +39,17 @@ def add_replica_flags(parser: Parser) -> None:
     timing_flag(parser)
     election_timeout_flag(parser)
     health_flags.serve_flag(parser)
-    help_text = f"size of a log segment (default: ${SEGMENT_VARIABLE}, or 64 MiB)"
+    help_text = (
+        "size to which log files grow, from 4 MiB at each start "
+        f"(default: ${SEGMENT_VARIABLE}, or 64 MiB)"
+    )
     parser.option("--segment-bytes", "N", help_text, type=non_negative_int)
 
 
 def timing_flag(parser: Parser, *, for_tests: bool = True) -> None:
     """Add `--timing`. The profile `fixed` is only for engine's own tests, so it is not shown."""
     choices = ["lan", "labs", *[Old("fixed")] * for_tests]
-    help_text = "timeout profile (default: lan)"
+    help_text = "timeout profile; labs has longer timeouts (default: lan)"
     parser.add_argument("--timing", choices=choices, default="lan", help=help_text)
 
 
@@ -54,7 +57,9 @@ def election_timeout_flag(parser: Parser) -> None:
     """Add `--election-timeout`."""
     from engine.replica.election_timeout import ELECTION_SECONDS
 
-    help_text = "replace a leader that is silent for 1 to 2 times as long (default: 0.15)"
+    help_text = (
+        "replace a leader that is silent for 1 to 2 times as long: 0.05 to 600 (default: 0.15)"
+    )
     parser.option("--election-timeout", "SECONDS", help_text, type=float_between(*ELECTION_SECONDS))
 
 

@@ -29,8 +29,11 @@ def serve(argv: list[str]) -> int:
     """serve as primary or as backup, in memory, until a signal"""
     parser = LOCK.parser("serve", "Serve locks as primary or as backup, until a signal.")
     role = parser.add_mutually_exclusive_group(required=True)
-    role.add_argument("--primary", action="store_const", const="primary", dest="role")
-    role.add_argument("--backup", action="store_const", const="backup", dest="role")
+    for name in ("primary", "backup"):
+        help_text = f"serve as the {name}"
+        role.add_argument(
+            f"--{name}", action="store_const", const=name, dest="role", help=help_text
+        )
     parser.option("--peer", "ENDPOINT", "address of the backup, for a primary", default="")
     serve_flags(parser)
     flags = parser.parse_args(argv)

@@ -58,7 +58,8 @@ def place_arguments(parser: Declarations) -> None:
     """Add the flags that say where a job runs."""
     help_text = (
         "inline (one process), local (worker processes), spark (the cluster of spark-submit), "
-        "spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark Connect)"
+        "spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark Connect); "
+        "by default, less than 16 MB of input gets one process"
     )
     places = _Places(("inline", "local", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
     parser.option("--on", "WHERE", help_text, choices=places, default="")
@@ -105,20 +106,30 @@ def job_arguments(
     parser.option("--manifest", "WHERE", help_text, default="")
     reading_arguments(parser)
     if parallel:
-        parser.option("--record-timeout", "S", "time limit for one record", type=_positive_seconds)
+        parser.option(
+            "--record-timeout",
+            "S",
+            "a record or key that takes longer is bad (default: no limit)",
+            type=_positive_seconds,
+        )
     if not repeated:
         _watch_arguments(parser)
 
 
 def reading_arguments(parser: Declarations) -> None:
     """Add the flags that say what a job reads, and how."""
-    parser.option("--memory", "MB", "memory per worker: 512, 512M or 1G", type=_memory_bytes)
-    help_text = "bad records and keys to skip"
+    help_text = (
+        "memory per worker: 512, 512M or 1G "
+        "(default: 512, or less to fit 60 percent of the available memory)"
+    )
+    parser.option("--memory", "MB", help_text, type=_memory_bytes)
+    help_text = "bad records and keys to skip (default: 0)"
     parser.option("--skip-bad", "N", help_text, type=non_negative_int, default=0)
     selection_arguments(parser)
     text_arguments(parser)
     parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
-    parser.option("--encoding", "NAME", "encoding of inputs without a byte-order mark", default="")
+    help_text = "encoding of inputs without a byte-order mark (default: UTF-8)"
+    parser.option("--encoding", "NAME", help_text, default="")
     for name, (metavar, help_text) in CSV_FLAGS.items():
         parser.option(f"--{name}", metavar, help_text)
     parser.flag("--json", "the result, or the error, as one JSON object")
@@ -133,7 +144,7 @@ def _output_arguments(parser: Declarations) -> None:
     )
     parser.option("--out", "OUT", help_text)
     parser.option("--top", "K", "print the K largest values", type=positive_int)
-    parser.option("--scratch", "DIR", "folder for temporary run files (default: in --out)")
+    parser.option("--scratch", "DIR", "folder for temporary run files (default: OUT/.job)")
     parser.exclusive_flags(
         {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
     )
