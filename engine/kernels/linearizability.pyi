@@ -33,6 +33,7 @@ PUT_UNKNOWN: int
 LINEARIZABLE: str
 NOT_LINEARIZABLE: str
 UNDECIDED: str
+"""Verdicts of the search. It is undecided if it has reached a limit."""
 
 SearchResult = tuple[str, int, int, str, list[list[int]], dict[int, int]]
 """(verdict, steps tried, configurations visited, limit reached, orders, longest).

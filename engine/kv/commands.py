@@ -116,7 +116,7 @@ __all__ = [
     "LONG_TXN_OPS_MAX", "MEMBERS", "MOD", "NOT_EQUAL", "NOT_FOUND", "OK", "OPERATIONS", "PUT",
     "PUT_VERSION", "RANGE", "READ_BYTES_MAX", "REFUSED", "REVERSE", "REVISION_MAX", "ROWS_MAX",
     "SESSION_BYTES", "SESSION_EXPIRED", "SLOTS", "STALE", "TIME_MAX", "TOO_LARGE", "TOO_MANY",
-    "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_GROUPS", "WITH_LEVEL", "WITH_TIME",
+    "TXN", "TXN_OPS_MAX", "VALUE", "VERSION", "WITH_LEVEL",
     "WRONG_KIND", "Answer", "Command", "Entry", "Operation", "append", "at_revision",
     "cas_revision", "cas_value", "compact", "compare", "configure", "delete", "delete_range",
     "end_session", "get", "get_info", "get_limits", "key_range", "lease_get", "lease_grant",
@@ -141,6 +141,7 @@ COMPACT = 14
 END_SESSION = 15
 EFFECTS = 16
 CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
+"""Op codes of writes."""
 
 GET = 32  # the reads begin here
 RANGE = 33
@@ -149,6 +150,7 @@ LEASES = 35
 LIMITS = 36
 INFO = 37
 MEMBERS = 38
+"""Op codes of reads."""
 
 OK = 0
 COMPARE_FAILED = 1
@@ -162,12 +164,17 @@ INVALID = 8
 COMPACTED = 9
 FUTURE = 10
 WRONG_KIND = 11
+"""Result codes, with which an `Answer` begins."""
 
 KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION, WITH_LEVEL = 1, 2, 4, 8, 16
 """Flags of RANGE. Values are b"" with KEYS_ONLY, and there are no rows with COUNT_ONLY."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
+"""Targets of `compare`: the value of a key, its number of writes, the revisions that created and
+last modified it, and its lease."""
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
+"""Operators of `compare`."""
 KEEP_LEASE = KEEP_VALUE = -1
+"""Markers with which a write keeps the lease of its key, and EFFECTS its value."""
 AFTER_ID = 1 << 62
 """Flag in the limit of LEASES: the other bits are the id after which the list begins."""
 WITH_GROUPS = WITH_TIME = 1 << 62
@@ -178,20 +185,25 @@ FRAME_REQUESTS_MAX = 1024
 TXN_OPS_MAX = 128
 """Maximum number of compares, and of operations in a branch, of a transaction."""
 LONG_TXN_OPS_MAX = 1024
-"""The same from format level 2 on. Only the Redis port uses it."""
+"""Replacement of `TXN_OPS_MAX` from format level 2 on. Only the Redis port uses it."""
 ROWS_MAX = 10_000
+"""Maximum number of keys that one request lists or deletes."""
 READ_BYTES_MAX = 1 << 20
 """Limit of the keys and values in the answers to one frame."""
 
 SLOTS = 1 << 14
+"""Number of hash slots, by which keys are assigned to shards."""
 SESSION_BYTES = 16
+"""Size of a session id."""
 INTEGER_MAX = (1 << 63) - 1
+"""Greatest integer in a command."""
 REVISION_MAX = INTEGER_MAX >> 8
 """Greatest revision that fits into the flags of RANGE; no store reaches it."""
 TIME_MAX = 1 << 62
 """Latest valid time: deadlines must fit in 64 bits."""
 
 ENTRY_VERSION = 1
+"""Version of the format of log entries."""
 _HEAD = struct.Struct("<BBHIQ")
 
 Text = bytes | str
@@ -234,6 +246,7 @@ class Operation(Record):
 
     @property
     def is_write(self) -> bool:
+        """Return whether the operation goes through the log."""
         return self.code < GET
 
 
@@ -262,6 +275,7 @@ OPERATIONS = {row.code: row for row in (
     Operation(MEMBERS, "members", "key row limit",
               "container create mod version lease remaining at more rows values", 3),
 )}  # fmt: skip
+"""The `Operation` of each op code."""
 
 
 def operations_with(argument: str) -> dict[int, int]:
@@ -328,6 +342,7 @@ def new_session(birth: int, random_bytes: bytes) -> bytes:
 
 
 def request(session: bytes, sequence: int, command: Command) -> Command:
+    """Return a write with the session and sequence number that identify its retries."""
     return (session, sequence, *command)
 
 
@@ -382,31 +397,38 @@ def as_revision(revision: int, name: str = "revision") -> int:
 
 
 def put(key: Text, value: Text, lease: int = 0) -> Command:
+    """Build a write of a key. `lease` is the id of a lease, 0 for none, or `KEEP_LEASE`."""
     return PUT, as_bytes(key), as_bytes(value), as_lease(lease)
 
 
 def append(key: Text, value: Text) -> Command:
+    """Build a write that adds to the end of a value, and creates a missing key."""
     return APPEND, as_bytes(key), as_bytes(value)
 
 
 def delete(key: Text) -> Command:
+    """Build the deletion of a key."""
     return DELETE, as_bytes(key)
 
 
 def delete_range(start: Text, end: Text | None) -> Command:
+    """Build the deletion of the keys from `start` to before `end`; see `key_range`."""
     return DELETE_RANGE, as_bytes(start), as_optional_bytes(end)
 
 
 def cas_value(key: Text, expected: Text | None, value: Text, lease: int = 0) -> Command:
+    """Build a put that needs the value `expected`, or with None a missing key."""
     return CAS_VALUE, as_bytes(key), as_optional_bytes(expected), as_bytes(value), as_lease(lease)
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> Command:
+    """Build a put that needs a last change at revision `expected`, or with 0 a missing key."""
     revision = as_integer(expected, "expected")
     return CAS_REVISION, as_bytes(key), revision, as_bytes(value), as_lease(lease)
 
 
 def put_version(key: Text, value: Text, version: int) -> Command:
+    """Build a put that needs this version of the key, or with 0 a missing key."""
     return PUT_VERSION, as_bytes(key), as_bytes(value), as_integer(version, "version")
 
 
@@ -425,6 +447,7 @@ def compare(key: Text, target: int, operator: int, operand: Any) -> Command:
 def txn(
     compares: Sequence[Command], then: Sequence[Command], otherwise: Sequence[Command] = ()
 ) -> Command:
+    """Build a transaction, which runs `then` if all compares hold, and else `otherwise`."""
     return (
         TXN,
         tuple(as_list(compares, "compares", "a list of compares")),
@@ -434,14 +457,17 @@ def txn(
 
 
 def lease_grant(ttl: int, lease: int = 0) -> Command:
+    """Build the grant of a lease of `ttl` milliseconds. With `lease` 0 the store chooses its id."""
     return LEASE_GRANT, as_integer(ttl, "ttl"), as_integer(lease, "lease")
 
 
 def lease_revoke(lease: int) -> Command:
+    """Build a write that ends a lease and deletes its keys."""
     return LEASE_REVOKE, as_integer(lease, "lease")
 
 
 def lease_keep_alive(lease: int) -> Command:
+    """Build the renewal of a lease."""
     return LEASE_KEEP_ALIVE, as_integer(lease, "lease")
 
 
@@ -453,18 +479,23 @@ def configure(limits: Sequence[int | None]) -> Command:
 
 
 def compact(revision: int) -> Command:
+    """Build a write that discards the event history up to a revision."""
     return COMPACT, as_revision(revision)
 
 
 def end_session() -> Command:
+    """Build a write that ends the session in which it is sent."""
     return (END_SESSION,)
 
 
 def get(key: Text) -> Command:
+    """Build a read of a key."""
     return GET, as_bytes(key)
 
 
 def key_range(start: Text, end: Text | None, limit: int = 0, flags: int = 0) -> Command:
+    """Build a read of the keys from `start` to before `end`. An `end` of b"" is past the last key,
+    and None means `start` alone. `flags` are those of RANGE, such as `KEYS_ONLY`."""
     limit, flags = as_integer(limit, "limit"), as_integer(flags, "flags", maximum=None)
     if not flags & AT_REVISION:  # only the revisions of all shards take more than 64 bits
         as_integer(flags, "flags")
@@ -482,22 +513,27 @@ def revision_to_read(command: Command) -> int | None:
 
 
 def lease_get(lease: int) -> Command:
+    """Build a read of a lease's ttl, remaining time and number of keys."""
     return LEASE_GET, as_integer(lease, "lease")
 
 
 def leases(limit: int) -> Command:
+    """Build a read of up to `limit` leases, in the order in which they were granted."""
     return LEASES, as_integer(limit, "limit")
 
 
 def leases_after(lease: int) -> Command:
+    """Build a read of the leases with greater ids than `lease`, in the order of their ids."""
     return LEASES, AFTER_ID + as_integer(lease, "lease")
 
 
 def get_limits() -> Command:
+    """Build a read of the store's limits."""
     return (LIMITS,)
 
 
 def get_info() -> Command:
+    """Build a read of the store's revision, time and sizes."""
     return (INFO,)
 
 

@@ -43,9 +43,13 @@ __all__ = [
 ]  # fmt: skip
 
 REQUIRED = ("client", "op", "key", "args", "call", "outcome")
+"""Fields that each line of a history file must have."""
 FIELDS = (*REQUIRED, "return", "result")
+"""Fields that a line may have."""
 OUTCOMES = ("ok", "fail", "unknown")
+"""Values of the field `outcome`."""
 TIME_MAX = (1 << 63) - 1
+"""Latest valid time, in nanoseconds."""
 LINE_BYTES_MAX = 64 << 20
 """Limit of a line in the file of a history or a trace."""
 
@@ -82,6 +86,7 @@ class History:
         self._failed: set[int] = set()
 
     def call(self, now: Nanos, client: int | str, kind: str, key: str, argument: Any = "") -> None:
+        """Record that a client starts an operation. Call it before the request is sent."""
         assert client not in self._open, f"client {client} has an operation open"
         self._open[client] = len(self._operations)
         self._operations.append(Operation(client, kind, key, argument, now))

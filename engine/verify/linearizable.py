@@ -77,6 +77,7 @@ class Limits(Record):
 
 
 UNLIMITED = Limits(None, None, None)
+"""`Limits` under which the search goes on until it has a verdict."""
 
 
 class KeyResult(Record):

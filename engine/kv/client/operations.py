@@ -221,6 +221,7 @@ def _read(command: commands.Command, decode: Decode, *, local: bool = False) -> 
 
 
 def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
+    """Write a key; the result is the new revision."""
     return CheckedRequest(WRITE, commands.put(key, value, lease), True, _decode_revision, None)
 
 
@@ -244,11 +245,13 @@ def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
 
 
 def append(key: Text, value: Text) -> PreparedRequest:
+    """Add to the end of a value; the result is the new revision."""
     command = commands.append(key, value)
     return _write(command, partial(_decode_for_string, command[1], _decode_revision))
 
 
 def delete(key: Text) -> PreparedRequest:
+    """Delete a key; the result is 1 if it existed, and otherwise 0."""
     return _write(commands.delete(key), _decode_count)
 
 
@@ -258,15 +261,21 @@ def delete_range(start: Text, end: Text | None) -> PreparedRequest:
 
 
 def cas(key: Text, expected: Text | None, value: Text, lease: int = 0) -> PreparedRequest:
+    """Write a key if it has the value `expected`, or with None if it is missing. The result is
+    whether it was written."""
     command = commands.cas_value(key, expected, value, lease)
     return _write(command, partial(_decode_for_string, command[1], _decode_success))
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> PreparedRequest:
+    """Write a key if it last changed at revision `expected`, or with 0 if it is missing. The result
+    is whether it was written."""
     return _write(commands.cas_revision(key, expected, value, lease), _decode_success)
 
 
 def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
+    """Write a key if it has this version, as `Store.put_version`; the result is the new one."""
+
     def decode(answer: Answer, attempts: int) -> int:
         if answer[0] in (commands.COMPARE_FAILED, commands.NOT_FOUND) and attempts > 1:
             raise VersionUnknown(
@@ -282,6 +291,8 @@ def txn(
     then: Sequence[commands.Command],
     otherwise: Sequence[commands.Command] = (),
 ) -> PreparedRequest:
+    """Run a transaction, as `Store.txn`; the result is a `Txn`."""
+
     def decode(answer: Answer, attempts: int) -> Txn:
         if answer[0] == commands.WRONG_KIND:
             raise _append_error(command, KIND_NAMES[answer[2]])
@@ -342,6 +353,7 @@ def _check_written_once(branch: Sequence[commands.Command]) -> None:
 
 
 def get(key: Text, *, local: bool = False) -> PreparedRequest:
+    """Read a key; the result is a `KeyValue`, or None if it is missing."""
     command = commands.get(key)
     name = command[1]
 
@@ -377,6 +389,8 @@ def page(
     local: bool = False,
     revision: int | None = None,
 ) -> PreparedRequest:
+    """Read the first keys of a range (see `commands.key_range`); the result is a `Page`."""
+
     def decode(answer: Answer, attempts: int) -> Page:
         current, more, total, rows, *read_at = unwrap(answer, attempts)
         if revision is not None and not read_at:
@@ -397,6 +411,7 @@ def page(
 
 
 def info() -> PreparedRequest:
+    """Read the figures of the store; the result is an `Info`."""
     return _read(commands.get_info(), lambda answer, attempts: Info(*unwrap(answer, attempts)))
 
 
@@ -406,6 +421,7 @@ def watch_start(start: bytes, end: bytes | None) -> PreparedRequest:
 
 
 def limits() -> PreparedRequest:
+    """Read the limits; the result has them in the order of `engine.kv.state.limits.Limits`."""
     return _read(commands.get_limits(), lambda answer, attempts: unwrap(answer, attempts)[1])
 
 
@@ -429,6 +445,7 @@ def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedReque
 
 
 def compact(revision: int) -> PreparedRequest:
+    """Discard the event history up to a revision, as `Store.compact`."""
     return _write(commands.compact(revision), _decode_count)
 
 
@@ -463,6 +480,7 @@ def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
 
 
 def lease_revoke(lease: int) -> PreparedRequest:
+    """End a lease; the result is the number of keys that were deleted with it."""
     return _write(commands.lease_revoke(lease), _decode_count)
 
 

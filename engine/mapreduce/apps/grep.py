@@ -16,6 +16,8 @@ from engine.mapreduce.apps.text_job import NOT_SET, TEXT_OPTIONS, TextJob, text_
 from engine.mapreduce.inputs.records.line_records import split_lines
 from engine.mapreduce.job import Pair
 
+__all__ = ["Grep"]
+
 
 class Grep(TextJob):
     """document -> its lines that match `pattern`; with `fold_case`, in any case."""

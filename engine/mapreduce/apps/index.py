@@ -16,6 +16,8 @@ from engine.mapreduce.apps.text_job import NOT_SET, TEXT_OPTIONS, WORD_OPTIONS, 
 from engine.mapreduce.apps.wordcount import RULES, WordJob, check_option, words
 from engine.mapreduce.job import Pair
 
+__all__ = ["Index"]
+
 
 class Index(WordJob):
     """word -> "count document1,document2,..." with the documents sorted.
