@@ -117,7 +117,7 @@ def compare_reports(before: Report, after: Report, threshold: float) -> Comparis
 
 
 def _doubt(verdict: str, before: Report, after: Report) -> str:
-    """Return a clause if the load of other programs has changed in favour of the verdict."""
+    """Return a warning if a change in the load of other programs may explain the verdict, or ""."""
     a, b = (report.machine.get("free_cores") for report in (before, after))
     if not isinstance(a, float) or not isinstance(b, float):
         return ""

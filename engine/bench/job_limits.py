@@ -102,7 +102,8 @@ def divide_time(
 
 
 def _with_disk(seconds: dict[str, float], disk: float) -> dict[str, float]:
-    """Move the time of a task's waits out of its stages, first out of those that use files."""
+    """Return the seconds of each stage, with `disk` seconds of waiting as a stage of its own. They
+    are subtracted from the other stages, first from those that use files."""
     parts = {DISK: 0.0}
     for stage in (READING, SHUFFLE, REDUCE, MAP):
         spent = max(0.0, seconds[stage])

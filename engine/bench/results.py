@@ -86,7 +86,7 @@ class Table(Record):
 
 
 def tables_of(report: Report) -> list[Table]:
-    """Return all tables: one for each run of cases with the same metrics, then the further ones."""
+    """Return a table for each sequence of cases with the same metrics, and then `report.tables`."""
     tables: list[Table] = []
     for case in report.cases:
         headings = ["", *(metric.label for metric in case.metrics), ""]

@@ -29,8 +29,8 @@ def _is_generator_bound(turns: list[Turn]) -> bool:
 
 
 def _misses_rate(case: StoreCase, turns: list[Turn]) -> bool:
-    """Return whether a backlog has grown. Without one, a turn lasts one latency longer than
-    planned, which is known from its first answers."""
+    """Return whether the server fell behind the requested rate. Even a server that keeps up
+    finishes one latency late, so the latency of the first answers is taken off the duration."""
 
     def rate(turn: Turn) -> float:
         latency = next((longest for count, longest in turn.timeline if count), 0.0) / 1000

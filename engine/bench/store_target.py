@@ -27,7 +27,7 @@ class Target(Closeable, ABC):
 
     @abstractmethod
     def connected(self, connections: int, value: bytes) -> AbstractContextManager[None]:
-        """Return a context with these connections, in which writes have this value."""
+        """Return a context manager that opens this many connections, whose writes store `value`."""
 
     @abstractmethod
     def exchange(
@@ -38,7 +38,7 @@ class Target(Closeable, ABC):
 
     @abstractmethod
     def remove(self, prefix: str, count: int) -> None:
-        """Delete the first keys of a load."""
+        """Delete the first `count` keys of the benchmark that has this prefix."""
 
     def close(self) -> None:
         """Close what stays open between two turns."""

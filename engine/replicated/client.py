@@ -58,7 +58,7 @@ def prepare_commands(names: Sequence[bytes], arguments: Sequence[bytes]) -> Prep
 
 
 def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
-    """Return the request of one command or query, with a result as above."""
+    """Return the request of one command or query; see `prepare_commands` for its result."""
     name = wire_name(definition, method)
     if definition.methods[method] == COMMAND:
         return prepare_commands([name], [arguments])

@@ -108,8 +108,8 @@ class ReachedCode:
         self.statements = self._reach([*pending, *self._value_classes()])
 
     def _reach(self, places: Iterable[Place]) -> dict[Place, list[ast.AST]]:
-        """Return the statements that define these names, and every name that those statements use,
-        directly or through others."""
+        """Find all definitions that these refer to, directly or not. Returns the statements that
+        define or fill each of them, including the given ones, by (module, name)."""
         reached, pending = {}, list(places)
         for place in pending:
             if place not in reached and (found := self._names(place[0]).get(place[1])):
@@ -186,7 +186,8 @@ class ReachedCode:
                 yield name
 
     def _imported_places(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[Place]:
-        """Yield whole modules for imports; of the module of the class, the imported names."""
+        """Yield what import statements depend on: each imported module of the user as a whole, but
+        only the imported names of the module that defines the replicated class."""
         for node in nodes:
             for name in self._imports(module, [node]):
                 if name != self._home:
@@ -219,7 +220,7 @@ class ReachedCode:
         return self._modules[module]
 
     def _split_class(self, cls: type) -> None:
-        """Make each member of a class a part of its own, since queries are none."""
+        """Index each member of a class separately, so that queries stay out of the fingerprint."""
         names = self._names(cls.__module__)
         found = [
             node
@@ -240,7 +241,7 @@ class ReachedCode:
         names.pop(cls.__qualname__, None)
 
     def _references(self, module: str, statements: list[ast.AST]) -> Iterator[Place]:
-        """Yield the places that statements may refer to."""
+        """Yield (module, name) of each definition that these statements may refer to."""
         nodes = [node for statement in statements for node in _walk(statement)]
         names = {node.id for node in nodes if isinstance(node, ast.Name)}
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}

@@ -44,7 +44,8 @@ class LastDigest:
             self._write(revision, digest)
 
     def forget(self) -> None:
-        """Let any replay pass: in a repair, or so that a halted object can still be saved."""
+        """Clear the recorded digest, so that no replay is refused. A repair needs that, and so does
+        saving a halted object."""
         self._write(0, 0)
 
     def _write(self, revision: int, digest: int) -> None:

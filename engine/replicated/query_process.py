@@ -94,7 +94,8 @@ class QueryRunner:
     # --- in the replica ---------------------------------------------------------------------------
 
     def add_entry(self, body: bytes, duration: Nanos) -> None:
-        """Keep an entry that the replica has applied in this time for the copy."""
+        """Queue an applied entry for the forked copy, or mark the copy as outdated if catching up
+        would cost too much. `duration` is the time that the replica took to apply the entry."""
         self._missed_bytes += len(body)
         self._missed_time += duration
         if self._missed_bytes > CATCH_UP_BYTES_MAX or self._missed_time > CATCH_UP_MAX:
@@ -255,7 +256,8 @@ def open_descriptors() -> set[int]:
 
 
 def _outline(instance: Any) -> list[Any]:
-    """Return what most changes of an object alter: its attributes, and their lengths."""
+    """Return a cheap summary that detects most changes of an object: the value, length or identity
+    of each attribute."""
     return [
         one if type(one) in ATOMS else len(one) if isinstance(one, _CONTAINERS) else id(one)
         for one in attributes_of(instance).values()

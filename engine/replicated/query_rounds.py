@@ -118,7 +118,7 @@ class QueryRequestHandler(KvRequestHandler):
             self._held_until, self._read_round_active = NEVER, False
 
     def _answer_queries(self, answers: list[bytes]) -> Frames:
-        """Send the answers to the first frames, and return those."""
+        """Answer the first frames of the current round, remove them from it, and return them."""
         (read_round, frames), slowlog = self._rounds[0], self.slowlog
         batch, frames[:] = frames[: len(answers)], frames[len(answers) :]
         self.outcomes["reads"] += len(batch)
@@ -146,7 +146,7 @@ class QueryRequestHandler(KvRequestHandler):
         self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
 
     def _end_all(self) -> None:
-        """End the running query, and let clients send those again that they still need."""
+        """Kill the running query and reject all waiting ones; clients resend those they need."""
         self._set_running(False)
         self._queries.end_copy()
         waiting = self._remove(lambda *_: True)

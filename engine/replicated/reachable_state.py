@@ -117,7 +117,7 @@ class ReachableState:
         return crc32c(data, checksum)
 
     def _constant(self, value: Any) -> bytes | int:
-        """Return what stands for an object that is not looked into."""
+        """Return the encoding of an opaque object, or its id if it is excluded or unsupported."""
         if id(value) not in self._ignored and not self._is_excluded(value):
             with suppress(UnsupportedValue):
                 return self._codec.save(value)

@@ -176,7 +176,7 @@ class ClassRequestHandler(QueryRequestHandler):
         return [] if is_bound else [self._proposal(CLASS_ENTRY + wanted.encode())]
 
     def _proposal(self, body: bytes) -> Propose:
-        """Return the proposal of an entry that is proposed again while it is needed."""
+        """Return a proposal whose outcome is ignored: callers repeat it until it is applied."""
         return self.make_proposal(body, lambda *_: None, None)
 
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
@@ -291,7 +291,8 @@ class ClassRequestHandler(QueryRequestHandler):
         return events
 
     def _compare_followers(self) -> list[RaftEvent]:
-        """Ask the followers for their digests, and return what follows from the earlier ones."""
+        """Request the followers' digests, and return the Raft events that earlier replies call for,
+        such as a transfer of leadership, or an entry that halts or resumes the group."""
         machine, comparison, raft = self.state_machine, self._comparison, self.replica.raft
         self._download = None  # only followers are repaired
         for member, message in comparison.requests(machine):

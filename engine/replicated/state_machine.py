@@ -221,7 +221,8 @@ class ClassStateMachine(KvStateMachine):
         return arguments.startswith(EXTENDED) and self.binding.version < VERSION
 
     def _digest_with(self, result: Any) -> int:
-        """Return the digest with the plain encoding of a result, or with the failure to send it."""
+        """Return the digest extended by the plain encoding of a result, or by a failure marker if
+        the result is too large or cannot be encoded."""
         with suppress(UnsupportedValue):
             piece = self.definition.checksum_codec.plain(result)
             if size_of(piece) <= self.limits.value_bytes:
@@ -412,7 +413,7 @@ def _is_frame_of_commands(message: Any) -> TypeGuard[tuple[Any, ...]]:
 
 
 def _within_limit(answers: list[bytes]) -> list[bytes]:
-    """Replace the answers after the first that exceed the limit of a frame."""
+    """Replace the answers that do not fit into a frame by `RESPONSE_FULL`, but never the first."""
     if sum(map(len, answers)) > commands.READ_BYTES_MAX:
         size = len(answers[0])
         for index in range(1, len(answers)):

@@ -20,7 +20,7 @@ _KEY = re.compile(r"[\w+-]+(/[\w+-]+)*", re.ASCII)
 
 
 def is_foreign(zone: Any) -> bool:
-    """Return whether the `tzinfo` of a time is none that the standard library finds again."""
+    """Return whether a `tzinfo` is neither of `datetime` nor a `ZoneInfo` with a key."""
     if zone is None or type(zone).__module__ == "datetime":
         return False
     return type(zone).__module__ != "zoneinfo" or not zone.key

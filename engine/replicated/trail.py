@@ -28,7 +28,8 @@ class CheckSchedule:
         self.counts = counts or {}
 
     def add_call(self, method: str) -> bool:
-        """Count a call, and return whether it is to be checked on its own."""
+        """Count a call, and return whether it is the method's first, second, fourth, eighth… call.
+        These are always checked."""
         self.debt -= BYTES_PER_CALL
         count = self.counts[method] = self.counts.get(method, 0) + 1
         return not count & (count - 1)

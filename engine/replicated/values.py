@@ -125,7 +125,8 @@ def _named_zone(moment: Any) -> list[Any]:
 
 
 def _foreign_zone(moment: Any) -> list[Any]:
-    """Return the items of a time in a zone of another library."""
+    """Return the two items that encode a time in a third-party zone, as the module's docstring
+    describes. Raises UnsupportedValue if the zone has no name or no offset."""
     name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
     if not name or offset is None:
         raise UnsupportedValue(
@@ -144,7 +145,8 @@ def _in_named_zone(_: Any, items: list[Any]) -> Any:
 
 
 def _member_items(member: Any) -> list[Any]:
-    """Return what has no name in a member of an enum, and its names: a flag has several."""
+    """Return the items that encode an enum member: [None, name], or [value] if it has no name. For
+    a `Flag` they are its unnamed bits, followed by the names of the other bits."""
     if isinstance(member, Flag):
         parts = [one for one in type(member) if one in member]
         return [member.value & ~sum(one.value for one in parts), *[one.name for one in parts]]
@@ -265,7 +267,7 @@ def is_own_module(name: str, home: str) -> bool:
 
 
 def is_own_file(name: str, path: str, home: str) -> bool:
-    """Return the same for a module that need not be imported."""
+    """Return what `is_own_module` would, from the name and path of a module, without an import."""
     package = name.partition(".")[0]
     if package == home.partition(".")[0]:
         return True
@@ -285,8 +287,9 @@ def _shareable(items: Iterable[Any]) -> list[Any]:
 def _post_order(
     root: Any, form_of: Callable[[Any], Any], done: dict[int, Any], depth_max: float = inf
 ) -> Iterator[tuple[Any, Any, bool]]:
-    """Yield each object that is not `done` after those in it, with its form, and whether there are
-    any. The caller adds it to `done`, with a reference that keeps its id from being used again."""
+    """Walk a value with children before parents, and yield (object, `form_of(object)`, whether it
+    has children) for each object that is not in `done`. The caller adds the object to `done`, with
+    a reference that keeps its id from being used again."""
     pending, path = [root], {}
     while pending:
         value = pending[-1]
@@ -308,7 +311,7 @@ def _post_order(
 
 
 def _memory_of(values: Iterable[Any]) -> int:
-    """Return the memory of objects without those in them. It calls no code of the user."""
+    """Estimate the total shallow size of objects in bytes, without calling the user's code."""
     return sum([one.__sizeof__() if type(one).__module__ in _SIZED else 64 for one in values])
 
 
@@ -364,8 +367,9 @@ class ValueCodec:
         return EXTENDED + self.save(value)
 
     def plain(self, value: Any, *, any_depth: bool = False) -> Piece:
-        """Return the plain encoding, at the cost of the saved one. Without `any_depth`, a value is
-        unsupported if msgpack alone cannot encode it, as in release 0.3."""
+        """Return the plain encoding, without encoding heavily shared objects again for each path to
+        them. Without `any_depth`, a value is unsupported if msgpack alone cannot encode it, as in
+        release 0.3."""
         if self._is_tree(value, may_repeat=True):
             return self.pack_tree(value)
         return self._expand(value, {}, inf if any_depth else depth_limit())

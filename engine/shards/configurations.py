@@ -80,8 +80,8 @@ def rebalance_shards(now: ShardConfiguration) -> ShardConfiguration:
 def _follow(
     now: ShardConfiguration, owners: tuple[int, ...], groups: Mapping[int, GroupEndpoints]
 ) -> ShardConfiguration:
-    """Return the configuration with other owners, which have the shards that move since this
-    configuration."""
+    """Return the next configuration with these owners and groups, or `now` if nothing changes. For
+    each shard that moves, `since` becomes the new configuration's number."""
     number = now.number + 1
     since = tuple(
         [

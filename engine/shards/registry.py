@@ -53,7 +53,8 @@ def new_identity(random_bytes: Callable[[int], bytes]) -> str:
 
 
 def merge_registries(first: Registry, second: Registry) -> Registry:
-    """Return the later entries of two registries of one store, without a conflict."""
+    """Merge two registries of one store, keeping the more recent identity of each group. The result
+    has no conflict recorded."""
     retired = tuple(sorted({*first.retired, *second.retired}))
 
     def age(entry: str) -> tuple[bool, bool, bool]:

@@ -58,7 +58,8 @@ def capture_state(
 
 
 def _remade(found: Collector) -> dict[str, str]:
-    """Return the variables that workers make again, by the name that a program would use."""
+    """Return the dotted paths of the variables that workers create themselves instead of receiving
+    them. The keys are the names by which code refers to them."""
     names: dict[str, str] = {}
     for module, path in found.remade:
         first, *rest = path.split(".")
@@ -70,7 +71,7 @@ def _remade(found: Collector) -> dict[str, str]:
 
 
 def _changed(found: Collector) -> list[str]:
-    """Return those variables that the program itself uses too."""
+    """Return the variables of `_remade` that code outside the job uses, and so may have changed."""
     if not (remade := _remade(found)):
         return []
     used = names_of_program(

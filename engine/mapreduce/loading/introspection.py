@@ -123,7 +123,8 @@ def is_random_generator(value: Any) -> bool:
 
 
 def has_unknown_state(value: Any) -> bool:
-    """Return whether an object that cannot be sent may differ from one of the same place."""
+    """Return whether an object that cannot be sent may have state that the worker's own instance
+    lacks. Code, locks and sentinels count as stateless."""
     is_plain = type(value).__name__ in ("object", "lock", "RLock", "member_descriptor", "TypeVar")
     is_code = isinstance(value, FunctionType | type) or bool(wrapped_functions(value))
     return not is_plain and not is_code

@@ -52,7 +52,7 @@ def module_sources(modules: Iterable[str]) -> set[str]:
 
 
 def _find(name: str) -> ModuleSpec | None:
-    """Return the place of a module if it is a file of the user; import none of its packages."""
+    """Return the import spec of a user's module, or None, without importing its packages."""
     top, *inner = name.split(".")
     for path in (os.path.join(one, *inner) for one in locations(top) if is_user_file(one)):
         for file in (path, f"{path}.py", os.path.join(path, "__init__.py")):

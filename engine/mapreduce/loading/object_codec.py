@@ -107,7 +107,8 @@ class Encoder:
         return self._chunks
 
     def _begin(self, value: Any) -> bool:
-        """Write an object without parts, or put it on the stack and return True."""
+        """Start to encode a value. Returns True if it was pushed on the stack because its contents
+        must still be encoded, and False if it is completely written."""
         kind = type(value)
         if kind is bytes and len(value) >> 16:  # a buffer, which is not copied
             self._chunks += b"\xc6" + len(value).to_bytes(4), value
@@ -129,7 +130,8 @@ class Encoder:
         self._chunks.append(self._pack(operation))
 
     def _made(self, value: Any, pushed: int, *operation: Any) -> bool:
-        """Write the operation that makes an object, unless a cycle has made that meanwhile."""
+        """Write the operation that creates an object, and return True. If a reference cycle has
+        already created it, write a reference to it instead, and return False."""
         if id(value) in self._memo:
             self._write(Op.GET, pushed, self._memo[id(value)][0])
             return False
@@ -243,7 +245,7 @@ class Encoder:
         return module not in _TRANSPARENT and module in sys.modules and not is_user_module(module)
 
     def _library_depth(self) -> int:
-        """Return the place on the stack of the outermost object of a library, or 0."""
+        """Return the stack index of the outermost instance of a library's class, or 0."""
         for depth, (_, value, _, _) in enumerate(self._stack[:-1]):
             is_object = not isinstance(value, type) and not is_namespace(value)
             if is_object and self._is_library_type(type(value)):
@@ -251,7 +253,7 @@ class Encoder:
         return 0
 
     def _undo(self, depth: int) -> Any:
-        """Remove all that was written of an unfinished object, and return that."""
+        """Discard the output for the unfinished object at this stack index; return the object."""
         _, value, chunks, memo = self._stack[depth]
         del self._stack[depth:], self._chunks[chunks:]
         while len(self._memo) > memo:
@@ -259,7 +261,9 @@ class Encoder:
         return value
 
     def _on_failure(self, error: Exception) -> None:
-        """Leave the object to the worker. One of a library is left whole, but for users' code."""
+        """Replace an object that cannot be encoded by a reference to the worker's own instance. If
+        it is inside a library's object, replace that whole object, unless the failure was in a
+        function or class of the user."""
         failed = self._stack[-1][1]
         is_code = isinstance(failed, FunctionType | type) and is_user_module(failed.__module__)
         value = self._undo((not is_code and self._library_depth()) or len(self._stack) - 1)

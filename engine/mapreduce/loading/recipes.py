@@ -155,7 +155,8 @@ _RECIPES: dict[type, Callable[[Any], Recipe]] = {
 
 
 def part_recipe(value: Any) -> Recipe | None:
-    """Return the recipe of an object that the import of its module would otherwise make."""
+    """Return the recipe of a closure cell, cached function, typing construct or enum member, which
+    an import would normally create. Returns None for other objects."""
     kind = type(value)
     if kind is CellType:
         return Recipe(CellType, ())  # its function fills it

@@ -78,7 +78,7 @@ class Script:
 
     @property
     def is_guarded(self) -> bool:
-        """Return whether an import would stay away from the statement that starts the job."""
+        """Return whether a `__main__` guard, or the like, keeps an import from starting the job."""
         lines = [
             frame.f_lineno
             for frame in _all_frames()

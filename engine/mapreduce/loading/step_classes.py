@@ -40,7 +40,7 @@ class Place(Record):
 
 
 def place_of(job: Job | type[Job]) -> Place | None:
-    """Return the place of a step, or None for a job of its own."""
+    """Return the position of a step in its pipeline, or None if the job is not a step."""
     return getattr(job, "_engine_place", None)
 
 
@@ -115,7 +115,8 @@ def _make_step(
 
 
 def _make_copy(pipeline: type[Pipeline], written: tuple[type[Job], ...]) -> type[Job]:
-    """Return a step that writes the pairs of the last one, as that would have."""
+    """Return an extra step for a pipeline that ends with a loop. It copies the pairs of the last
+    round to the output, in the format of the last step."""
     last = written[-1]
     attributes = _declared(pipeline, _OUTPUT_ATTRIBUTES) | {"options": _options(pipeline, last)}
     if attributes.get("total_order"):

@@ -76,7 +76,7 @@ class Destination(Record):
 
 
 def in_shared_folder(output: OutputDirectory) -> Destination:
-    """Return the destination of a job whose executors reach its output directory."""
+    """Return a destination in which the executors write directly below the output directory."""
 
     def publish(parts: list[Part], manifest: dict[str, Any]) -> None:
         if lost := output.publish_parts(parts, manifest):
@@ -118,7 +118,8 @@ class SparkJob(PlanReader):
         notice(f"{name} cannot be read twice, so this computer saves all of it for the executors.")
 
     def cutter(self, draft: Plan, documents: DocumentReader) -> Cutter:
-        """Return a cutter that leaves CSV to the executors, since all of it may have to be read."""
+        """Return the function that finds where the splits of a file end. For CSV it asks the
+        executors, since the whole file may have to be read."""
         found: dict[str, Sequence[int]] = {}
 
         def is_csv(entry: InputFile) -> bool:
@@ -187,7 +188,8 @@ class SparkJob(PlanReader):
         return JobResult(True, "", "", counters, samples, job_counters, warnings, state.notes())
 
     def _align(self, plan: Plan, parts: list[Part], fields: list[tuple[Any, ...]]) -> list[Part]:
-        """Return the parts to publish, with copies for those that lack the common columns."""
+        """Return the output files to publish. A file that lacks the common columns is replaced by a
+        copy that has them, which an executor writes."""
         form, layouts = plan.output_format, [TableLayout(*one) for one in fields]
         if columns_agree(layouts):
             columns = form.common_columns(layouts, str)
@@ -211,7 +213,8 @@ class SparkJob(PlanReader):
         return max(self._request.workers or 1, session.cores)
 
     def _assist(self, kind: str, plan: Plan, tasks: Sequence[Any]) -> list[tuple[Any, ...]]:
-        """Return the result of each task."""
+        """Run an auxiliary Spark job, such as cutting CSV files or aligning the columns of output
+        files, and return the fields of each task's report."""
         self._count_cores()
         return [report.fields for report in self._submit(kind, tasks, plan)[0]] if tasks else []
 

@@ -62,7 +62,8 @@ def _start_session(settings: dict[str, str]) -> Any:
 
 
 def _describe(error: Exception, log: str) -> tuple[str, str]:
-    """Return the name of the engine's class for an error, or "" for Spark's, and its sentence."""
+    """Return the class name and the message of an error. The name is "" unless it is an
+    `EngineError`."""
     if isinstance(error, EngineError):
         return type(error).__name__, str(error)
     return "", explain_failure(f"{type(error).__name__}: {error}\n{log}")

@@ -31,7 +31,8 @@ from engine.mapreduce.step_folder import DEFINITION, FAILED
 
 
 def prepare(request: Request) -> Request:
-    """Return the request with the URL as it is used. Raises UsageError."""
+    """Check the output URL, and return the request without a slash at the end of that URL. Raises
+    UsageError."""
     return RemoteSink(request.out).prepare(request._replace(out=request.out.rstrip("/")))
 
 

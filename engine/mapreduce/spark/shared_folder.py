@@ -44,7 +44,7 @@ class SharedFolder:
         return self.path
 
     def keep(self, local: str) -> str:
-        """Return the shared path of a file in `parts_folder`."""
+        """Make a file of `parts_folder` available to other computers, and return its path there."""
         return local
 
     def fetch(self, path: str, scratch: str) -> str:

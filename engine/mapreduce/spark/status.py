@@ -93,7 +93,7 @@ class StatusLine:
 
 @contextmanager
 def awaiting_connect(is_connect: bool) -> Iterator[Callable[[], None]]:
-    """Give a notice if a Spark Connect server is silent; yield the function for its answer.
+    """Print a notice if a Spark Connect server stays silent; yield a function that cancels it.
 
     Its client retries for ten minutes without a word. That is no error: a cluster may be starting.
     """

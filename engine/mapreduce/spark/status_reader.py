@@ -31,7 +31,7 @@ class StatusReader:
         self._before = self.current()
 
     def current(self) -> ClusterStatus:
-        """Return the status as far as the store has it."""
+        """Return the status that Spark's status store has now, which may lag behind the tasks."""
         return self._read()[0]
 
     def final(self) -> ClusterStatus:

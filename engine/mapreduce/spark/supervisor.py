@@ -61,7 +61,8 @@ class TaskSupervisor:
         return tuple(fields)
 
     def _attempt(self, call: TaskCall) -> list[Any]:
-        """Return the answer, which is empty if the process has died and another may try."""
+        """Run a call once in a task process, and return [fields, error, peak memory]. Returns [] if
+        the process has died or hung, and the call should be retried. Raises AttemptFailed."""
         process = _process_for(call)
         try:
             # The tracker's control experiment: is a process without a task killed too?
@@ -106,7 +107,8 @@ class _TaskProcess:
             self.child = FreshProcess(f"{_MODULE}:main", files, title="engine: spark task")
 
     def run(self, call: TaskCall, timeout: float | None) -> tuple[Any, tuple[int, ...]]:
-        """Return the answer if there is one, and the page if a method has exceeded the timeout."""
+        """Send a call to the process and wait. Returns (answer, ()) normally, ((), the contents of
+        its progress page) after a timeout, and ((), ()) if the process has died."""
         write_message(self._file.fileno(), call)
         with suppress(ConnectionError):  # it has died
             self._channel.send(b".")

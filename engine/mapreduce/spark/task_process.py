@@ -79,7 +79,8 @@ class _Work:
         self._cleanup = ExitStack()
 
     def outcome(self) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
-        """Return the fields of the report and those of an `AttemptFailed`, if there is one."""
+        """Run the task. Returns (fields of its report, ()), or ((), arguments of an
+        `AttemptFailed`) if it fails."""
         try:
             with debuggers_refused():
                 return self._run(), ()
@@ -184,7 +185,7 @@ class _ReceivedSegments(ShuffleReader):
     def merged_segments(
         self, task: Reduce, merge: Merge
     ) -> AbstractContextManager[list[SegmentRange]]:
-        """Return a context with segments that can be merged at once."""
+        """Return a context manager that merges segments until few enough remain for one pass."""
         source = (NO_RUN, f"the shuffle data of partition {task.partition}", 0, 0)
         return self._merge_in_passes(self._segments, [source] * len(self._segments), merge)
 

@@ -44,7 +44,7 @@ PageCallback = Callable[[KeyPage | CommandError | EncodedReply], None]
 
 
 def ranges_within(ranges: Ranges, start: bytes, end: bytes) -> Ranges:
-    """Return what ranges have from `start` to before `end`; b"" is past the last key."""
+    """Clip key ranges to [start, end), and drop the empty ones. An end of b"" means no limit."""
     cut = [(max(low, start), min(high, end) or high or end) for low, high in ranges]
     return [(low, high) for low, high in cut if low < high or not high]
 

@@ -186,8 +186,8 @@ class PubSub:
         return self._gateway.add_job(client, job)
 
     def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
-        """Return the reply to PUBLISH or PUBSUB for that of the leader. One that is new, or of an
-        earlier release, may not even know the subscribers here."""
+        """Correct the leader's reply to PUBLISH or PUBSUB with this gateway's subscribers, which a
+        new leader, or one of an earlier release, may not know."""
         if args[0].lower() == b"publish":
             own = sum([len(clients) for _, clients in self._receivers(args[1])])
             return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply

@@ -30,9 +30,9 @@ _NO_LIMIT = -1
 def _select(
     space: Keyspace, words: Args, by: bytes | None, reverse: bool | None, stores: bool
 ) -> tuple[list[Any], bool]:
-    """Return the members that the words from the key on select, and whether their scores are
-    wanted; then they are pairs, and with `stores` they are `Scored`. Options decide on `by` and
-    `reverse` where these are None."""
+    """Run the query of ZRANGE or a variant; `words` begin with the key. Returns the members, and
+    whether WITHSCORES was given. The members are names, pairs with WITHSCORES, or `Scored` with
+    `stores`. If `by` or `reverse` is None, the command's options set it."""
     with_scores, offset, limit, index = False, 0, _NO_LIMIT, 3
     while index < len(words):
         option = words[index].upper()

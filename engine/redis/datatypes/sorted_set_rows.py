@@ -110,8 +110,8 @@ def parse_score_range(low: bytes, high: bytes) -> FindRanks:
 
 
 def parse_lex_range(low: bytes, high: bytes) -> FindRanks:
-    """The range is in the order of the members even if their scores differ, for which Redis does
-    not define a result."""
+    """Parse the bounds of BYLEX. The range is in the order of the members even if their scores
+    differ, for which Redis does not define a result."""
     return _between(_member_row(low, is_end=False), _member_row(high, is_end=True))
 
 
@@ -128,7 +128,8 @@ def _score_row(bound: bytes, *, is_end: bool) -> bytes:
 
 
 def _parse_bound(text: bytes) -> float:
-    """Unlike a score, a bound may be empty, begin with white space, and overflow."""
+    """Parse a bound of BYSCORE. Unlike a score, it may be empty, begin with white space, and
+    overflow."""
     if not (text := text.partition(b"\0")[0]):
         return 0.0
     if match := FLOAT.fullmatch(text.lstrip()):

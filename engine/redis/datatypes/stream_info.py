@@ -72,7 +72,7 @@ def _describe_position(group: Group) -> dict[bytes, Reply]:
 
 
 def stream_(space: Keyspace, args: Args) -> Reply:
-    """There is no radix tree, so its sizes are 0."""
+    """Run XINFO STREAM. The sizes of Redis' radix tree are reported as 0, since there is none."""
     stream = _require_stream(space, args[2])
     (last, added, deleted), length = read_head(stream), entry_count(stream)
     head: dict[bytes, Reply] = {

@@ -61,7 +61,8 @@ def set_(space: Keyspace, args: Args) -> Reply:
 
 
 def _parse_options(args: Args, groups: dict[str, str]) -> tuple[dict[str, str], bytes]:
-    """Return the given option of each group, and the last time. Raises CommandError."""
+    """Parse options such as those of SET, of which those in one group exclude each other. Returns
+    {group: option}, and the argument of the expiry option or b"". Raises CommandError."""
     options: dict[str, str] = {}
     words = iter(args)
     time: bytes | None = b""

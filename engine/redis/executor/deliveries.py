@@ -43,7 +43,8 @@ _log = ThrottledLog(log_warning)
 
 
 def find_pops(tasks: Sequence[Task], results: Sequence[Result]) -> list[Pop]:
-    """Return the tasks that have only `POPS`, and have taken something."""
+    """Return (position, database, commands) of each task that consists of `POPS` and may have
+    removed elements."""
     pops = []
     for position, result in enumerate(results):
         task = tasks[position]

@@ -385,7 +385,7 @@ class Executor:
                 deliveries.renew(request.session)
 
     def _usage(self, batch: Batch, what: str) -> tuple[int, int]:
-        """Return use and limit of what the store lacks."""
+        """Return (used, limit): in bytes of the quota if `what` is "space", otherwise in leases."""
         if what == "space":
             quota = self._handler.admission.figures()
             return quota.quota_used_bytes, quota.quota_bytes

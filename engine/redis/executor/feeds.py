@@ -19,7 +19,8 @@ class Feeds:
         self.waiting: dict[Link, Request] = {}
 
     def add(self, request: Request, applied_index: int) -> bool:
-        """Keep a request until there are messages. Returns True instead if it has its answer."""
+        """Set the answer of a gateway's poll for messages, and return True; or keep the request
+        until there are messages, and return False."""
         earlier = self.waiting.pop(request.link, None)
         is_repeated = earlier is not None and earlier.number == request.number
         reported = int.from_bytes(request.scripts.get(REPORTED, b"")[:8])

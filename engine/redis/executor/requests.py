@@ -104,7 +104,7 @@ class Request:
 
     @property
     def origin(self) -> tuple[Link, bytes]:
-        """Return the link, and a frame with the same number, which is all that answers need."""
+        """Return the sender's link, and a stub frame with only the number that a reply needs."""
         return self.link, b"\x91\xcf" + self.number.to_bytes(8)
 
     def answer_frame(self, answer: bytes) -> bytes:

@@ -60,7 +60,8 @@ class ShardQueue:
         return not (self._known or self.reads or self.running or self.complete or self.held)
 
     def add(self, request: Request) -> Request | None:
-        """Add a write. If it repeats or ends an unanswered one, return that one."""
+        """Queue a write, and return None. If it is a retry or the cancellation of an unanswered
+        request, update and return that request instead."""
         known = self._known.setdefault((request.session, request.sequence), request)
         if known is request:
             request.ticket = self._tickets = self._tickets + 1

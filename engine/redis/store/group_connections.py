@@ -64,7 +64,7 @@ class GroupConnections:
 
     @property
     def all_groups(self) -> Set[int]:
-        """Return also those that have left, and may still serve shards."""
+        """Return the active groups, and those that have left but may still serve shards."""
         return self.active_groups | self.groups.keys()
 
     def refresh(self, now: Nanos) -> None:

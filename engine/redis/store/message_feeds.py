@@ -68,8 +68,8 @@ class MessageFeeds:
                 callback(error)
 
     def _follow_new_groups(self, now: Nanos) -> None:
-        """Ask groups that have joined, or are reachable again, for all that is new here. One that
-        has left serves its shards until others have taken them over."""
+        """Request the published messages of groups that have joined or are reachable again. That
+        includes groups that have left, which serve their shards until others take them over."""
         connections = self._connections
         for group in connections.all_groups - self._sequences.keys():
             if group in connections.active_groups or connections.leader_of(group, now):

@@ -64,7 +64,8 @@ class TaskSessions:
         self._free.clear()
 
     def on_answered(self, frame: TaskFrame, pops: Sequence[Job], now: Nanos) -> None:
-        """Take back the session of a frame whose answer is in the log, and lists these jobs."""
+        """Release the session of an answered frame. If it has `pops`, hold the session until it is
+        known whether their replies were written to the clients."""
         self._owed.pop(frame.session[0], None)
         if pops:
             self._unwritten.append(_Answer(frame, pops, now))

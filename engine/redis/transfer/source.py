@@ -166,8 +166,9 @@ class RedisSource:
         return start + time if time >= 0 else 0 if time == -1 else None, others
 
     def read_in_pages(self, found: KeyInfo) -> tuple[KeyRecord, Iterator[Rows]]:
-        """Return a container without its rows, and those. Both may raise KeyChanged: a stream only
-        if it or a group is deleted, other containers after any change."""
+        """Return the record of a container, and an iterator over pages of its rows. The call and
+        the iterator raise KeyChanged if the key changes; for a stream, only if it or one of its
+        consumer groups is deleted."""
         key, kind = found.key, found.kind
         watch: list[Command] = [] if kind == "stream" else [(b"WATCH", key)]
         replies = self._redis.pipeline([*watch, *self._read_expiry(key), (_LENGTHS[kind], key)])

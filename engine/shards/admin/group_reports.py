@@ -39,7 +39,7 @@ class GroupReport(Record):
         return self.configuration is not None and not self.refusal
 
     def is_of(self, group: int, registry: Registry | None) -> bool:
-        """Return whether this is the report of the group that has a number in a store."""
+        """Return whether the sender has this group number and the identity in the registry."""
         if self.shards.group != group or registry is None:
             return self.shards.group == group
         is_foreign = self.registry is not None and self.registry.store != registry.store
@@ -58,7 +58,7 @@ class _ReportCall(RetryingCall[None]):
         self._reports: dict[str, GroupReport] = {}
 
     def report_of(self, group: int) -> GroupReport | None:
-        """Return the best report of a group so far."""
+        """Return the report of a group's leader, or else that with the highest term, or None."""
         found = [self._reports[one] for one in self._groups[group] if one in self._reports]
         return max(found, key=lambda one: (one.shards.leads, one.shards.term), default=None)
 

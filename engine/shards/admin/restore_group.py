@@ -264,7 +264,8 @@ class _Restore:
     def _heir(
         self, shard: int, configuration: ShardConfiguration, reports: Mapping[int, GroupReport]
     ) -> int:
-        """Return the new group that serves a lost shard: its owner, or one that the owner asks."""
+        """Return the restored group that gets a lost shard: its owner if that was lost, or else an
+        earlier owner, or else any of the lost groups."""
         owner = configuration.owners[shard]
         history = reports[owner].owner_history[shard] if owner in reports else ()
         return next(one for one in (owner, *history, *self._lost) if one in self._lost)

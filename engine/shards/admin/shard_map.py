@@ -33,8 +33,8 @@ class ShardPlace(Record):
 def locate_shards(
     configuration: ShardConfiguration, groups: Mapping[int, GroupShards | None]
 ) -> list[ShardPlace]:
-    """Return the place of each shard, from the answers of the groups; None is that of a group that
-    does not answer."""
+    """Return the owner and the current holder of each shard. `groups` has the answer of each group,
+    or None if it has not answered."""
     found: dict[int, dict[str, tuple[int, ShardFigures]]] = {}
     for group, answer in groups.items():
         for figures in () if answer is None else answer.shards:

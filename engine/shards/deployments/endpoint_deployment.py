@@ -71,7 +71,8 @@ class EndpointDeployment(Deployment):
 
 
 def _following(endpoints: tuple[str, ...], name: str) -> tuple[str, ...]:
-    """Return the endpoints that follow those with this name in `NAMES`."""
+    """Derive the endpoints of the next kind in `NAMES` from those of the kind `name`: the next port
+    for TCP, and otherwise the socket file with the next name."""
     found = []
     for endpoint in endpoints:
         if endpoint.startswith("tcp://"):

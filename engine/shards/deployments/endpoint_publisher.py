@@ -43,7 +43,8 @@ class EndpointPublisher:
                 self._follow(self._current_file(), self._own_replicas())
 
     def _follow(self, cluster: ClusterFile, own: Mapping[int, HostReplica]) -> None:
-        """Publish changes until the file or the replicas are others. Raises EngineError."""
+        """Keep publishing endpoints until the cluster file or this host's replicas change. Raises
+        EngineError."""
         if not own:
             return
         keys = os.path.join(key_folder(cluster), key_name(own[min(own)]))

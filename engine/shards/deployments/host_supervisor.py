@@ -35,7 +35,7 @@ or its disk may be mounted late."""
 
 
 def find_replicas(cluster: ClusterFile) -> tuple[dict[int, HostReplica], list[EngineError]]:
-    """Return the replicas of a host by id, and an error for each of its keys that is none's."""
+    """Return the replicas of a host by id, and an error for each key that matches no replica."""
     replicas, errors = {}, []
     for name in host_keys(cluster.folder):
         try:

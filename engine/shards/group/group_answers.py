@@ -35,7 +35,8 @@ def shard_figures(state: GroupState) -> tuple[ShardFigures, ...]:
 
 
 def group_details(state: GroupState, number: int, controller_refusal: str) -> GroupDetails:
-    """Return the place of a group in its store, given the last refusal of the controller."""
+    """Return a group's identity, what it knows of the other groups, and the reason, if any, why it
+    cannot take part in the store."""
     reason = RETIRED if state.is_retired else controller_refusal
     if state.is_empty and state.format_level == FIRST_LEVEL:
         reason = refusal("joining a sharded store")

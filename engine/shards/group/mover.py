@@ -327,7 +327,7 @@ class ShardMover:
         return self._fetches[shard].group if shard in self._fetches else 0
 
     def _yield_turn(self, shard: int) -> None:
-        """Let other shards have the turn of one whose copy makes no progress."""
+        """Suspend a copy that makes no progress, if other shards are waiting to be fetched."""
         if len(self._state.arriving) > FETCHES_MAX:
             self._active.discard(shard)
 

@@ -24,7 +24,8 @@ class ConsumedFiles:
         """Paths that the program has created, or that are saved."""
 
     def before(self, verb: str, paths: list[str]) -> None:
-        """Take a call that is about to change names. Raises Undecided."""
+        """Save a copy of a file outside the tested folder before a system call renames or removes
+        it, unless the program has created that file itself. Raises Undecided."""
         path = parent = paths[0]
         while parent not in self._expendable and parent != "/":
             parent = os.path.dirname(parent)
@@ -61,7 +62,7 @@ class ConsumedFiles:
 
 
 def missing_files(store: str) -> dict[str, str]:
-    """Return the copies to put back by their paths, folders before their files."""
+    """Return {path: saved copy} for the files to restore, with folders before their files."""
     names = os.listdir(store) if os.path.isdir(store) else []
     copies = [f"{store}/{name.removesuffix('.from')}" for name in names if name.endswith(".from")]
     missing = {}

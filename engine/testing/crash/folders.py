@@ -68,8 +68,8 @@ def read_tree(folder: str, limit: int = BYTES_MAX) -> Tree:
 
 
 def _stamp(stats: os.stat_result) -> tuple[int, ...]:
-    """Return what a change alters. Even within one tick of the clock it alters the time of
-    modification, which the writer has set to an earlier one."""
+    """Return the metadata that shows whether a file has changed. This works even within one tick of
+    the clock, because the writer has set the modification time to an earlier one."""
     return stats.st_ino, stats.st_size, stats.st_ctime_ns, *attributes_of(stats)
 
 
@@ -105,7 +105,7 @@ class FolderWriter:
             _set_attributes(path, attributes)
 
     def _remove_others(self, wanted: State) -> set[str]:
-        """Remove all that is not as wanted, and return the remaining paths."""
+        """Remove the files and folders that differ from `wanted`; return the remaining paths."""
         kept, folders = set(), []
         for path, stats in _scan(self._folder):
             item = wanted.get(path)

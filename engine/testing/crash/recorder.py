@@ -272,7 +272,7 @@ class Recorder(MountBorder):
         self._commit(verb, node, printed, *map(self._relative, paths))
 
     def _ends_folder(self, paths: list[str], flags: int) -> bool:
-        """Return whether a rename or removal would take the folder's own name from it."""
+        """Return whether a call would move, replace or remove the recorded folder itself."""
         if len(paths) == 2 and is_within(self.folder, paths[0]):
             return True
         can_replace = not flags and not self._tree.entries[ROOT] and os.path.isdir(paths[0])
@@ -303,8 +303,8 @@ class Recorder(MountBorder):
         return self._nodes[inode]
 
     def _forget(self, node: int) -> None:
-        """Count a name less. A node without one is unknown from now on, since a new file may get
-        its inode."""
+        """Decrement the link count of a node. At zero, forget its inode, which a new file may
+        reuse."""
         self._links[node] -= 1
         if not self._links[node]:
             del self._nodes[self._inodes.pop(node)]

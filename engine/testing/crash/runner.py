@@ -192,7 +192,8 @@ class _CrashTest:
         report.summary = f"state {wanted} is in {report.kept}, and there {result}"
 
     def _find_failures(self) -> tuple[list[FailureGroup], bool]:
-        """Check all states. Returns the groups whose example fails again, and whether all do."""
+        """Check all states, and group the failures by cause. Returns the groups whose example fails
+        again when it is checked alone, and whether that holds for all groups."""
         known = {self._states.first: self._before, self._states.last: self._after}
         self._outcomes, hangs, began = {}, 0, time.monotonic()
 
@@ -216,7 +217,8 @@ class _CrashTest:
         return confirmed, confirmed == groups
 
     def _fails(self, outcome: CheckOutcome) -> bool:
-        """Return whether a state is wrong. What a second run does without any crash is not."""
+        """Return whether a check has failed because of the crash: it has timed out, or has failed
+        with another result than after the undisturbed run."""
         end, usual_end = ((one.exit_code, one.folder_digest) for one in (outcome, self._after))
         return outcome.has_failed and (end != usual_end or outcome.exit_code is None)
 
@@ -268,7 +270,7 @@ class _CrashTest:
         return "check", self._packed(state), printed, self._timeout, self._is_traced
 
     def _packed(self, state: State) -> dict[str, Any]:
-        """Return a state without the contents that the sandboxes have."""
+        """Return a state for sending, with None for file contents that sandboxes already have."""
         known = self._tree.contents
         return {
             p: (n, of, None if data is known.get(n) else data) for p, (n, of, data) in state.items()

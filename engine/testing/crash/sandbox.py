@@ -197,7 +197,7 @@ class Sandbox:
         return RecordedRun(outcome, operations, (stdout, stderr), recorder.was_crossed, notes)
 
     def expect(self, state: State) -> None:
-        """Take the folder of the undisturbed run."""
+        """Record the result of the undisturbed run, with which later runs are compared."""
         self._expected = self._without_ignored(self._complete(state))
 
     def check(

@@ -30,7 +30,8 @@ class Stacks:
         self.variables = {STACK_VARIABLE: path, "PYTHONPATH": ":".join(filter(None, folders))}
 
     def source_of(self, call: StoppedCall) -> Generator[int, int | None, Source]:
-        """Continue the observation of an executed call, and return its source."""
+        """Return the program that has made a system call, and for Python the source line. To get
+        that line, yield the signal that makes the process dump its stack."""
         status = read_proc(f"{call.proc}/status", 1 << 16)
         program = os.fsdecode(status.partition(b"\n")[0].removeprefix(b"Name:\t"))
         blocked, caught = (int(one, 16) for one in re.findall(rb"\nSig(?:Blk|Cgt):\t(.*)", status))

@@ -138,8 +138,9 @@ def generated_calls(definition: ReplicatedClass) -> CallSource:
 
 
 def calls_of_function(definition: ReplicatedClass, name: str) -> CallSource:
-    """Return the source of calls that a function in the module of the class is: it takes a `Random`
-    and returns `(method, argument, …)`. Both raise UsageError."""
+    """Return a source of calls that uses the function of `--calls`, which takes a `Random` and
+    returns `(method, argument, …)`. Raises UsageError, now or at a later call, if that function is
+    missing, fails or returns something else."""
     function = definition.codec.find("", name)
     if not callable(function):
         raise UsageError(f"The module of {definition.name} has no function {name}, for --calls.")

@@ -221,7 +221,8 @@ class ClassChaosRun(ChaosRun):
             raise WrongData(f"The answers are not those of a single object: {problem}.")
 
     def _replay(self) -> None:
-        """Look for a cause, or for a defect that the replicas have not shown."""
+        """Replay the history and further random calls in new processes, to explain a violation or
+        to find nondeterminism that the replicas have not shown. Raises WrongData or Undecided."""
         definition, rng = self.definition, Random(self.config.seed)
         path = Path(shutil.copyfile(self.history, self.folder / "replay.jsonl"))
         with path.open("a", encoding="ascii") as file:

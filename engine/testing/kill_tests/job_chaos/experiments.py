@@ -194,7 +194,8 @@ def _other_date(direction: str) -> Experiment:
 
 
 def hash_seed_alone(experiment: Experiment) -> Experiment | None:
-    """Return the experiment that tells the two causes of one with other seeds apart."""
+    """Return an experiment that changes only PYTHONHASHSEED, to find out whether that caused the
+    difference in the given one. Returns None if the given one does not change it."""
     if (seed := experiment.changes.get("hash_seed")) is None:
         return None
     return Experiment("hash-seed", f"with PYTHONHASHSEED={seed}", SET_ORDER, {"hash_seed": seed})

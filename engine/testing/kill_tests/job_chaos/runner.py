@@ -280,7 +280,8 @@ class JobChaos:
 
 
 def _changed_file(app: str, before: dict[str, Any], now: dict[str, Any]) -> str:
-    """Return the name of what has changed since the definition `before`; `now` may be empty."""
+    """Return a phrase that names the input or code that has changed since `before`. If `now` is
+    empty, only the inputs are checked, against the files themselves."""
     for name, identity in (before | now).items():
         if now and before.get(name) != now.get(name):
             return f"the input {public_name(name)}" if name else f"the code of {app}"
