@@ -44,7 +44,17 @@ def engine_store(request: pytest.FixtureRequest) -> Iterator[TemporaryStore]:
 @pytest.fixture
 def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., CrashReport]:
     """`engine_crash(folder, function, check=None)` tries a crash after each change that the
-    function makes to the folder, and fails the test unless the verdict is ok."""
+    function makes to the folder, and fails the test unless the verdict is ok.
+
+    The check may take one argument: the text that was printed before the crash. It fails by raising
+    an exception or returning False, and may otherwise return only None or True. A failure names a
+    folder with its state. The keywords `only`, `ignore`, `max_states`, `seed`, `workers` and
+    `timeout` are the flags of `engine crash`.
+
+    Function and check may also be coroutine functions or commands. They run in forked processes, so
+    they see the test's variables but cannot change them, and have none of its threads. They must
+    open the folder's files themselves.
+    """
     from engine.testing.crash.fixture_aio import settings_for
     from engine.testing.crash.runner import run_crash_test
 

@@ -1,4 +1,8 @@
-"""The load generator: it fills a store, measures loads, and removes its keys."""
+"""The load generator: it fills a store, measures loads, and removes its keys.
+
+At a fixed rate, an operation that has not started after twice the time of the measurement counts
+with the time that it has waited.
+"""
 
 from __future__ import annotations
 

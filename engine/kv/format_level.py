@@ -21,6 +21,9 @@ Grammar of the entry that raises the level, little-endian::
     entry = 3:u8 "level" level:u16
 
 Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
+
+A replicated class has level 2 from the start. The snapshot of a shard has version 3 or 4 only once
+the shard has effects in a group of that level.
 """
 
 from __future__ import annotations

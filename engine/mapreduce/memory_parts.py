@@ -1,6 +1,8 @@
 """Encodes a list or a table as files, which are the tasks of a job. They depend only on the data.
 
 `inputs.records.memory_records` reads them. A built-in job gets lines, JSON lines or Parquet.
+Otherwise a file `*.engine-list` has pairs with the key None, and `*.engine-table` an Arrow IPC
+stream of one batch.
 """
 
 from __future__ import annotations

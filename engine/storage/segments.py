@@ -6,6 +6,8 @@ delay every other sync for a tenth of a second. Segments that are no longer need
 
 A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
 store with few writes takes little space. On a disk with little free space they stay small.
+
+The file `opening` is the first segment of a starting process, and `spare-*` becomes the next one.
 """
 
 from __future__ import annotations

@@ -55,14 +55,15 @@ LINE_BYTES_MAX = 64 << 20
 
 
 class Operation(Record):
-    """Record of an operation of one client on one key; times are from a clock that all clients
-    share.
+    """One operation of a client on a key.
 
-    `argument` is a value, or a tuple unless there is exactly one. If `returned` is None the outcome
-    is unknown: the operation may have happened at any time after the call, or never, and `result`
-    means nothing. The kernels rely on the order of the fields.
+    `kind` is its name in the model, such as "write". `argument` is its only argument, or a tuple if
+    it has none or several. `called` and `returned` are nanoseconds of a clock that all clients
+    share. If `returned` is None the outcome is unknown: the operation may have happened at any time
+    after the call, or never, and `result` means nothing.
     """
 
+    # The kernels rely on the order of the fields.
     client: int | str
     kind: str
     key: str
@@ -78,7 +79,17 @@ class Operation(Record):
 
 
 class History:
-    """Operations in the order of their calls; each client has at most one open operation."""
+    """Recorder of the operations of clients, for a check of linearizability.
+
+        history = History()
+        history.call(time.monotonic_ns(), "ann", "write", "x", "a")
+        ...  # send the request, and wait for its response
+        history.finish(time.monotonic_ns(), "ann", None)
+
+    End each `call` with `finish`, `abandon` or `fail` before the same client's next one. Then pass
+    `operations()` to `check`, or write `lines()` to a file for `engine verify`. Threads that share
+    a history need a lock around its methods.
+    """
 
     def __init__(self) -> None:
         self._operations: list[Operation] = []
@@ -97,7 +108,7 @@ class History:
         self._operations[index] = self._operations[index]._replace(returned=now, result=result)
 
     def abandon(self, client: int | str) -> None:
-        """Leave the client's open operation with an unknown outcome."""
+        """End the client's open operation with an unknown outcome, as after a timeout."""
         del self._open[client]
 
     def fail(self, client: int | str) -> None:
@@ -156,8 +167,7 @@ def history_lines(operations: Iterable[Operation]) -> Iterator[str]:
 
 
 def operation_args(operation: Operation) -> list[Any]:
-    """Return the field `args`: the operation's arguments, which are one value unless they are a
-    tuple."""
+    """Return the operation's arguments as a list, as in the field `args` of a history file."""
     argument = operation.argument
     return list(argument) if isinstance(argument, tuple) else [argument]
 
@@ -179,7 +189,8 @@ def _parse_line(line: str | bytes, position: str) -> Operation | None:
 
 
 def parse_row(line: str | bytes, position: str) -> dict[str, Any] | None:
-    """Return the JSON object in a line, or None if it is empty. Raises UsageError."""
+    """Return the JSON object in a line, or None for an empty line. Anything else raises UsageError,
+    whose message begins with `position`."""
     try:
         text = line.decode() if isinstance(line, bytes) else line
         if not text.strip():
@@ -195,7 +206,8 @@ def parse_row(line: str | bytes, position: str) -> dict[str, Any] | None:
 
 
 def check_row(row: dict[str, Any], position: str, *, any_values: bool = False) -> None:
-    """Raise UsageError if a line is invalid. With `any_values`, arguments and results are free."""
+    """Raise UsageError if a result of `parse_row` is not a valid operation. With `any_values`, its
+    arguments and result may be any JSON."""
     if any_values:
         row = {**row, "result": None} | ({"args": []} if type(row.get("args")) is list else {})
     if problem := _line_problem(row):
@@ -232,7 +244,7 @@ def _line_problem(row: dict[str, Any]) -> str:
 
 
 def is_int(value: object) -> TypeGuard[int]:
-    """Return whether this is a whole number; a truth value is none."""
+    """Return whether the value is an `int` and not a `bool`."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 

@@ -51,7 +51,18 @@ class SearchLimitReached(Exception):
 
 
 class Model(Protocol):
-    """A single copy of one key, used by one client at a time."""
+    """The correct behaviour of one key, when operations run one at a time.
+
+    `initial` is its first state, and all states must be hashable. This is a counter whose only
+    operation adds a number and returns the sum:
+
+        class Counter:
+            initial = 0
+
+            def step(self, state, operation):
+                total = state + operation.argument
+                return not operation.completed or operation.result == total, total
+    """
 
     initial: Hashable
 
@@ -83,11 +94,13 @@ UNLIMITED = Limits(None, None, None)
 class KeyResult(Record):
     """Result of checking one key.
 
-    `bound` names the limit that was reached if the verdict is UNDECIDED. `orders` are lists of
-    positions in `operations`. A linearizable key has one order, which explains all operations. For
-    a violation that was to be explained, there is the longest legal order that contains each
-    operation, longest first and without duplicates, and `longest` has the order's position by
-    operation; an operation that is in no legal order is missing there.
+    `verdict` is LINEARIZABLE, NOT_LINEARIZABLE or UNDECIDED; in the last case, `bound` names the
+    limit that was reached. `tries` and `configurations` count the work of the search.
+
+    Each of the `orders` lists positions in `operations`. A linearizable key has one order, which
+    explains all operations. With `explain`, a violation has the longest legal order that contains
+    each operation, longest first and without duplicates. `longest` then maps an operation's
+    position to that of its order, and lacks operations that are in no legal order.
     """
 
     key: str
@@ -130,6 +143,9 @@ def check(
     With a limit of seconds, keys that need a long search come last, so that they do not hide a
     violation of another key. With `explain`, violations are searched again at the end, within the
     same limits, to find the longest legal orders.
+
+    A history in which no outcome is known is always linearizable, so a test should also assert that
+    operations have `completed`.
     """
     from time import monotonic
 
@@ -169,8 +185,7 @@ def overall_verdict(judged: Iterable[KeyResult]) -> str:
 
 
 def blocked_operations(operations: Sequence[Operation], order: Iterable[int]) -> list[int]:
-    """Return the operations that would have to come next after this order, according to their
-    times.
+    """Return the positions of the operations of which one must come next after `order`.
 
     They are not in the order, have a known outcome, and were called before any other such operation
     returned.

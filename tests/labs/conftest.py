@@ -4,6 +4,21 @@ module:factory`.
 Each lab's module describes, as a Protocol, what its tests need: a context manager, created by
 `factory(folder, seed)`, that starts and attacks servers. The default is this project's adapter,
 `adapter_LAB.py`.
+
+For `2A` to `2D` and `rsm`, the call is `factory(folder, seed, servers, **options)`, and the result
+is a subclass of `Tester` in `raft/raft_common.py`; `rsm` also uses `submit`, as in `ProcessLab`.
+The options are `unreliable`, `snapshots` (one every ten commands), `delay` and `disk` (hints, in
+nanoseconds), and a `threading.Event` that is set when the test no longer waits. These tests run in
+parallel threads. The labs' time limits apply, and a leader must stay until the test deposes it,
+unless your `Tester` has `punctual = False`.
+
+For the labs of the store, the result has the interface of `Lab` in `kv/kv_lab.py`. Tests that need
+engine's own programs or the simulator are skipped.
+
+To inject network faults, pass your connections through `engine.testing.chaos.proxy`. Its method
+`Proxy.link(source, destination, address)` returns the address to which the source must connect. It
+relays any ZeroMQ stream, but tells handshakes from other messages only in the format of
+`engine.wire.envelope`.
 """
 
 from __future__ import annotations

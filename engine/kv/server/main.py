@@ -3,6 +3,18 @@
 Its request handler is a `ShardRequestHandler`, since any store may be sharded later, or with
 `--class` a `ClassRequestHandler`. This module is therefore a layer of its own, above the rest of
 `engine.kv`, which does not import it.
+
+The event loop and the handler refer to each other. Each class inherits from the one below it::
+
+    ReplicaProcess            folder, endpoints, status
+    ReplicaServer             clients, short iterations
+    RaftServer                log payloads, applying entries, snapshots, disk space
+    Server                    the loop around a core
+
+    ShardRequestHandler       shards and their moves
+    ControllerRequestHandler  the shard controller's responses
+    KvRequestHandler          frames, reads, watches
+    RequestHandler            batches and proposals
 """
 
 from __future__ import annotations

@@ -133,6 +133,9 @@ class Locks(Client):
     `servers`: the primary's address, then the backup's. `timeout` in seconds, None for no limit.
     Methods raise OutcomeUnknown (timeout, but it may have been executed), ConnectionFailed (no
     server was reached, nothing was executed) or RefusedError.
+
+    After a server is killed, a call waits up to 1 s. It waits 2 s if the backup hangs, and 6 s if
+    the primary does.
     """
 
     def __init__(

@@ -3,6 +3,9 @@
 A map task encodes each table, so that an error names its batch: for JSON as its lines, for CSV as
 an IPC stream of its cells' text, and for Parquet as an IPC stream in the types that the file will
 have. The task of an output file gives these tables one schema, and writes them.
+
+In run files, an encoded table is cut into values `(rows, bytes, is last)`. Parquet files of such
+tables have the key `engine.types` in their metadata.
 """
 
 from __future__ import annotations

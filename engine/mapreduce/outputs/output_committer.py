@@ -8,6 +8,7 @@
     OUT/.job/                     while a job runs, or after it was killed:
         lock                        held by the coordinator
         journal                     accepted files (engine.storage.journal); empty for a small job
+        inputs/                     saved streams, whose `bytes` in the manifest are null
         parts/                      outputs of reduce attempts, and the next manifest
         scratch/                    runs, unless --scratch names another disk
         pages                       progress of the workers
@@ -17,6 +18,9 @@
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
 next one finds each part either in `.job/parts` or already in place. The name of the
 journal is durable before the first rename, since it shows that outputs without a manifest are ours.
+
+Publishing waits for the disk three times: for the files, for their names, and for the manifest's
+name.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The nemesis calls the method with the name of a fault, and heals it. Each fault begins when every
 group serves exactly its own shards.
+
+The intact group must stay available during a cancelled move and while the other one is missing. So
+must the first group while folders are swapped, unless all are, and every shard while the controller
+is lost.
 """
 
 from __future__ import annotations

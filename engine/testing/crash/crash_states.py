@@ -1,4 +1,11 @@
-"""Chooses the crashes to try after each operation, and numbers their distinct states."""
+"""Chooses the crashes to try after each operation, and numbers their distinct states.
+
+* A kill keeps all operations so far.
+* A power loss leaves one file, or all, without unsynced data; one file with only its first change,
+  or without its last; the last changes of names lost, or all; or everything unsynced lost.
+* A torn write leaves one file with its new size and old data, with only its last write, or with a
+  part of that; or a random choice of sectors.
+"""
 
 from __future__ import annotations
 

@@ -60,17 +60,40 @@ def choose_seed() -> int:
 
 
 class TemporaryStore(Closeable):
-    """A store of real processes, which serves when the constructor returns, and of which nothing
-    remains after `close` or the end of this process. A context manager; thread-safe.
+    """A store of real processes for tests, with methods that inject faults.
 
-    It has one group of `replicas` replicas, or is sharded over `groups` groups of that size. With
-    `redis`, each replica of a group has a port for Redis clients. Without `proxy` the replicas run
-    exactly as those of `engine kv up`, without `partition` and the faults of clients. The files
-    are in a new folder in `dir`, by default in that for temporary files.
+        with TemporaryStore() as store:
+            client = store.client()
+            client.put("order/1", "paid")
+            store.kill_leader()
+            assert client.get("order/1").value == b"paid"
 
-    Replicas are numbered from 1, group by group, those of the shard controller last. A fault that
-    is given no replica chooses one by `seed` (default: $ENGINE_SEED, or random), and returns the
-    numbers that it has hit. It lasts until it is undone. All methods raise EngineError.
+    The store serves when the constructor returns. Its arguments are:
+
+    * `replicas`: the size of each group, 1 to 9.
+    * `groups`: the number of groups of a sharded store, 1 to 16; 0 for a plain store.
+    * `redis`: whether replicas serve Redis clients, at `redis_url` and `redis_ports`.
+    * `proxy`: with False, connections are direct, as for a benchmark. That rules out `partition`
+      and the faults of clients.
+    * `dir`: where the store's new folder is created, by default among the temporary files.
+    * `seed`: the seed of random choices, by default `$ENGINE_SEED` or a random one.
+
+    **Faults of replicas** (`kill`, `pause`, `partition`, `lose_disk`) take the numbers of replicas,
+    or choose one by the seed, and return the numbers that they have hit. Replicas are numbered from
+    1, group by group, with the shard controller last. A fault lasts until it is undone. The call
+    that undoes a group's last fault returns once the group has recovered.
+
+    **Faults of clients** that take a `prefix`, such as `drop_reply`, return at once. The fault hits
+    the next suitable request that has a key with this prefix. If there was none, the end of the
+    `with` block gives a warning.
+
+    All methods block, are thread-safe, and raise `EngineError` on failure. A coroutine calls them
+    through `asyncio.to_thread`. A forked child may use the store, but not control it. In a
+    notebook, leave out `with` and call `close`; interrupting a cell does not stop the store.
+
+    If a replica has crashed, other than by SIGKILL or SIGTERM, the end of the `with` block raises
+    `EngineError`, chained to any exception of the block. Ctrl-C and an exit with a failure only get
+    a note.
     """
 
     _replica_flags: tuple[str, ...] = ()
@@ -90,6 +113,7 @@ class TemporaryStore(Closeable):
         redis, proxy = as_flag(redis, "redis"), as_flag(proxy, "proxy")
         parent = "" if dir is None else as_path(dir, "dir")
         self.seed = choose_seed() if seed is None else as_integer(seed, "seed", 0, None)
+        """The seed that chooses replicas for faults; pass it again to repeat the choices."""
         self._rng, self._lock, self._owner = Random(self.seed), RLock(), process_identity()
         self.groups: dict[int, StoreGroup] = {}
         """Groups by number, for faults of `engine.testing.chaos.nemesis`."""
@@ -109,6 +133,7 @@ class TemporaryStore(Closeable):
     def _start(self, replicas: int, groups: int, redis: bool, proxy: bool, parent: str) -> None:
         modules = [*REPLICA_MODULES, *REDIS_MODULES * redis]
         self.keeper = keeper = self._resources.enter_context(Keeper(modules, parent))
+        """The helper process that starts the replicas, and removes them at the end."""
         # These imports run while the keeper does its own.
         from engine.kv.store_parts import CONTROLLER
         from engine.runtime.tcp_ports import reserve_port
@@ -149,7 +174,11 @@ class TemporaryStore(Closeable):
 
     def close(self) -> None:
         """Kill all replicas and remove their files; a second call does nothing, and so does one in
-        a forked child."""
+        a forked child.
+
+        A helper process does the same when your process ends, even by `kill -9`. Only if the helper
+        is killed too do two folders `engine-*` remain.
+        """
         if process_identity() == self._owner:
             with self._lock:
                 try:
@@ -211,7 +240,11 @@ class TemporaryStore(Closeable):
         return f"redis://127.0.0.1:{self.redis_ports[1]}"
 
     def environment(self) -> dict[str, str]:
-        """Return the environment of this process with the store's addresses, for a program."""
+        """Return a copy of `os.environ` with the store's addresses, for a subprocess.
+
+        It has `ENGINE_CLUSTER` and `ENGINE_SEED`, and lacks `ENGINE_KEYS`. With `redis=True` it
+        also has `REDIS_URL`, `ENGINE_REDIS_PORT` and `ENGINE_REDIS_PORTS`.
+        """
         variables = {**os.environ, "ENGINE_CLUSTER": self.cluster, SEED_VARIABLE: str(self.seed)}
         variables.pop("ENGINE_KEYS", None)
         if self.groups[1].redis_ports:
@@ -273,7 +306,20 @@ class TemporaryStore(Closeable):
         return []
 
     def client_errors(self) -> ClientErrors:
-        """Return the numbers of the errors that clients have met so far."""
+        """Return how many errors clients have met so far, as a record with these fields:
+
+        * `unknown_outcomes`: writes that a client gave up without a response.
+        * `broken_connections`: connections that broke while a request or a subscription waited on
+          them, and outages through which a native read waited.
+        * `lost_leases`: leases that had ended when their holder used them, or that another client
+          took over.
+        * `ended_watches`, `kills`: faults of `end_watch` and `kill_program` that have hit.
+
+        Errors are counted on the connections, so your code may see other numbers. Each retry of
+        redis-py counts, and so does a reset that a native client hides, but a refused connection
+        does not. A native write that has timed out counts only when its client writes again or
+        closes.
+        """
         with self._in_use():
             return count_errors(self._processes.proxy.client_events())
 
@@ -335,7 +381,11 @@ class TemporaryStore(Closeable):
 
     def drop_reply(self, prefix: str | bytes = "") -> None:
         """Carry out the next write, and lose its reply: the call raises OutcomeUnknown, or the
-        connection of a Redis client breaks."""
+        connection of a Redis client breaks.
+
+        A native client does not wait for its timeout: it gets the response that its session has
+        expired, as after a very long outage.
+        """
         self._engine_arm(aim.LOST_REPLY, prefix)
 
     def drop_request(self, prefix: str | bytes = "") -> None:
@@ -358,7 +408,11 @@ class TemporaryStore(Closeable):
 
     def pause_program(self, pid: int, prefix: str | bytes = "") -> None:
         """Stop a child process with SIGSTOP at its next request under a lease, until that lease
-        has expired."""
+        has expired.
+
+        `pid` must be a process that yours has started. Only the last `pid` given to this method or
+        to `kill_program` counts.
+        """
         self._engine_arm(aim.PAUSE, prefix, pid)
 
     def kill_program(self, pid: int, prefix: str | bytes = "") -> None:

@@ -5,6 +5,15 @@ A subclass provides the servers, their network and the time: `raft_lab` in the s
 commands from 1, like the labs' indexes, where leaders add no entry of their own.
 
 Concurrent activities are generators (`Steps`), which yield seconds to wait.
+
+The tests differ from the originals where this Raft does more than the lab's:
+
+* A leader starts its term with an entry of its own, hence the numbers of commands.
+* An isolated leader steps down, and a member that returns does not disturb the term.
+* A log reaches back to the last but one snapshot, so a server needs a snapshot later.
+* A client may learn that an outcome is unknown, where the lab's client must retry.
+
+`figure8_step_by_step` runs only in the simulator, and `vote_outlives_crash` only on processes.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 An audit hook in each process of a run notes the size of such a file before it is opened. After the
 run, the lines that were added are counted for each place in the code, since the names of the files
 may differ between runs.
+
+The job *wrote twice* if a run under faults appended to an existing file, if all such runs grew a
+file that they updated in place, or if one left more lines in new files than the undisturbed run. A
+file is a harmless cache if it gets each entry once, or if the job creates it and reads it again.
 """
 
 from __future__ import annotations
