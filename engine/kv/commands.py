@@ -433,8 +433,12 @@ def put_version(key: Text, value: Text, version: int) -> Command:
 
 
 def compare(key: Text, target: int, operator: int, operand: Any) -> Command:
-    """Build a compare. The operand of VALUE is a value, or None for no such key; that of any other
-    target is an integer."""
+    """Build a condition of a transaction, such as `compare("stock", VALUE, EQUAL, "3")`.
+
+    `operator` is EQUAL, NOT_EQUAL, LESS or GREATER. With the target VALUE, the operand is a value,
+    or None for no such key. The other targets are integers, and 0 for a missing key: its VERSION,
+    the revisions of its creation (CREATE) and last change (MOD), and its LEASE.
+    """
     target = as_integer(target, "target", VALUE, LEASE)
     operator = as_integer(operator, "operator", EQUAL, GREATER)
     if target != VALUE:

@@ -69,8 +69,8 @@ class KeyValue(Record):
 
 
 class Page(Record):
-    """Part of a range. If `more` is set, continue at `commands.next_key` of the last key. `total`
-    counts the whole range."""
+    """One response to a range: the keys `found` at `revision`. If `more` is set, continue at
+    `commands.next_key` of the last key. `total` counts the whole range."""
 
     revision: int
     found: tuple[KeyValue, ...]
@@ -79,7 +79,12 @@ class Page(Record):
 
 
 class Txn(Record):
-    """Result of a transaction: whether the compares held, and the answers to the operations."""
+    """Result of a transaction. `succeeded` is true if all compares held.
+
+    `answers` has a tuple for each operation that ran, which begins with a result code of
+    `engine.kv.commands`. That of a `get` is (OK, revision, value, created, modified, version,
+    lease), or begins with NOT_FOUND.
+    """
 
     revision: int
     succeeded: bool
@@ -87,7 +92,9 @@ class Txn(Record):
 
 
 class Info(Record):
-    """Figures of the whole store; `time` is the replicated time in ns."""
+    """Figures of the whole store: its revision, the replicated `time` in ns, the `size` of its data
+    in bytes, and its numbers of keys, sessions and leases. The event history is discarded up to the
+    revision `compacted`."""
 
     revision: int
     time: int
@@ -108,8 +115,8 @@ class LeaseInfo(Record):
 
 
 class VersionUnknown(OutcomeUnknown):
-    """A versioned put was retried and the version no longer matches: it may have succeeded at
-    first."""
+    """`put_version` was retried and found another version, so its first attempt may have
+    succeeded."""
 
 
 class PreparedRequest(Record):

@@ -4,6 +4,9 @@ The answer to a frame with pops lists them (`requests`), and the session table k
 it survives elections, snapshots and moves without further data. The session's next frame replaces
 it, and says which replies the gateway has written to their clients. If no such frame comes, the
 leader makes one itself. The elements of all other replies are put back.
+
+A client that closes its end of the socket within a second of a pop that does not block counts as
+still reading, as `nc` does.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Blocking commands that wait for keys of one shard, in the order of their arrival."""
+"""Blocking commands that wait for keys of one shard, in the order of their arrival.
+
+A push and the pop that it wakes are one log entry. A client whose last blocking command got an
+element first tries like an ordinary write, and takes its place in line one log entry later.
+"""
 
 from __future__ import annotations
 
