@@ -29,8 +29,9 @@ $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/t
 # gigabyte. Few of their modules are ever imported, so none is compiled beforehand.
 $(VENV)/.tools: EXTRAS = test lint
 $(VENV)/.extras: EXTRAS = test-extras
-$(VENV)/.extras: | $(VENV)/.tools
-$(VENV)/.tools $(VENV)/.extras: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
+$(VENV)/.docs: EXTRAS = docs
+$(VENV)/.extras $(VENV)/.docs: | $(VENV)/.tools
+$(VENV)/.tools $(VENV)/.extras $(VENV)/.docs: pyproject.toml $(CONSTRAINTS) | $(VENV)/.ready
 	@$(PY) -c 'import sys, tomllib; extras = tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"]; print(*(line for name in sys.argv[1:] for line in extras[name]), sep="\n")' $(EXTRAS) > $@.txt
 	$(PY) $(PIP_INSTALL) --no-compile --requirement $@.txt
 	@touch $@
@@ -58,6 +59,7 @@ test: $(TOOLS)  ## the quick tests of every part: under five minutes on two core
 # tests/shared/suites.py has the suites.
 test-clients test-crash test-extras test-instruments test-jobs test-spark test-text: $(VENV)/.extras
 test-spark: $(OLD_SPARK)
+test-packaging: $(VENV)/.docs
 test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 SUITES := $(shell $(PYTHON) tests/shared/suites.py 2> /dev/null | cut -f 1)
 .PHONY: $(SUITES)
@@ -67,8 +69,7 @@ $(SUITES): test-%: $(TOOLS)
 test-setup: $(TOOLS) $(VENV)/.extras
 test-all: test $(SUITES)  ## all suites
 
-docs: $(TOOLS)  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
-	$(PY) $(PIP_INSTALL) --no-compile 'mkdocs>=1.6,<2'
+docs: $(TOOLS) $(VENV)/.docs  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
 	$(PY) -m mkdocs build --strict
 
 # In an environment of its own, since PYTHON chooses the version that the wheel is for.

@@ -5,7 +5,10 @@ use_directory_urls: false  # the pages also work as local files
 theme:
   name: mkdocs
   highlightjs: false  # it would be loaded from another host
+extra_css: [manual.css]
+markdown_extensions: [attr_list]  # for the anchors of the Python API
 hooks:
+  - .ci/reference_pages.py
   - .ci/mkdocs_hooks.py
 validation:
   omitted_files: warn

@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from public_api.generate import Release
+from public_api.generate import Release, read_working_tree
 from raft_group import RaftGroup
 from support import CommandResult, engine, eventually, run
 
@@ -65,10 +65,7 @@ def python(program: str, *arguments: str) -> CommandResult:
 
 @pytest.fixture(scope="module")
 def manual() -> Release:
-    """The sources and the manual of this tree."""
-    root = FOLDER.parents[1]
-    paths = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("engine/**/*.py")]
-    return Release({path.relative_to(root).as_posix(): path.read_text() for path in paths})
+    return read_working_tree()
 
 
 def test_python_names_of_all_releases_exist() -> None:

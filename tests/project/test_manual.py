@@ -1,15 +1,18 @@
-"""The tutorial runs as it is printed, and the reference has the flags of the parsers."""
+"""The tutorial runs as it is printed, and the built manual has all public names and flags."""
 
 from __future__ import annotations
 
 import re
+import shutil
+import sys
 from argparse import SUPPRESS, ArgumentParser
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT
 from documented_examples import all_match, run_page
-from support import engine
+from public_api.generate import read_working_tree
+from support import CommandResult, engine, import_or_skip, run
 
 from engine_cmd import main as program
 from engine_cmd.command_tree import Command, CommandTree
@@ -35,43 +38,77 @@ def test_lone_ellipsis_matches_one_or_more_lines() -> None:
 
 
 def parser_flags(tree: CommandTree, command: Command = ()) -> set[tuple[str, str]]:
-    """Return the pairs of a command and a flag that its help lists; `sim` counts as one command."""
+    """Return the pairs of a command and a flag that its help lists."""
     subject = tree.describe(command)
     if not isinstance(subject, ArgumentParser):
         return set().union(*(parser_flags(tree, (*command, verb)) for verb in subject))
-    name = "sim" if command[0] == "sim" else " ".join(command)
+    name = " ".join(command)
     listed = [action for action in subject._actions if action.help != SUPPRESS]
     flags = {flag for action in listed for flag in action.option_strings}
     return {(name, flag) for flag in flags - {"-h", "--help"}}
 
 
-def documented_flags() -> set[tuple[str, str]]:
-    """Return the pairs of a command and a flag in the tables; the command of a shared flag is "".
-
-    The commands of a row are in its first cell, in that of a row above, or else in the sentence
-    before the table.
-    """
-    section = (ROOT / "docs/reference.md").read_text().split("\n## Flags")[1].split("\n## ")[0]
-    pairs, commands = set(), [""]
-    for line in section.splitlines():
-        cells = line.split("|")[1:-1]
-        names = line if line.endswith(":") else cells[0] if len(cells) == 3 else ""
-        commands = re.findall(r"`([a-z][a-z -]*)`", names) or commands
-        if cells:
-            flags = re.findall(r"`(--[a-z-]+)", cells[-2])
-            pairs |= {(command, flag) for command in commands for flag in flags}
-    return pairs
+def build_manual(root: Path, site: Path) -> CommandResult:
+    """Build the manual as `make docs` does, which fails if a name or a flag has no description."""
+    return run([sys.executable, "-P", "-m", "mkdocs", "build", "-s", "-d", str(site)], cwd=root)
 
 
-def test_reference_has_exactly_the_flags_of_the_parsers() -> None:
-    real, documented = (
-        parser_flags(CommandTree(program.VERBS, program.dispatch)),
-        documented_flags(),
-    )
-    shared = {flag for command, flag in documented if not command}
-    assert shared <= {flag for _, flag in real}
-    assert sorted(pair for pair in documented - real if pair[0]) == []
-    assert sorted(pair for pair in real - documented if pair[1] not in shared) == []
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if not (ROOT / "mkdocs.yml").exists():
+        pytest.skip("an sdist has no mkdocs.yml")
+    import_or_skip("mkdocs", "docs")
+    folder = tmp_path_factory.mktemp("site")
+    ran = build_manual(ROOT, folder)
+    assert ran.code == 0, ran.err
+    return folder
+
+
+def test_each_flag_has_a_row_under_its_command(site: Path) -> None:
+    rows = set()
+    for section in re.split(r"<h\d [^>]*>engine ", (site / "commands.html").read_text())[1:]:
+        first_cells = " ".join(re.findall(r"<tr>\s*<td>(.*)</td>", section))
+        rows |= {(section.partition("<")[0], flag) for flag in re.findall(r"--[\w-]+", first_cells)}
+    assert ("kv put", "--ttl") in rows
+    assert rows == parser_flags(CommandTree(program.VERBS, program.dispatch))
+
+
+def test_each_public_name_is_on_the_api_page(site: Path) -> None:
+    page = (site / "api.html").read_text()
+    names = {entry.replace(":", ".").partition("(")[0] for entry in read_working_tree().entries()}
+    assert names >= {
+        "engine.kv.client.Store.delete_range",
+        "engine.kv.client.Store.run_all",
+        "engine.kv.client.KeyValue.version",  # a field
+        "engine.kv.locks.fenced.Election.check_held",  # inherited
+        "engine.mapreduce.count",  # imported lazily, and not in `__all__`
+    }
+    assert not names - set(re.findall(r' id="([^"]+)"', page))
+    assert "get(key: Text, *, local: bool = False) -&gt; PreparedRequest" in page
+    assert "Build a read of a key." in page
+
+
+@pytest.mark.usefixtures("site")
+def test_name_without_docstring_fails_the_build(tmp_path: Path) -> None:
+    for folder in (".ci", "tests/public_api"):
+        shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True)
+    files = {
+        "mkdocs.yml": "site_name: x\nhooks: [.ci/reference_pages.py]",
+        "docs/api.md": "",
+        "docs/reference.md": "\n## Python modules\n| `engine.x` |",
+        "engine/x.py": '__all__ = ["A", "B", "C"]\nA = 1\n\nB = 2\n"Described."\n'
+        'class Base:\n def f(self) -> None: ...\nclass C(Base):\n "Described."',
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    ran = build_manual(tmp_path, tmp_path / "site")
+    assert (ran.code, re.findall(r"engine\.x\.(\S+) has no desc", ran.err)) == (1, ["A", "C.f"])
+
+
+def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
+    for page in site.rglob("*.html"):
+        assert not re.findall(r'(?:src|<link [^>]*href)="(?:https?:)?//.*', page.read_text()), page
 
 
 def test_commit_hashes_are_only_in_the_table_of_releases() -> None:

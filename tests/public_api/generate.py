@@ -3,7 +3,7 @@
 The release is read from git and parsed, not imported, so its kernels are not needed. Public are:
 
 1. The names in `__all__` of the modules that docs/reference.md lists under "Python modules",
-   and those that these export by `import NAME as NAME`, which `import *` leaves out.
+   and those that a package among them exports by `import NAME as NAME`, outside of `import *`.
 2. Of such a class, the methods, properties, fields and instance attributes, also inherited ones;
    of each callable, the names and the order of its parameters.
 
@@ -59,26 +59,24 @@ class Release:
         """Return the public names of each documented module."""
         section = self.files["docs/reference.md"].split("\n## Python modules")[1].split("\n## ")[0]
         found = {}
-        for module in re.findall(r"^\| `(engine[\w.]*)`", section, re.MULTILINE):
+        for module in re.findall(r"`(engine[\w.]*)`", section.partition("|")[2]):
             definition = self.definition(module, "__all__")
             assert definition, f"{module} has no __all__"
             aliases = (one for one in ast.walk(self.modules[module]) if isinstance(one, ast.alias))
-            exported = [alias.name for alias in aliases if alias.asname == alias.name]
+            is_package = f"{module.replace('.', '/')}/__init__.py" in self.files
+            exported = [one.name for one in aliases if is_package and one.asname == one.name]
             found[module] = list(dict.fromkeys([*ast.literal_eval(definition[1].value), *exported]))
         return found
 
-    def members(self, module: str, cls: ast.ClassDef) -> dict[str, ast.AST]:
-        """Return the definition of each member of a class, by name."""
-        found: dict[str, ast.AST] = {}
+    def lineage(self, module: str, cls: ast.ClassDef) -> list[ast.ClassDef]:
+        """Return the bases of a class and the class itself; later ones override earlier ones."""
+        found = []
         for base in reversed(cls.bases):
             prefix, _, name = ast.unparse(base).partition("[")[0].rpartition(".")
             parent = self.definition(self._imported(module, prefix) if prefix else module, name)
             if name != "Record" and parent and isinstance(parent[1], ast.ClassDef):
-                found |= self.members(*parent)
-        found |= {node.attr: node for node in instance_attributes(cls)}
-        for node in cls.body:
-            found |= dict.fromkeys(defined_names(node), node)
-        return found
+                found += self.lineage(*parent)
+        return [*dict.fromkeys(found), cls]
 
     def entries(self) -> list[str]:
         """Return a line for each public name, with the parameters of a callable."""
@@ -86,11 +84,24 @@ class Release:
         for module, names in self.declared().items():
             for name in names:
                 home, node = self.definition(module, name) or (module, ast.Pass())
-                members = self.members(home, node) if isinstance(node, ast.ClassDef) else {}
-                described = {name: members.get("__init__", node)}
-                described |= {f"{name}.{key}": one for key, one in members.items() if key[0] != "_"}
+                found = members(self.lineage(home, node)) if isinstance(node, ast.ClassDef) else {}
+                described = {name: found.get("__init__", node)}
+                described |= {f"{name}.{key}": one for key, one in found.items() if key[0] != "_"}
                 lines += [f"{module}:{key}{parameter_list(one)}" for key, one in described.items()]
         return sorted(lines)
+
+
+def members(lineage: list[ast.ClassDef]) -> dict[str, ast.AST]:
+    """Return the definition of each member of a class, by name; of a property, its getter."""
+    found: dict[str, ast.AST] = {}
+    for cls in lineage:
+        own: dict[str, ast.AST] = {}
+        for node in cls.body:
+            own |= {name: node for name in defined_names(node) if name not in own}
+        for target in instance_attributes(cls):
+            own.setdefault(target.attr, target)
+        found |= own
+    return found
 
 
 def statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
@@ -118,14 +129,16 @@ def is_record(node: ast.AST) -> bool:
     return isinstance(node, ast.ClassDef) and "Record" in map(ast.unparse, node.bases)
 
 
+def is_property(node: Function) -> bool:
+    return any("property" in ast.unparse(one) for one in node.decorator_list)
+
+
 def parameter_list(node: ast.AST) -> str:
     """Return `(a, b=, *, c=)` for a callable, where `=` marks a default, and "" for the rest."""
     if is_record(node):
         fields = [one for one in node.body if isinstance(one, ast.AnnAssign)]
         return f"({', '.join(one.target.id + '=' * bool(one.value) for one in fields)})"
-    if not isinstance(node, Function) or re.search(
-        r"property|setter", " ".join(map(ast.unparse, node.decorator_list))
-    ):
+    if not isinstance(node, Function) or is_property(node):
         return ""
     args = node.args
     positional = args.posonlyargs + args.args
@@ -140,6 +153,14 @@ def parameter_list(node: ast.AST) -> str:
     return f"({', '.join(words)})"
 
 
+def read_working_tree() -> Release:
+    """Return the sources and the manual as they are on disk."""
+    root = FOLDER.parents[1]
+    patterns = ("README.md", "docs/**/*.md", "engine/**/*.py", "engine/**/*.pyi")
+    paths = [path for pattern in patterns for path in root.glob(pattern)]
+    return Release({path.relative_to(root).as_posix(): path.read_text() for path in paths})
+
+
 def read_release(commit: str) -> Release:
     archive = subprocess.check_output(["git", "archive", commit], cwd=FOLDER.parents[1])
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
@@ -149,7 +170,7 @@ def read_release(commit: str) -> Release:
 
 if __name__ == "__main__":
     commit, version = sys.argv[1:]
-    head = f"# Public names and parameters that release {version} ({commit}) has added."
+    head = f"# Public names and parameters that release {version} has added."
     earlier = [path for path in FOLDER.glob("[0-9]*.txt") if path.stem != version]
     known = {line for path in earlier for line in path.read_text().splitlines()}
     new = [entry for entry in read_release(commit).entries() if entry not in known]
