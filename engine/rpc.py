@@ -80,9 +80,11 @@ class RetryingCall(Generic[Answer]):
         self._retry_at = when
 
     def finish(self, answer: Answer) -> None:
+        """End the call with this result."""
         self.outcome = Outcome(answer)
 
     def fail(self, error: EngineError) -> None:
+        """End the call with this error."""
         failure: Outcome[Any] = Outcome(None, error)
         self.outcome = failure
 
@@ -121,6 +123,7 @@ class RetryingCall(Generic[Answer]):
             self.fail(ConnectionFailed(f"{waited}: nothing was done."))
 
     def ready(self) -> Ready:
+        """Return the messages to send, and the time of the next retry or of the timeout."""
         sends, self._sends = tuple(self._sends), []
         deadlines = (self._retry_at, self._retry_at if self._deadline is None else self._deadline)
         return Ready(sends=sends, wake_at=None if self.outcome is not None else min(deadlines))

@@ -62,6 +62,7 @@ class Node:
 
     @property
     def running(self) -> bool:
+        """Return whether the process has not ended; a paused one counts as running."""
         return self.process.poll() is None
 
     @property
@@ -70,6 +71,7 @@ class Node:
         return self.process.poll() not in (None, 0, -signal.SIGKILL, -signal.SIGTERM)
 
     def stderr_text(self) -> str:
+        """Return all that the process has written to stderr."""
         with open(self.log, encoding="utf-8", errors="replace") as file:
             return file.read()
 

@@ -60,10 +60,12 @@ class Counts(Record):
 
     @property
     def lost(self) -> int:
+        """Return the number of lost requests and replies."""
         return self.requests_lost + self.replies_lost
 
     @property
     def duplicated(self) -> int:
+        """Return the number of duplicated requests and replies."""
         return self.requests_duplicated + self.replies_duplicated
 
 
