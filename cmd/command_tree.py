@@ -9,6 +9,7 @@ from __future__ import annotations
 from argparse import ArgumentParser
 from collections.abc import Callable, Iterator
 
+from engine.terminal import command_line
 from engine_cmd.flags import Described, Parser
 from engine_cmd.plain_flags import DESCRIBE
 
@@ -32,7 +33,7 @@ class CommandTree:
             if isinstance(described.subject, Parser):
                 described.subject.hide_old_spellings()
             return described.subject
-        raise AssertionError(f"engine {' '.join(command)} has parsed no arguments")
+        raise AssertionError(f"engine {command_line(command)} has parsed no arguments")
 
     def commands(self, group: Command = ()) -> Iterator[Command]:
         """Yield all commands below a group, with those that are choices, as in `kv lease grant`."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import sys
 from itertools import chain, islice
 from time import monotonic
 
 from engine.errors import JobFailed, UsageError
 from engine.static_typing import TYPE_CHECKING, Any, Iterable, Iterator, Sequence
-from engine.terminal import Verbatim, print_lines, print_notice
+from engine.terminal import Verbatim, print_lines, print_notice, terminal_width
 from engine_cmd.mr.flags import make_request, place_arguments, positive_int, reading_arguments
 from engine_cmd.plain_flags import PlainParser
 
@@ -30,9 +31,11 @@ examples:
   engine count texts --by document --out counts.parquet
   engine count chats.jsonl --field messages.content --top 50
   engine count austen --against dickens --html keywords.html
-  engine count texts --out freq.csv --resume      after a crash
+  engine count texts --out freq.csv --resume  # after a crash
 """
 PRINTED_ROWS = 10
+WORD_WIDTH = 24
+"""Columns that the headings must leave for words; otherwise they take two lines."""
 ALL = 0
 """Value of `--top all`."""
 
@@ -192,15 +195,19 @@ def _aligned(columns: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> Iterato
     names = columns[at + 1 :]
     forms = [",.1f" if "million" in name else "+,.2f" if "log" in name else "," for name in names]
     titles = [name.replace("_", " ") for name in names]
+    headings, columns_max = [titles], terminal_width(sys.stdout)
+    if columns_max and len("  ".join(titles)) + WORD_WIDTH > columns_max:
+        headings = [[title.rpartition(" ")[half] for title in titles] for half in (0, 2)]
     line, group = "", None
     for row in rows:
         if not line:
-            widths = (
-                max(len(title), len(format(value, form)), len("1,000,000"))
-                for title, value, form in zip(titles, row[at + 1 :], forms, strict=True)
-            )
+            cells = zip(*headings, map(format, row[at + 1 :], forms), strict=True)
+            widths = (max(map(len, (*column, "1,000,000"))) for column in cells)
             line = "".join(f"{{:>{width}}}  " for width in widths) + "{}"
-            yield line.format(*titles, "word")
+            if columns_max:
+                yield ""
+            yield from (line.format(*upper, "").rstrip() for upper in headings[:-1])
+            yield line.format(*headings[-1], "word")
         if at and row[0] != group:
             group = row[0]
             yield f"{columns[0]}: {group}"

@@ -5,11 +5,11 @@ Results go to stdout; progress, and the reasons why a source was skipped, go to 
 
 from __future__ import annotations
 
+import sys
 from argparse import Namespace
-from textwrap import fill
 from typing import TYPE_CHECKING
 
-from engine.terminal import print_lines, print_progress
+from engine.terminal import next_command, print_lines, print_progress, quote_path, terminal_width
 from engine_cmd.flags import CommandGroup, Old, print_json
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def fetch(argv: list[str]) -> int:
         "website is only used with --source gutenberg, at one request every 2 seconds. The output "
         "names the source; a complete folder is left unchanged."
     )
-    parser = DATA.parser("fetch", fill(description))
+    parser = DATA.parser("fetch", description)
     parser.add_argument(*OUT, metavar="DIR", help="the folder (texts)", default="texts")
     mirrors = (
         "a folder, a .tar[.gz|.xz] or .zip, or a URL of one, with the catalogue's file names or "
@@ -62,7 +62,7 @@ def generate(argv: list[str]) -> int:
         "Generate prose with Zipf-Mandelbrot frequencies, growth by Heaps' law, and exactly known "
         "counts (DIR/_counts.tsv). The same arguments give the same bytes on every machine."
     )
-    parser = DATA.parser("generate", fill(description))
+    parser = DATA.parser("generate", description)
     parser.add_argument(*OUT, metavar="DIR", help="the folder", required=True)
     parser.add_argument("--size", required=True, help="bytes, or 64M, 1G (powers of 1024)")
     parser.option("--seed", "N", "seed of the random generator (1)", type=int, default=1)
@@ -98,7 +98,12 @@ def _fetch(flags: Namespace) -> int:
 
 
 def _print_report(report: Report) -> None:
-    origin = f" ({report.origin})" if report.origin and report.source != "found" else ""
+    is_terminal = terminal_width(sys.stdout) is not None
+    # A person needs only the package, since the registry is that of their own configuration.
+    origin = (
+        report.origin.split(" ")[0] if is_terminal and report.source == "npm" else report.origin
+    )
+    origin = f" ({origin})" if origin and report.source != "found" else ""
     origin_text = SOURCE_LABELS.get(report.source, report.source) + origin
     edition = f", edition {report.edition}" if report.source != "generator" else ""
     if report.edition in ("gutenberg", "unknown"):
@@ -106,10 +111,12 @@ def _print_report(report: Report) -> None:
             print_progress(f"sha256 {entry['sha256']}  {entry['name']}")
         edition += " (verified by size and opening lines: its digests are not in the catalogue)"
     already = "already complete, " if report.already else ""
-    print_lines(
-        f"{report.to}: {already}{len(report.files)} texts, {report.bytes:,} bytes, "
-        f"{origin_text}{edition}"
-    )
+    size = f"{report.to}: {already}{len(report.files)} texts, {report.bytes:,} bytes"
+    if is_terminal:
+        command = next_command(f"engine count {quote_path(report.to)}")
+        print_lines(size, f"  {origin_text}{edition}", command)
+    else:
+        print_lines(f"{size}, {origin_text}{edition}")
 
 
 def _list(as_json: bool) -> int:

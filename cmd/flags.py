@@ -12,7 +12,16 @@ from itertools import takewhile
 from typing import Any, NoReturn, TypedDict, cast
 
 from engine.errors import UsageError
-from engine.terminal import command_line, print_data, print_lines, print_text, printable_json
+from engine.terminal import (
+    command_line,
+    print_data,
+    print_lines,
+    print_text,
+    printable,
+    printable_json,
+    printable_lines,
+)
+from engine_cmd.layout import fit_help
 from engine_cmd.plain_flags import DESCRIBE, STDOUT_NAMES
 
 PATH_METAVARS = ("FILE", "DIR", "OUT", "KEYS", "STORE", "CERT", "CA", "KEYFILE")
@@ -60,6 +69,17 @@ def _perhaps(word: str, known: Iterable[str]) -> str:
     return f"; perhaps you mean {close[0]}" if close else ""
 
 
+class _HelpFormatter(argparse.HelpFormatter):
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return indent + printable_lines(fit_help(text))
+
+    def _split_lines(self, text: str, width: int) -> list[str]:
+        from textwrap import wrap
+
+        text = printable(" ".join(text.split()))
+        return wrap(text, width, break_long_words=False, break_on_hyphens=False)
+
+
 class Parser(argparse.ArgumentParser):
     """An argument parser that raises `UsageError`, so that `--json` also applies to invalid
     usage.
@@ -68,7 +88,7 @@ class Parser(argparse.ArgumentParser):
     """
 
     def __init__(self, **options: Any) -> None:
-        kept = {"formatter_class": argparse.RawDescriptionHelpFormatter, "allow_abbrev": False}
+        kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False}
         super().__init__(**{**kept, **options})
         self._old_choices: set[tuple[str, str]] = set()
 
@@ -332,10 +352,6 @@ def print_json(value: Mapping[str, object]) -> None:
     print_data(printable_json(json.dumps(value, ensure_ascii=False)), flush=True)
 
 
-def print_progress(line: str) -> None:
-    print_lines(line, stderr=True)
-
-
 def print_result(flags: argparse.Namespace, result: Mapping[str, object], *lines: str) -> None:
     """Print a result as one JSON object or as lines."""
     if flags.json:
@@ -365,7 +381,7 @@ class CommandGroup:
         """Run a subcommand and return its exit code. Operational errors are raised."""
         verb, rest = (argv[0], argv[1:]) if argv else ("--help", [])
         if verb in ("--help", "-h"):
-            print_text(self.usage())
+            print_text(fit_help(self.usage()))
             return 0 if argv else 2
         if verb == "help":
             return self.main(help_arguments(rest))

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
 examples, on each of the hosts n1, n2 and n3:
-  engine keys new n1 --dir keys              keep keys/n1.secret, copy keys/n1.public
+  engine keys new n1 --dir keys                       # copy only keys/n1.public
   engine keys allow keys n2.public --role replica --member 9921 --at 10.0.0.2
   engine keys allow keys alice.public --role client
-  engine keys revoke keys alice              also closes open connections
+  engine keys revoke keys alice                       # closes connections too
   engine keys list keys
-  engine keys user add carol --role write --dir keys     user of the Redis gateway
+  engine keys user add carol --role write --dir keys  # for the Redis port
   engine kv serve --dir n1 --keys keys --listen tcp://10.0.0.1:7000 …
 
 Roles: replicas and coordinators are servers; workers join a coordinator; clients read and write;

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
 examples:
-  engine keys user add alice --role write --dir keys     prints the secret once
+  engine keys user add alice --role write --dir keys  # prints the secret once
   engine keys user add bob --role read --password - --dir keys < secret
-  engine keys user remove bob --dir keys                 also closes open connections
+  engine keys user remove bob --dir keys              # closes connections too
   engine keys user list --dir keys
   redis-cli --tls --cacert ca.pem --user alice --askpass
 

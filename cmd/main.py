@@ -26,23 +26,23 @@ if TYPE_CHECKING:
 
 GROUPS = {
     "jobs": {
-        "count": "count the words of texts and documents: one table, sorted by frequency",
-        "mr": "run MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
+        "count": "count the words of texts and documents, sorted by frequency",
+        "mr": "MapReduce jobs: run, chaos, sequential, coordinator, worker, apps",
         "data": "fetch the texts of the catalogue, or generate some",
     },
     "store": {
-        "kv": "a replicated store: up, down, get, put, delete, range, watch, status, backup, …",
-        "shards": "a store of several groups: up, down, status, join, leave, move, backup, …",
-        "raft": "a replicated class or log of commands: up, call, down, serve, status, member, …",
-        "keys": "credentials for connections between hosts: new, allow, revoke, list, user",
+        "kv": "a replicated store: up, down, get, put, watch, status, backup, …",
+        "shards": "a store of several groups: up, down, status, join, leave, move, …",
+        "raft": "a replicated class or log of commands: up, call, down, status, …",
+        "keys": "credentials for connections between hosts: new, allow, revoke, …",
     },
     "instruments": {
         "bench": "measure a job or a store, and compare results: mr, kv, compare",
-        "chaos": "inject faults into a replicated store and check it: engine chaos --dir DIR",
-        "crash": "crash any program after each change to its files, and check what is left",
+        "chaos": "inject faults into a replicated store, and check its guarantees",
+        "crash": "crash a program after each change to its files, and check them",
         "verify": "check a history or traces: engine verify HISTORY --model register",
         "sim": "run a service in the simulator: engine sim mapreduce --seed 7",
-        "playground": "kill replicas and workers from a web page, and see that nothing is lost",
+        "playground": "kill replicas and workers from a web page, and watch the recovery",
     },
     "labs": {
         "lock": "locks on a primary and a backup: serve, acquire, release",
@@ -68,7 +68,7 @@ examples:
   engine kv put greeting hello --cluster store
   engine playground
 
-`engine help VERB` has details; `--json` prints results and errors as one JSON object.
+`engine help VERB` has details; `--json` prints results and errors as JSON.
 """
 
 BROKEN_PIPE = 128 + 13

@@ -43,27 +43,39 @@ def wrap(text: str, width: int, indent: int | None = None) -> list[str]:
         gap = text.rfind("  ", margin, width // 2)
         indent = 2 + (margin if gap < 0 else display_width(text[:gap]))
     words, start = text[margin:].split(" "), 0
-    lines: list[str] = []
+    pieces: list[str] = []
+    clauses: list[list[str]] = [[]]
     while start < len(words):
         end = _piece_end(words, start)
         piece, start = " ".join(words[start:end]), end
-        if not lines:
-            lines.append(" " * margin + piece)
-        elif display_width(f"{lines[-1]} {piece}") <= width or _is_label(lines, piece, width):
-            lines[-1] += f" {piece}"
+        pieces.append(piece)
+        clauses[-1].append(piece)
+        if piece.endswith((";", ".")):
+            clauses.append([])
+    lines = _fill(pieces, width, margin, indent)
+    # Breaks between clauses read better, and are preferred if they take no more lines.
+    whole = [" ".join(clause) for clause in clauses]
+    if max(map(display_width, whole)) <= width - indent:
+        return min(_fill(whole, width, margin, indent), lines, key=len)
+    return lines
+
+
+def _fill(pieces: list[str], width: int, margin: int, indent: int) -> list[str]:
+    lines = [" " * margin + pieces[0]]
+    for piece in pieces[1:]:
+        room, longer = width - display_width(piece), f"{lines[-1]} {piece}"
+        is_label = " " not in lines[-1] and lines[-1].endswith(":")
+        if display_width(longer) <= width or (is_label and room < 0):
+            lines[-1] = longer
         elif piece:
-            room = width - display_width(piece)
-            lines.append(" " * (indent if indent <= room else min(indent, 2, abs(room))) + piece)
+            lines.append(" " * (indent if room < 0 else min(indent, room)) + piece)
     return [line.rstrip(" ") for line in lines]
-
-
-def _is_label(lines: list[str], piece: str, width: int) -> bool:
-    """Return whether only a label, such as `engine:`, precedes a piece that fits no line."""
-    return " " not in lines[-1] and lines[-1].endswith(":") and display_width(piece) > width
 
 
 def _piece_end(words: list[str], start: int) -> int:
     """Return the index after the words that must stay together with `words[start]`."""
+    if not words[start]:
+        return start + 1
     if start and words[start - 1] == COMMAND_FOLLOWS:
         return len(words)
     end = start

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
 examples:
-  engine bench mr                             the word count, with 1 to N workers
+  engine bench mr  # word count with 1 to N workers
   engine bench mr my_job.py books --profile
   engine bench mr new.py books --against old.py
-  engine bench kv                             a temporary store
+  engine bench kv  # a temporary store
   engine bench kv --json > before.json
   engine bench compare before.json after.json
 """

@@ -31,11 +31,11 @@ Exit codes: 0 all outputs are equal, 1 they differ or the job failed. With --aga
 job is worse than that version, and 5 if the noise could hide a loss beyond the threshold."""
 EXAMPLES = """\
 examples:
-  engine bench mr                                  the word count of a generated text
-  engine bench mr --books texts --size 1G          after `engine data fetch --out texts`
+  engine bench mr                                # count a generated text
+  engine bench mr --books texts --size 1G        # after `engine data fetch`
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
-  engine bench mr new.py pages --against old.py    is new.py slower?
+  engine bench mr new.py pages --against old.py  # is new.py slower?
 """
 WORKERS_MAX = 512
 

@@ -7,7 +7,8 @@ from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import OutcomeUnknown
-from engine.terminal import print_lines, print_notice, printable
+from engine.terminal import print_lines, print_notice
+from engine_cmd import layout
 from engine_cmd.flags import Parser, print_json
 
 if TYPE_CHECKING:
@@ -100,14 +101,5 @@ def table_lines(table: Table) -> list[str]:
     """Return a table in aligned columns: numbers on the right, texts on the left."""
     from engine.bench.results import numeric_columns
 
-    rows = [[*map(printable, row)] for row in table.rows]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    numeric = numeric_columns(table)
-    lines = [table.title] if table.title else []
-    for row in rows:
-        cells = (
-            cell.rjust(width) if is_number else cell.ljust(width)
-            for cell, width, is_number in zip(row, widths, numeric, strict=True)
-        )
-        lines.append("  ".join(cells).rstrip())
-    return lines
+    title = [table.title] if table.title else []
+    return title + layout.table_lines(table.rows, numeric_columns(table))

@@ -36,7 +36,7 @@ examples:
   engine chaos app.py:Counter
   engine chaos -- python app.py
   engine chaos --restart --check 'python audit.py' -- python app.py
-  engine chaos --sharded --only kill,move --seed 7 -- pytest tests/test_orders.py
+  engine chaos --sharded --only kill,move --seed 7 -- pytest test_orders.py
   engine chaos --server -- python server.py --port {port} --dir {dir}
 
 DIR must be new, and on a disk. It keeps everything needed to examine a failure: plan.json,

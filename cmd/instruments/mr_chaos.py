@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+import sys
+from collections import Counter
 from typing import Any
 
 from engine.errors import UsageError
-from engine.terminal import print_lines, print_progress
+from engine.terminal import print_lines, print_progress, terminal_width
 from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
 from engine_cmd.instruments.chaos import patience_flag
 from engine_cmd.instruments.verdicts import EXIT_CODES, run_check
+from engine_cmd.layout import blank_line, table_lines
 from engine_cmd.mr.flags import job_arguments, make_request
 
 DESCRIPTION = """\
@@ -19,7 +22,7 @@ All runs must give the same bytes and counters."""
 EXAMPLES = """\
 examples:
   engine mr chaos my_job.py sample/
-  engine mr chaos my_job.py sample/ --seed 7 --dir run     the same faults again; keep the outputs
+  engine mr chaos my_job.py sample/ --seed 7 --dir run  # keeps the outputs
   engine mr chaos wordcount texts --seeds 20 --json
 
 The job runs 15 to 30 times, so a sample of its input is best. The exit code is 0 if all results
@@ -80,7 +83,12 @@ def _run(argv: list[str]) -> int:
         )
         print_json({**report, "error": error})
     else:
-        _print_faults(report)
+        print_lines(*blank_line())
+        if report["verdict"] == "ok" and terminal_width(sys.stdout):
+            _print_fault_counts(report)
+        else:
+            _print_faults(report)
+        print_lines(*blank_line())
         _print_verdict(report)
     return EXIT_CODES[report["verdict"]]
 
@@ -101,6 +109,21 @@ def _create_folder(path: str | None, scratch: str | None) -> str:
 
 
 # --- output --------------------------------------------------------------------------------------
+
+
+def _print_fault_counts(report: dict[str, Any]) -> None:
+    """Print how many faults have hit in each phase. Their order matters only after a failure."""
+    from engine.testing.kill_tests.job_chaos.fault_plan import POINTS
+
+    hits = [fault for run in report["runs"] for fault in run["faults"] if fault["hit"]]
+    counts = Counter((one["phase"], one["target"], one["kind"]) for one in hits)
+    phases = [*dict.fromkeys(phase for phase, _ in POINTS)]
+    rows = [["", *phases, ""]]
+    for target in ("worker", "coordinator"):
+        for kind in ("kill", "pause"):
+            cells = (str(counts[phase, target, kind]) for phase in phases)
+            rows.append([f"{target} {kind}s", *cells, ""])
+    print_lines(*table_lines(rows, [False, *[True] * len(phases), False]))
 
 
 def _print_faults(report: dict[str, Any]) -> None:
@@ -149,7 +172,7 @@ def _print_verdict(report: dict[str, Any]) -> None:
         if report["dir"]:
             print_lines(f"outputs and logs of the runs are in {report['dir']}")
         else:
-            print_lines(f"to keep the outputs, add --seed {report['runs'][-1]['seed']} --dir NEW")
+            print_lines(f"to keep the outputs, add --seed {report['runs'][-1]['seed']:d} --dir NEW")
 
 
 def _print_difference(difference: dict[str, Any]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from engine.terminal import print_text
 from engine_cmd.flags import Described, UnknownVerb, help_arguments
 from engine_cmd.instruments.verdicts import run_check
+from engine_cmd.layout import fit_help
 from engine_cmd.plain_flags import DESCRIBE
 
 SIMULATIONS = {
@@ -20,7 +21,8 @@ SIMULATIONS = {
 OLD_NAMES = {"backup": "pb"}
 
 HELP = """\
-usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug B] [--beyond FAULT] [--json]
+usage: engine sim NAME --seed N [--seeds COUNT] [--steps M] [--with-bug BUG]
+                       [--beyond FAULT] [--json]
        engine sim NAME --hunt
 
 Run a service's own code in the simulator: network, disks, clocks and crashes are drawn from the
@@ -34,7 +36,7 @@ def main(argv: list[str]) -> int:
     """Pass the remaining arguments to the simulation of the named service."""
     name, rest = (argv[0], argv[1:]) if argv else ("--help", [])
     if name in ("--help", "-h"):
-        print_text(HELP)
+        print_text(fit_help(HELP))
         return 0 if argv else 2
     if name == "help":
         return main(help_arguments(rest))

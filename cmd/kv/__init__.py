@@ -19,8 +19,8 @@ from engine_cmd.kv import (
 
 EXAMPLES = """\
 examples:
-  engine kv up --replicas 3 --dir store     three replicas, until Ctrl-C; in another terminal:
-  export ENGINE_CLUSTER=store
+  engine kv up --replicas 3 --dir store  # runs until Ctrl-C
+  export ENGINE_CLUSTER=store            # in another terminal
   engine kv put greeting hello
   engine kv get greeting
   engine kv watch --prefix g

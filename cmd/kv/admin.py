@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import sys
 from argparse import Namespace
 from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.terminal import next_command, print_lines, print_notice, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import (
     Parser,
@@ -135,8 +135,8 @@ def _print_started(flags: Namespace, folder: str, supervisor: ReplicaSupervisor)
         redis = f", Redis clients at {replica['redis']}" if "redis" in replica else ""
         probes = f", probes at http://{replica['health']}" if "health" in replica else ""
         addresses = f"{replica['client']}{redis}{probes}"
-        print(f"replica {replica['id']} (pid {replica['pid']}) at {addresses}")
-    print(f"engine kv status --cluster {flags.dir}", flush=True)
+        print_lines(f"replica {replica['id']} (pid {replica['pid']}) at {addresses}")
+    print_lines(next_command(f"engine kv status --cluster {quote_path(flags.dir)}"), flush=True)
 
 
 def down(argv: list[str]) -> int:
@@ -154,9 +154,9 @@ def down(argv: list[str]) -> int:
 
     pid = stop_cluster(flags.dir)
     if locate_part(flags.dir) == (flags.dir, 1):
-        advice = f"`engine shards down --cluster {flags.dir}` stops the other parts"
-        print(f"engine: warning: only group 1 was stopped; {advice}.", file=sys.stderr)
-    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pid}, "")
+        advice = f"`engine shards down --cluster {quote_path(flags.dir)}` stops the other parts"
+        print_notice(f"warning: only group 1 was stopped; {advice}.")
+    print_result(flags, {"dir": os.path.abspath(flags.dir), "ended": pid})
     return 0
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError, UsageError
 from engine.kv.client.json_bytes import bytes_to_json
+from engine.terminal import data_writer, print_data, printable_json
 from engine_cmd.flags import Parser, kv_parser, non_negative_int, print_json, print_result
 from engine_cmd.kv.client_flags import connect, key_value_json, local_flag, parse_flags, value_text
 from engine_cmd.kv.values import text_bytes, write_value
@@ -73,7 +74,7 @@ def get(argv: list[str]) -> int:
     if flags.json:
         print_json({**row, "error": None})
     elif flags.output is None:
-        sys.stdout.buffer.write(key_value.value + (b"" if flags.raw else b"\n"))
+        data_writer()(key_value.value + (b"" if flags.raw else b"\n"))
     return 0
 
 
@@ -180,7 +181,7 @@ def _parse_read_flags(parser: Parser, argv: list[str]) -> Namespace:
 
 
 def _print_rows(flags: Namespace, rows: Iterable[KeyValue], *, keys_only: bool) -> None:
-    write = sys.stdout.buffer.write
+    write = data_writer()
     for row in rows:
         fields = [row.key] if keys_only else [row.key, row.value]
         if row.kind != "string" and not keys_only:
@@ -217,9 +218,12 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
 
     from engine.kv.client.shard_operations import earlier_revision
 
+    def as_json(value: object) -> str:
+        return printable_json(json.dumps(value, ensure_ascii=False))
+
     first = next(pages)
     revision, more, separator, failure = first.revision, True, "", None
-    print('{"keys": [', end="")
+    print_data('{"keys": [', end="")
     try:
         for page in chain([first], pages):
             # With --local, a later page may come from a replica that lags further behind.
@@ -229,14 +233,14 @@ def _print_pages_json(store: Store, pages: Iterator[Page], *, keys_only: bool) -
                 for row in rows:
                     del row["value"]
             if rows:
-                print(separator + json.dumps(rows, ensure_ascii=False)[1:-1], end="")
+                print_data(separator + as_json(rows)[1:-1], end="")
                 separator = ", "
     except EngineError as error:
         failure = error
     rest: dict[str, object] = {"revision": revision, "more": more}
     if store.is_sharded:  # as text, because many readers of JSON round large numbers
         rest |= {"revision": str(revision), "after": str(revision)}
-    print("], " + json.dumps(rest | _error_json(failure), ensure_ascii=False)[1:], flush=True)
+    print_data("], " + as_json(rest | _error_json(failure))[1:], flush=True)
     return failure.exit_code if failure else 0
 
 

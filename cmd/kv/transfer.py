@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from engine.errors import EngineError, RefusedError, UsageError
-from engine_cmd.flags import kv_parser, print_json, print_progress, print_result
+from engine.terminal import data_writer, print_notice, print_progress, quote
+from engine_cmd.flags import kv_parser, print_json, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 from engine_cmd.kv.values import text_bytes, write_chunks
 
@@ -41,7 +42,8 @@ minutes after an interruption.
 
 Or copy the keys of a Redis server, of all its databases unless the URL has one:
   engine kv import redis://HOST:6379
-  REDISCLI_AUTH=PASSWORD engine kv import 'rediss://USER@HOST:6379/2?ssl_ca_certs=ca.pem'
+  REDISCLI_AUTH=PASSWORD engine kv import \\
+    'rediss://USER@HOST:6379/2?ssl_ca_certs=ca.pem'
 What the store cannot hold is named, and the exit code is then 6. Stop the server's writers first:
 each key is copied as it was at some moment of the import.
 
@@ -77,7 +79,9 @@ def export(argv: list[str]) -> int:
     if _is_url(flags.file):
         raise UsageError("An export is a file: pipe that of --format redis to `redis-cli --pipe`.")
     if flags.file.endswith("/"):
-        raise UsageError(f"{flags.file} is not a file name; --prefix {flags.file} selects keys.")
+        raise UsageError(
+            f"{flags.file} is not a file name; --prefix {quote(flags.file)} selects keys."
+        )
     from engine.kv.client.key_export import KeyExport
     from engine.kv.locks.signals import SignalQueue
 
@@ -95,14 +99,14 @@ def export(argv: list[str]) -> int:
         else:
             write_chunks(flags.file, _gzip(chunks) if flags.file.endswith(".gz") else chunks)
     if not keys.is_consistent:
-        print(NOT_CONSISTENT, file=sys.stderr)
+        print_progress(NOT_CONSISTENT)
     if keys.changed_containers:
-        print(CHANGED_CONTAINERS.format(keys.changed_containers), file=sys.stderr)
+        print_progress(CHANGED_CONTAINERS.format(keys.changed_containers))
     is_consistent = keys.is_consistent and not keys.changed_containers
     line = f"exported {count_keys(keys.count)} of revision {keys.revision}"
     line += "" if is_consistent else " or later"
     if flags.file == "-":
-        print(f"engine: {line}", file=sys.stderr)
+        print_notice(line)
     else:
         # As text, because many readers of JSON round large numbers.
         result = {"file": flags.file, "keys": keys.count, "after": str(keys.revision)}
@@ -112,7 +116,9 @@ def export(argv: list[str]) -> int:
 
 def _print_chunks(chunks: Iterator[bytes]) -> None:
     try:
-        sys.stdout.buffer.writelines(chunks)
+        write = data_writer()
+        for chunk in chunks:
+            write(chunk)
         sys.stdout.flush()
     except BrokenPipeError:
         raise

@@ -29,7 +29,8 @@ usage: engine kv upgrade [flags] [-- COMMAND …]
 A replica checks that the installed code starts, and then restarts itself with the same pid. With
 COMMAND, that is run instead for each replica, with ENGINE_REPLICA_ID, ENGINE_REPLICA_HOST,
 ENGINE_REPLICA_PID and ENGINE_REPLICA_MEMBER in its environment:
-  engine kv upgrade -- sh -c 'ssh "$ENGINE_REPLICA_HOST" sudo systemctl restart engine-kv'
+  engine kv upgrade -- \\
+    sh -c 'ssh "$ENGINE_REPLICA_HOST" sudo systemctl restart engine-kv'
 """
 
 

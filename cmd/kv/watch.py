@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from engine.errors import EngineError
 from engine.kv.client.json_bytes import bytes_to_json, value_to_json
+from engine.terminal import data_writer, print_notice
 from engine_cmd.flags import kv_parser, non_negative_int, print_json
 from engine_cmd.kv.client_flags import connect, parse_flags, value_text
 from engine_cmd.kv.values import text_bytes
@@ -85,7 +86,7 @@ def _print_events(flags: Namespace) -> None:
 
 
 def _print_fields(revision: int, kind: str, key: bytes, value: bytes) -> None:
-    sys.stdout.buffer.write(b"%d\t%b\t%b\t%b\n" % (revision, kind.upper().encode(), key, value))
+    data_writer()(b"%d\t%b\t%b\t%b\n" % (revision, kind.upper().encode(), key, value))
     sys.stdout.flush()
 
 
@@ -111,7 +112,7 @@ def _run_commands(flags: Namespace, arguments: list[str]) -> None:
             key = event.key[:200].decode(errors="replace")
             failure = f"{arguments[0]!a} ended with exit code {code} for the key {key!r}"
             if flags.keep_going:
-                print(f"engine: {failure} at revision {event.revision}.", file=sys.stderr)
+                print_notice(f"{failure} at revision {event.revision}.")
                 continue
             # A position from before a long idle time may be compacted.
             again = before if store.is_sharded and flags.prefix else event.revision - 1
@@ -128,7 +129,7 @@ def _begin(flags: Namespace, store: Store) -> WatchStream:
     elif flags.announce:
         _print_fields(stream.after, "start", text_bytes(flags.key), b"")
     elif flags.after is None:
-        print(f"engine: watching after revision {stream.after}", file=sys.stderr)
+        print_notice(f"watching after revision {stream.after}")
     return stream
 
 
@@ -143,10 +144,10 @@ def _events(
         outage = stream.outage_seconds()
         if outage >= OUTAGE_SECONDS and not is_down:
             is_down = True
-            print("engine: the store is unreachable; the watch waits for it", file=sys.stderr)
+            print_notice("the store is unreachable; the watch waits for it")
         elif is_down and not outage:
             is_down = False
-            print("engine: the store is reachable again; the watch continues", file=sys.stderr)
+            print_notice("the store is reachable again; the watch continues")
         if event is None:
             check()
         else:

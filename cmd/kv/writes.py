@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 from engine.errors import NotFoundError
+from engine.terminal import print_notice
 from engine_cmd.flags import kv_parser, non_negative_int, print_json, print_result
 from engine_cmd.kv.client_flags import connect, key_parser, parse_flags
 from engine_cmd.kv.values import read_value, text_bytes, value_flags
@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 TXN_HELP = """\
 Run the operations in `then` if all compares hold, else those in `else`. FILE has one JSON object:
   {"if": [["key", "version", "=", 0], ["key", "value", "!=", "text"]],
-   "then": [["put", "key", "text"], ["append", "key", "text"], ["delete", "key"]],
+   "then": [["put", "key", "text"], ["append", "key", "text"],
+            ["delete", "key"]],
    "else": [["get", "key"], ["range", "start", "end"]]}
 Compares test value, version, create, mod or lease, with = != < >. Exit code 3 if they do not hold
 and there is no `else`. Binary keys and values are written as {"base64": "/w=="}; so are
@@ -81,7 +82,7 @@ def _delete_prefix(store: Store, prefix: bytes) -> dict[str, int]:
             store.run(request)
     if deletion.parts <= 1:
         return {"deleted": deletion.deleted}
-    print(f"engine: the keys were deleted in {deletion.parts} parts, not at once", file=sys.stderr)
+    print_notice(f"the keys were deleted in {deletion.parts} parts, not at once")
     return {"deleted": deletion.deleted, "parts": deletion.parts}
 
 
@@ -104,7 +105,7 @@ def cas(argv: list[str]) -> int:
             succeeded = store.cas(key, None if flags.absent else text_bytes(flags.expected), value)
     if not succeeded:
         raise NotFoundError(f"The key {flags.key!a} is not as expected; nothing was done.")
-    print_result(flags, {"done": True}, "")
+    print_result(flags, {"done": True})
     return 0
 
 

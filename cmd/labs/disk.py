@@ -9,8 +9,8 @@ from engine_cmd.replica_flags import timing_flag
 EXAMPLES = """\
 example, a group of three (R lists the client endpoints of all replicas):
   R=ipc:///tmp/x/0,ipc:///tmp/x/1,ipc:///tmp/x/2
-  engine disk serve --dir a --replicas $R --index 0             and the same for b and c
-  engine disk serve --dir a --replicas $R --index 0 --restart   every later start
+  engine disk serve --dir a --replicas $R --index 0            # also b and c
+  engine disk serve --dir a --replicas $R --index 0 --restart  # later starts
 
 A replica that is started with --restart and an empty folder has lost its disk. The others replace
 it and give it their data. If a majority has lost its disks, the group does not serve any more.

@@ -16,7 +16,8 @@ from engine_cmd.flags import (
 EXAMPLES = """\
 examples:
   engine lock serve --backup --listen ipc:///run/me/backup
-  engine lock serve --primary --listen ipc:///run/me/primary --peer ipc:///run/me/backup
+  engine lock serve --primary --listen ipc:///run/me/primary \\
+    --peer ipc:///run/me/backup
   export ENGINE_CLUSTER=ipc:///run/me/primary,ipc:///run/me/backup
   engine lock acquire printer && print && engine lock release printer
 

@@ -28,9 +28,10 @@ if TYPE_CHECKING:
 EXAMPLES = """\
 examples:
   engine view serve --listen ipc:///run/me/views
-  engine pb serve --cluster ipc:///run/me/views      (twice: the second becomes backup)
+  engine pb serve --cluster ipc:///run/me/views  # twice, for primary and backup
   export ENGINE_CLUSTER=ipc:///run/me/views
-  engine pb put greeting hello && engine pb append greeting ' world' && engine pb get greeting
+  engine pb put greeting hello && engine pb append greeting ' world'
+  engine pb get greeting
 
 get exits with 3 if the key does not exist. A VALUE of `-` is read from stdin.
 """

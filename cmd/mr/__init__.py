@@ -28,9 +28,9 @@ examples:
   engine mr run wordcount 'c4/*.json.gz' --out out --field text
   engine mr run wordcount texts --out out --fold-case --json
   engine mr run my_job.py:Links pages/ --out links --set depth=3 --skip-bad 100
-  engine mr run wordcount texts --out out --resume      after a crash
-  engine mr run wordcount texts --out out --status      watch it in a browser
-  engine mr chaos my_job.py:Links pages/                test it with kills
+  engine mr run wordcount texts --out out --resume  # after a crash
+  engine mr run wordcount texts --out out --status  # watch it in a browser
+  engine mr chaos my_job.py:Links pages/            # test it with kills
 """
 
 

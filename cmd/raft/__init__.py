@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
 examples, for a class of your own (docs/store/library.md):
-  engine raft up app.py:Counter --detach    three replicas, in the folder Counter.raft
+  engine raft up app.py:Counter --detach  # three replicas, in Counter.raft
   engine raft call app.py:Counter add 5
   engine raft down --cluster Counter.raft
 
 examples, for a log of commands in a group of three on this computer (a, b and c are folders):
-  engine raft init a b c                    prints the member IDs, such as 11, 12 and 13
+  engine raft init a b c                  # prints member IDs, such as 11 to 13
   I=11=ipc://$PWD/a/peers,12=ipc://$PWD/b/peers,13=ipc://$PWD/c/peers
-  engine raft serve --dir a --initial $I    and the same for b and c
+  engine raft serve --dir a --initial $I  # and the same for b and c
   engine raft submit hello --cluster a,b,c
   engine raft status --cluster a,b,c
 

@@ -8,15 +8,15 @@ from engine_cmd.shards.status import status as show_status
 
 EXAMPLES = """\
 examples:
-  engine shards up --groups 2 --replicas 3 --dir store   until Ctrl-C; in another terminal:
-  export ENGINE_CLUSTER=store                            or --cluster store in each command
+  engine shards up --groups 2 --replicas 3 --dir store  # runs until Ctrl-C
+  export ENGINE_CLUSTER=store                           # in another terminal
   engine kv put greeting hello
   engine shards status
-  engine shards join --wait                              start another group
-  engine shards leave 2 --wait                           then `engine shards remove 2`
+  engine shards join --wait                             # start another group
+  engine shards leave 2 --wait                          # before `remove 2`
   engine shards rebalance --dry-run
   engine shards backup store.backup
-  engine shards init cluster --hosts db1,db2,db3         for several hosts
+  engine shards init cluster --hosts db1,db2,db3        # for several hosts
 
 The verbs of `engine kv` for keys, leases, locks, members and monitoring work on a sharded store.
 To stop it, back it up and restore it, use the verbs above.

@@ -25,7 +25,7 @@ UNEVEN_SHARE = 0.7
 PART_TEXTS = {
     PLANNING: (
         "planning",
-        "starting processes, loading the job, listing inputs, scheduling",
+        "starting the job, listing inputs, scheduling",
         "More workers do not shorten it; a larger input shows how the job scales.",
     ),
     READING: (

@@ -175,6 +175,61 @@ def kernel_globals(source: Source) -> Found:
             yield number, f"{found[1]}: threads would share it; use an object or the stack"
 
 
+STREAM_WRITE = re.compile(
+    r"sys\.(__)?std(out|err)(__)?(\.buffer)?\.write(lines)?|traceback\.print_\w+"
+)
+VERSION_LINE = "print(f'engine {__version__}')"
+"""`engine --version` imports no module, and prints no text of a user."""
+
+
+def bare_output(source: Source) -> Found:
+    """Reject writes to stdout and stderr; `print(…, file=file)` writes to a file."""
+    why = "names could control the terminal: print with engine.terminal"
+    for node in source.nodes(ast.Attribute):
+        if node.attr.startswith(("write", "print_")) and STREAM_WRITE.fullmatch(ast.unparse(node)):
+            yield node.lineno, why
+    allowed = {
+        node.func
+        for node in source.nodes(ast.Call)
+        if called(node) == "print" and ast.unparse(node).endswith(("file=file)", VERSION_LINE))
+    }
+    for node in source.nodes(ast.Name):
+        if node.id == "print" and node not in allowed:
+            yield node.lineno, why
+
+
+OPEN_COMMAND = re.compile(
+    r"(^ *|: |`)(engine|chmod|chown|rm|mv|cp|cat|7z|rsync|ssh|ulimit|pip) [^`\n]*$|^export \w+=$"
+)
+"""The text before a placeholder that is part of a command."""
+QUOTING = ("quote", "quote_path", "command_line")
+NOT_SUGGESTED = ("self.name", "verb", "__version__")
+"""Placeholders in the names of parsers, and in sentences about the program."""
+
+
+def unquoted_commands(source: Source) -> Found:
+    """Reject a variable part of a command unless it is quoted or a number, as in `{group:d}`."""
+    for node in source.nodes(ast.JoinedStr):
+        before = ""
+        for part in node.values:
+            if isinstance(part, ast.Constant):
+                before += part.value
+                continue
+            is_quoted = isinstance(part.value, ast.Call) and called(part.value) in QUOTING
+            if not is_quoted and OPEN_COMMAND.search(before):
+                is_number = part.format_spec and ast.unparse(part.format_spec) == "f'd'"
+                if not is_number and (name := ast.unparse(part.value)) not in NOT_SUGGESTED:
+                    yield node.lineno, f"{name} cannot be pasted: use engine.terminal.quote"
+            before += "word"
+    for node in source.nodes(ast.Call):
+        if called(node) in ("shlex.quote", "shlex.join"):
+            yield node.lineno, "shlex leaves control characters: use engine.terminal.quote"
+
+
+def outside_terminal(path: str) -> bool:
+    return python_files("engine", "cmd")(path) and path != "engine/terminal.py"
+
+
 def missing_docstring(source: Source) -> Found:
     if source.text.strip() and ast.get_docstring(source.tree()) is None:
         yield 1, "a module opens with what it is for"
@@ -233,6 +288,13 @@ RULES = [
         Source("engine/x.py", "try:\n    f()\nexcept Exception:\n    pass\n"),
     ),
     Rule("no shell", python_files(*FOLDERS), shells, Source("cmd/x.py", "run('ls', shell=True)\n")),
+    Rule("output is escaped", outside_terminal, bare_output, Source("cmd/x.py", "print(name)\n")),
+    Rule(
+        "suggested commands are quoted",
+        outside_terminal,
+        unquoted_commands,
+        Source("cmd/x.py", 'f"start it with `engine kv up --dir {folder}`."\n'),
+    ),
     Rule(
         "only storage syncs",
         not_storage,

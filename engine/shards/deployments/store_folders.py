@@ -184,7 +184,8 @@ def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
 def remedy(folder: str, part: int) -> str:
     """Return what an operator can do about the lost folder of a part."""
     if part == CONTROLLER:
-        return f"put the right one back, or run `engine shards rebuild-controller --cluster {quote_path(folder)}`"
+        command = f"engine shards rebuild-controller --cluster {quote_path(folder)}"
+        return f"put the right one back, or run `{command}`"
     return (
         f"put the right one back, or run `engine shards restore FILE --group {part:d} --cluster "
         f"{quote_path(folder)}`; if the group holds no shards, run `engine shards remove {part:d} "

@@ -6,12 +6,13 @@ Equal seeds give equal replays; the digest in the last line makes them easy to c
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from engine.record import Record
-from engine.terminal import print_data, print_lines
+from engine.terminal import print_data, print_lines, printable
 from engine.testing.simulator.event_queue import EventQueue, StepLimitReached
 from engine.testing.simulator.mutation import Patch, apply_patches
 
@@ -163,7 +164,10 @@ class SimulationRunner:
             unsupported_fault=options.beyond,
             steps=options.steps,
         )
-        print_data(report.as_json() if options.json else report.as_table())
+        if options.json:
+            print_data(report.as_json())
+        else:
+            print_lines(*report.as_table().split("\n"))
         return 1 if report.problem else 0
 
     def parser(self) -> ArgumentParser:
@@ -179,7 +183,8 @@ class SimulationRunner:
             "--with-bug",
             choices=sorted(self.mutants),
             type=lambda name: self.old_names.get(name, name),
-            help="patch this known bug into the code",
+            metavar="BUG",
+            help="patch a known bug into the code: %(choices)s",
         )
         add("--seeds", type=int, metavar="N", help="run N seeds, starting with --seed")
         add("--hunt", action="store_true", help="count the seeds until each known bug is found")
@@ -199,7 +204,8 @@ class SimulationRunner:
 
     def _parse_arguments(self, argv: Sequence[str] | None) -> Namespace:
         parser = self.parser()
-        options = parser.parse_args(argv)
+        # argparse repeats unknown arguments in its error, and no valid one has a control character.
+        options = parser.parse_args([*map(printable, sys.argv[1:] if argv is None else argv)])
         if options.steps is not None and (options.hunt or options.seeds is not None):
             parser.error("--steps only applies to the replay of one seed")
         if options.steps is not None and options.steps < 0:
