@@ -78,11 +78,15 @@ def __getattr__(name: str) -> Any:
 
 
 def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
-    """Run a job file by itself: `python my_job.py INPUT… --out DIR`; flags as of `engine mr run`.
+    """Run a job as a command with the flags of `engine mr run`, and return the exit code.
 
-    Call it under `if __name__ == "__main__"`, because workers import the file again under another
-    name. Globals and class attributes that the program has set before the call, and that the job
-    uses, have the same values in the workers. Paths and numbers in `argv` are converted to text.
+        if __name__ == "__main__":
+            raise SystemExit(main(MyJob))
+
+    The guard is needed because workers import the file again, so define no functions or classes
+    under it. Globals and class attributes that the program has set before the call, and that the
+    job uses, have the same values in the workers. `argv` replaces the program's arguments; paths
+    and numbers in it are converted to text.
 
     After Ctrl-C it returns 130. A script then ends by SIGINT when it has finished, so that a shell
     loop around it stops.

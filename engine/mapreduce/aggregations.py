@@ -92,8 +92,9 @@ def _without_none(values: Iterable[Any]) -> Iterator[Any]:
 class Aggregate(BuiltInAggregation):
     """One aggregation for each column of the values: `Aggregate(total=Sum(), rows=Count())`.
 
-    A value is a tuple in the order of the aggregations, or a dict with their names. The result is
-    a dict, or a tuple if they have no names.
+    A value is a tuple in the order of the aggregations, or a dict with their names. The result is a
+    dict, or a tuple if they have no names. The values of `map` are aggregated in Python, so use
+    `map_batch` for large tables.
     """
 
     _engine_expansion = 8
@@ -203,9 +204,11 @@ def _describe(layout: Row) -> str:
 
 
 class Sum(BuiltInAggregation):
-    """The sum of ints, floats, Decimals or timedeltas. It is exact, and with floats rounded once.
+    """The sum of a key's ints, floats, Decimals or timedeltas: `reduce = Sum()`.
 
-    Tuples, dicts and arrays of NumPy are added item by item.
+    It is exact and rounded once, so it depends neither on the order nor on the workers. None is
+    left out, and a sum with NaN is NaN. Tuples, dicts and NumPy arrays are added item by item; sums
+    of arrays have 64 bits, or more where integers need them.
     """
 
     kernel = "sum"
@@ -264,7 +267,7 @@ class Sum(BuiltInAggregation):
 
 
 class Count(Sum):
-    """Counts the pairs of a key, also those whose value is None."""
+    """The number of a key's pairs, including those whose value is None."""
 
     kernel = "count"
 
@@ -276,10 +279,7 @@ class Count(Sum):
 
 
 class Mean(Sum):
-    """The result of `Sum` divided by the number of values.
-
-    A partial result is a number, a count and the parts of a sum in a tuple, or a row.
-    """
+    """The mean of a key's values: their exact `Sum` divided by their number. None is left out."""
 
     kernel = "mean"
 
@@ -293,6 +293,7 @@ class Mean(Sum):
 
 
 def _count_and_numbers(partials: Iterable[Any]) -> tuple[int, list[Any]]:
+    """Split the partial results of `Mean`: numbers, or tuples of a count and the parts of a sum."""
     tuples = [one if type(one) is tuple else (1, one) for one in partials]
     return sum(one[0] for one in tuples), [number for one in tuples for number in one[1:]]
 
@@ -377,10 +378,13 @@ def _total(numbers: list[Any]) -> Any:
 
 
 class Top(BuiltInAggregation):
-    """A list of the `k` largest values, in descending order.
+    """A list of the `k` largest values of a key, in descending order.
 
-    Values, or the results of `key` for them, have the order of keys. Of equal ones, the first in
-    the input wins. A partial result is a number, or the encoded order and the value in a tuple.
+    With a function as `key`, its results are compared. Of equal values, the first in the input
+    wins. None is left out, also as a result of `key`, and NaN is the largest number.
+
+    Values are ordered as keys are: ints and floats as numbers, but other mixed types by their type
+    first. So convert these, and the texts of CSV, in `map`.
     """
 
     kernel = "largest"
@@ -418,7 +422,7 @@ class Top(BuiltInAggregation):
 
 
 class Max(Top):
-    """The largest value; see `Top`."""
+    """The largest value of a key, optionally by a `key` function. It compares as `Top` does."""
 
     def __init__(self, key: Callable[[Any], Any] | None = None) -> None:
         super().__init__(1, key)
@@ -428,12 +432,13 @@ class Max(Top):
 
 
 class Min(Max):
-    """The smallest value; see `Top`."""
+    """The smallest value of a key, optionally by a `key` function. It compares as `Top` does."""
 
     kernel = "smallest"
 
 
 def _order(partial: Any) -> bytes:
+    """Return the order of a partial result of `Top`: a number, or (encoded order, value)."""
     order: bytes = partial[0] if type(partial) is tuple else sort_key(partial)
     return order
 
@@ -452,7 +457,10 @@ def _encode(aggregation: Aggregation, value: Any, advice: str) -> bytes:
 
 
 class Distinct(BuiltInAggregation):
-    """A sorted list of the different values. They are compared, and returned, as keys are."""
+    """A sorted list of the different values of a key, without None.
+
+    The values must be of types that keys can have, and are compared and returned as keys are.
+    """
 
     kernel = "distinct"
 
@@ -469,7 +477,7 @@ class Distinct(BuiltInAggregation):
 
 
 class CountDistinct(Distinct):
-    """The number of different values."""
+    """The exact number of different values of a key, as `Distinct` finds them."""
 
     def result(self, partials: Iterable[Any]) -> Any:
         return len(set(partials))

@@ -23,17 +23,31 @@ _DETAILS = {
 
 
 class JoinJob(Job):
-    """Base class of joins. The left values of one key are in memory; the right ones need not be."""
+    """Base class of joins: set `left_input`, and define `map_left`, `map_right` and maybe `join`.
+
+    The left values of one key must fit into memory. Keys of different types never match, and
+    counters show the types of the unmatched ones.
+
+    To join the outputs of two jobs, write them with `--format pairs`, set `records = "pairs"`, and
+    give both map functions the parameters `key, value`. With `records = "auto"`, one side can be a
+    table. In a program, set `left_input = 1` and call `run(Join, run(First, …), run(Second, …))`.
+    """
 
     left_input: ClassVar[str | int | type[Job]] = ""
-    """Name, path or pattern of the left files, or of a folder or archive above them; or the number
-    of the left INPUT, from 1. All others are right ones. In a later step of a pipeline, the
-    pairs of the step before are the right side, and this can also be an earlier step."""
+    """The left input; all others are right ones.
+
+    It is the name, path, URL or pattern of files, or of a folder or archive above them. It can also
+    be the position of an INPUT, from 1; then quote an INPUT that is a pattern.
+
+    In a later step of a pipeline, the right side is the pairs of the step before, and `records`
+    describes only the left input. That can also be the class of an earlier step.
+    """
     how: ClassVar[str] = "inner"
-    """"inner", or "left", "right" or "outer" to keep the values of that side that have no match."""
+    """Type of the join: "inner", or "left", "right" or "outer" to keep unmatched values."""
     match_none: ClassVar[bool | None] = None
-    """Rule for keys that are or contain None. By default they match, with a warning; True leaves
-    out the warning, and with False they match nothing, as in SQL."""
+    """Rule for keys that are or contain None. By default they match, as in pandas, with a warning
+    that True turns off. With False they match nothing, as in SQL. An empty field of CSV is not
+    None, so yield `row["user"] or None`."""
 
     _engine_sides: Sides | None = None
     _engine_side: tuple[Any, ...] = (None,)
@@ -64,7 +78,10 @@ class JoinJob(Job):
         raise NotImplementedError  # pragma: no cover
 
     def join(self, key: Any, left: Any, right: Any) -> Iterator[Pair]:
-        """Yield the output pairs for two values of one key; a missing value is None."""
+        """Yield the output pairs for two values of one key; by default `key, (left, right)`.
+
+        The partner of an unmatched value is None.
+        """
         yield key, (left, right)
 
     def map(self, document: str, record: Any) -> Iterator[Pair]:

@@ -39,7 +39,25 @@ PREVIEW_RECORDS = 5
 
 
 class Records:
-    """An input of `run` whose items are the records, even if they are texts, and never paths."""
+    """Data in memory as an input of `run`: `run("wordcount", Records(["to be", "be"]))`.
+
+    Tables and most lists need no wrapper. A list needs it if it could be one of paths: if it is
+    empty, or if an item is a text, bytes, a path, None, or a tuple or list of only these. The
+    following holds with or without it:
+
+    * `map` gets each item of a list, which can be any value that a job can yield. Nothing is
+      parsed, whatever `records` says, but "pairs" passes the two items of each tuple.
+    * `map` gets each row of a table as a dict, as from Parquet but with nanoseconds. The index of a
+      frame is a column, by default `index`, unless it is unnamed and has integers. A series with an
+      index that would be a column is refused: pass `series.reset_index()`.
+    * `map_batch` gets the typed columns of a table, the fields of a list of dicts, or else the
+      columns that `records` would give. In a list, `NaT` and `pandas.NA` are null, and so is NaN
+      except among numbers.
+    * Built-in jobs read texts as lines, and rows with the option `field`.
+    * `document` is "input-1" for the first input. A join names its left side by position.
+    * The data is saved in `scratch`, or else beside the output, for as long as the job runs or can
+      be resumed. `resume` needs equal data.
+    """
 
     def __init__(self, data: Iterable[Any]) -> None:
         if _has_labels(data):
@@ -58,9 +76,10 @@ class Records:
 class Result(Closeable):
     """Output of a finished job, which can be iterated any number of times without being in memory.
 
-    The records are (key, value) pairs. With `out`, they are those of the files in their format.
-    A copy shares the files, but a pickle contains the temporary ones, so that a process pool can
-    return a result.
+    It yields (key, value) pairs from a temporary folder, which is deleted with the result or at the
+    end of its `with` block. If `run` got `out`, it yields the lines or rows of those files, which
+    stay. A copy shares the files, but a pickle contains the temporary ones, so that a process pool
+    can return a result.
     """
 
     def __init__(self, summary: Summary, temporary: str | None) -> None:
@@ -162,13 +181,19 @@ def run(
 ) -> Result:
     """Run a job on every core and return its result.
 
-    An input is a path, a list of paths, a `Result`, a table of pandas, Polars or pyarrow, or a list
-    of records; one of texts must be wrapped in `Records`.
+    `job` is a class, or a name such as "wordcount". An input is a path or URL, a list of these, a
+    `Result` (for `records = "pairs"`), or data in memory as `Records` describes it. The other
+    arguments are the flags of `engine mr run`, with these differences:
 
-    `job` is a class, or a name as for `engine mr run`, whose flags the other arguments are;
-    `memory` is in bytes, and `on` can also be a `SparkSession`. Without `out`, the pairs are kept
-    in a temporary folder, below `scratch` if that is given, which on Spark can be a URL. Raises
-    an `engine.errors.EngineError`; warnings go to stderr.
+    * Without `out`, the pairs are kept in a temporary folder, below `scratch` if that is given. On
+      Spark, `scratch` can be a URL.
+    * `options` is a dict for `--set`. It also takes CSV flags, as in `{"csv-quote": "none"}`.
+    * `on` can also be a `SparkSession`. "spark", or the address of its master, takes the active
+      one. `conf` is a dict of settings for a new session.
+    * `memory` is in bytes, and `output_format` is `--format`.
+    * `include` and `exclude` are each a pattern or a list of patterns.
+
+    Raises an `engine.errors.EngineError`, such as `JobFailed`; warnings go to stderr.
     """
     if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
         raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")

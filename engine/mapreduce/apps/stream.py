@@ -13,10 +13,32 @@ from engine.mapreduce.job import Job, Pair
 
 
 class Stream(Job):
-    """Runs the commands in its options; an empty one passes lines through.
+    """The built-in job `stream`, which runs commands in `/bin/sh` as Hadoop Streaming does.
 
-    A subclass has the command of its combiner in the attribute `combine`, since it may have an
-    option of that name for a purpose of its own.
+    Its options are the commands. One that is left out passes its lines through.
+
+    * `map` reads some lines of one file, and prints `key TAB value` lines; a line without a tab is
+      a key. It must treat each line by itself, since splits depend on the number of workers. Unlike
+      in Hadoop, one task may run it several times, such as once for each small file.
+    * `combine` reads the output of one map command sorted by key, in parts if that exceeds the
+      memory, and prints lines of the same kind.
+    * `reduce` reads the lines of one partition sorted by key, and prints its output file. It is not
+      run for an empty partition.
+
+    An exit code other than 0 fails the job, even with `--skip-bad`, and `--record-timeout` limits a
+    whole command. `reporter:counter:NAME,AMOUNT` on stderr adds to a counter.
+
+    Commands get these environment variables, and those of Hadoop 1, such as `map_input_file`:
+
+    * map and combine: `ENGINE_INPUT_PATH`, `ENGINE_INPUT_NAME`, `mapreduce_map_input_file` (a path
+      without `file:`), `mapreduce_map_input_start` and `mapreduce_map_input_length`
+    * reduce: `ENGINE_PARTITION`
+    * all: `mapreduce_job_id`, `mapreduce_job_reduces`, `mapreduce_task_id`, `mapreduce_task_ismap`
+      and `mapreduce_task_partition`
+
+    A subclass can have `map` and `reduce` in its `options`. Its combiner is the attribute
+    `combine = "COMMAND"`, since it may have an option of that name for a purpose of its own. With
+    `shipped_files`, the commands run in the folder of its file.
     """
 
     options: ClassVar[dict[str, str]] = {"map": "", "combine": "", "reduce": ""}

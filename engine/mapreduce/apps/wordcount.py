@@ -120,15 +120,29 @@ class WordJob(TextJob):
 
 
 class WordCount(WordJob):
-    """word -> number of its occurrences.
+    """The built-in job `wordcount`, which counts the occurrences of each word or n-gram.
 
-    `words`: the rule, "marks", "letters" or "unicode". `fold_case`: "yes" counts upper and lower
-    case as one word. Letters are folded one by one, and marks stay as they are. `ngram`: count this
-    many consecutive words, joined by a space; they end at a blank line, or with `ngram_per_line` at
-    any line end. `stop_words`: path of a list of words, or a language; no n-gram with one of them
-    is counted. `min_count`: leave out what is rarer. `by`: count for each "document", "folder" or
-    value of a field. `table`: write the parts of the table of `engine count`. The other options are
-    in `docs/jobs/words.md`.
+    Its options are the flags for words and fields, with underscores:
+    `run("wordcount", "texts", options={"min_count": 5, "no_numbers": True})`. Several fields are
+    separated by newlines. The option `table` writes the parts of the table of `engine count`.
+
+    A subclass may set `records`, and keywords of its class statement are defaults of the options.
+    The same holds for the built-in `Index` and `Grep`.
+
+        class Titles(WordCount, field="title"):
+            records = "jsonl"
+
+    A subclass with methods of its own runs in Python. Its `map` gets the text of the field, or
+    whole documents for n-grams across lines. Only the inherited `map` forms n-grams and leaves out
+    stop words.
+
+    A name that a subclass declares in `options` is its own, and engine does not apply it, with
+    these exceptions:
+
+    * `words`, the word count's `fold_case` and grep's `pattern` are always applied.
+    * `field`, `strip_gutenberg`, and the word count's `ngram`, `ngram_per_line`, `min_count` and
+      `stop_words` are applied if the subclass defines neither `map` nor `reduce`. If its methods
+      read one of these, a warning says whether it was applied.
     """
 
     native = "words"

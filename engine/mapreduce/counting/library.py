@@ -41,11 +41,13 @@ def count(
     """Count the words of files, folders, archives or URLs on every core.
 
     Returns a `Counter` of words, most frequent first, or with `by` one of (group, word). With
-    `arrow` it returns a `pyarrow.Table` with the columns of `engine count --out`.
+    `arrow` it returns a `pyarrow.Table` with the columns of `engine count --out`, which takes far
+    less memory. For a result that does not fit into memory, use that command.
 
-    `options` are the flags of `engine count` for words and fields, such as `lower=True`,
-    `ngram="1-3"`, `field="text"` or `by="document"`. `stop_words` is a language, a file or the
-    words themselves. The other arguments are those of `run`.
+    `top` limits the rows of each group. `against` is a corpus to compare with, and requires
+    `arrow`. `stop_words` is a language, a file or the words themselves. `options` are the flags of
+    `engine count` for words and fields, such as `lower=True`, `ngram="1-3"`, `field="text"` or
+    `by="document"`. The other arguments are those of `run`.
 
     Raises an `engine.errors.EngineError`; warnings go to stderr.
     """

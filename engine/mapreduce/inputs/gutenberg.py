@@ -4,6 +4,9 @@ A *start marker* such as `*** START OF THE PROJECT GUTENBERG EBOOK … ***` ends
 marker* begins a footer. Real files have misplaced markers, and prefaces after them. So the text
 outside the markers is removed only as far as it reads like a licence: one of `_LICENCE_WORDS` comes
 every few lines.
+
+Up to 256 bytes of other text after the licence, and 2 KiB in the header, are removed with it. This
+applies to HTML editions too, and after any extraction of text.
 """
 
 from __future__ import annotations

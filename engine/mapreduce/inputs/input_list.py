@@ -1,4 +1,8 @@
-"""`InputList`: the files of a job in their order, in about 20 bytes of memory for each."""
+"""`InputList`: the files of a job in their order, in about 20 bytes of memory for each.
+
+The coordinator needs about 30 bytes for each file in all, and more for the names of a pattern, a
+zip file or the largest folder.
+"""
 
 from __future__ import annotations
 

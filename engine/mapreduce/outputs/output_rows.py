@@ -1,7 +1,8 @@
 """Rows of CSV, JSON lines and Parquet outputs: the columns of a pair, and its values as text.
 
-`docs/jobs/outputs.md` states the rules. Functions that are called for a pair raise TypeError or
-ValueError if it does not fit, so that the executor can name its key or skip it.
+`docs/jobs/outputs.md` and `Job.output_columns` state the rules. Functions that are called for a
+pair raise TypeError or ValueError if it does not fit, so that the executor can name its key or skip
+it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The worker of Spark's tasks: a fresh process that creates the job and calls its methods.
 
 A zygote imports this module, so it must import no library that starts threads, such as Arrow.
+
+The process has the hash seed of local workers. It creates the job once, takes further tasks of it,
+and ends after five idle seconds.
 """
 
 from __future__ import annotations

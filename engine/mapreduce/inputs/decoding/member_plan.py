@@ -3,6 +3,9 @@
 A later entry replaces an earlier one of its name. As in a folder, a file is read once if any of its
 names is wanted, also one that leads through links. Nothing outside the archive is ever looked at.
 The names are kept in SQLite, so that millions of them need little memory.
+
+A tar archive is first read in one pass without a plan, with 8 bytes of memory for each member. Only
+if that shows the need, the job starts over, and reads the names into the scratch folder first.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A file is identified by its size and version (ETag or time). In an object store, another version is
 another content. HTTP servers also give several versions to one content, so there the content is
 compared instead.
+
+The worker then downloads the whole file, and compares it with checksums of what the job has read.
+These checksums survive a kill, but not always a power loss.
 """
 
 from __future__ import annotations
