@@ -192,6 +192,9 @@ class ApiPage:
             elif isinstance(node, Function):
                 methods += f"#### {cls.name}.{name} {label}", code_block(signature(name, node))
                 methods.append(required_prose(f"{anchor}.{name}", text))
+            elif "\n\n" in text:  # a cell of the table holds only one paragraph
+                methods += f"#### {cls.name}.{name} {label}", code_block(variable(name, node))
+                methods.append(prose(text))
             elif text:
                 described.append((f"`{variable(name, node)}`{label}", prose(text)))
             else:
