@@ -40,7 +40,8 @@ class Crash(Record):
 
 
 def site_of(operation: FileOperation) -> tuple[str, int]:
-    """Return what the repetitions of an operation have in common."""
+    """Return the call site of an operation: its source file and line. Without a known file, the
+    program's name and the pattern of the path take its place."""
     source = operation.source
     return source.file or f"{source.program} {pattern_of(operation.path)}", source.line
 
@@ -70,7 +71,8 @@ class CrashStates:
         self.is_complete = False
 
     def distinct(self) -> Iterator[tuple[int, Crash, State]]:
-        """Yield the states up to the limit with their numbers. Output counts only for a check."""
+        """Yield (number, crash, state) for up to `max_states` distinct states. With a check
+        command, equal files with different printed output count as different states."""
         self.numbers, self.digests, self.is_complete = {}, {}, False
         seen: dict[object, int] = {}
         for crash, state in self._candidates():
@@ -108,7 +110,8 @@ class CrashStates:
         return next(state for one, state in crashes if one == crash)
 
     def _points_by_priority(self) -> list[int]:
-        """Return all points, so that a sample has those of each line, however rare it is."""
+        """Return all crash points in the order for sampling. The call sites take turns, so that a
+        small sample also covers the rare ones."""
         rng, groups = Random(self._settings.seed), defaultdict[object, list[int]](list)
         for point, operation in enumerate(self.operations, 1):
             groups[operation.verb, site_of(operation)].append(point)

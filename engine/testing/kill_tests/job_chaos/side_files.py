@@ -109,7 +109,8 @@ def _kind_of(flags: int) -> str:
 
 
 def _caller(frame: FrameType | None) -> tuple[str, bool]:
-    """Return the line of the job that makes this call, if any, and whether `logging` is between."""
+    """Return the line of the job that has led to this frame, or "", and whether the call went
+    through `logging`."""
     by_logging = False
     while frame is not None:
         code = frame.f_code
@@ -164,7 +165,7 @@ def read_side_files(folder: str) -> Writes:
 
 
 def _transient_places(files: Mapping[str, list[Access]]) -> set[str]:
-    """Return the places whose files are mostly gone, because the job renames or removes them.
+    """Return the lines of the job that write temporary files: most were renamed or removed.
 
     A kill may leave such a file behind, and may prevent a noted file of any place.
     """
