@@ -15,7 +15,7 @@ from engine.bounded_input import over_limit, parse_json, read_limited
 from engine.errors import NotFoundError, UsageError, unreadable_file
 from engine.extras import install_advice
 from engine.kernels.lines import is_utf8
-from engine.mapreduce.inputs.blocks import Reading
+from engine.mapreduce.inputs.blocks import Reading, RecordTooLong
 from engine.mapreduce.inputs.decoding.unpacking import open_data
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
@@ -80,10 +80,14 @@ def read_stop_words(path: str) -> str:
         raise unreadable_file(path, error, missing=missing) from error
     entry, data = InputFile(os.path.abspath(path), (len(stored), 0, 0)), bytearray()
     open_file = partial(open_data, entry.path, stored)
-    for block in DocumentReader(Reading(LINES)).read(entry, "", open_file, BYTES_MAX):
-        data += block.data + b"\n"
-        if len(data) > BYTES_MAX + 1:
-            raise UsageError(f"{over_limit(name, None, BYTES_MAX)}.")
+    too_large = UsageError(f"{over_limit(name, None, BYTES_MAX)}.")
+    try:
+        for block in DocumentReader(Reading(LINES)).read(entry, "", open_file, BYTES_MAX):
+            data += block.data + b"\n"
+            if len(data) > BYTES_MAX + 1:
+                raise too_large
+    except RecordTooLong:
+        raise too_large from None
     if not is_utf8(data):
         raise UsageError(f"--stop-words {path}: is not UTF-8; save it as plain text (UTF-8).")
     if data.lstrip().startswith(b"["):

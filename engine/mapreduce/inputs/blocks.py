@@ -50,6 +50,10 @@ OnUnreadable = Callable[[int, str], None]
 """Gets the index of a record that cannot be parsed, and the reason."""
 
 
+class RecordTooLong(JobFailed):
+    """A record of a stream has more than `RECORD_BYTES_MAX` bytes."""
+
+
 class Reading(Record):
     """Settings with which a job reads its inputs."""
 
@@ -219,7 +223,7 @@ class RecordReader:
             data = source.fill(size + slack)
             found = self.record_end(document, data, size)
             if (found or len(data)) > size + RECORD_BYTES_MAX:
-                raise JobFailed(f"{document.path}: {self.too_long(offset + size)}")
+                raise RecordTooLong(f"{document.path}: {self.too_long(offset + size)}")
             if found or len(data) < size + slack:
                 return found or len(data)
             slack = min(8 * slack, RECORD_BYTES_MAX + 1)

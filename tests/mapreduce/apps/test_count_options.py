@@ -137,8 +137,9 @@ def test_stop_words_are_folded_like_the_text_and_end_ngrams(job):
         ("été\n".encode("cp1252"), "is not UTF-8"),
         (b"%PDF-1.4", "is a PDF document"),
         (compress(b"word\n" * (1 << 20), "gz"), "more than 4,194,304 bytes"),
+        (compress(b"word" * (1 << 18), "gz") * 70, "more than 4,194,304 bytes"),
     ],
-    ids=["missing", "empty", "cp1252", "pdf", "large"],
+    ids=["missing", "empty", "cp1252", "pdf", "large", "one-line"],
 )
 def test_unusable_stop_words_are_refused(content, words):
     if content is not None:
