@@ -47,8 +47,8 @@ def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[
     """Return a table for stdout. Its first row has the headings, its first columns have names, and
     its last column has remarks. Those between are `numeric`, and aligned on the right.
 
-    On a terminal that is too narrow, rows and columns are exchanged if that fits. Otherwise the
-    columns continue in further tables.
+    On a terminal that is too narrow, rows and columns are exchanged if that fits. Otherwise rows
+    are grouped to shorten their names, and columns without room continue in further tables.
     """
     columns: list[Column] = [[*map(printable, column)] for column in zip(*rows, strict=True)]
     *padded, remarks = map(_pad, columns, numeric)
@@ -61,6 +61,8 @@ def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[
         turned = [_pad(headings, False), *(_pad(_align_spreads(one), True) for one in others)]
         if _width(turned) <= width:
             return _join(turned)
+    if _width(padded) > width and all(", " in name for name in columns[0][1:]):
+        *padded, remarks = map(_pad, _group_rows(columns), numeric)
     lines, shown = [], padded[: names + 1]
     for column in padded[names + 1 :]:
         if _width([*shown, column]) > width:
@@ -76,6 +78,16 @@ def table_lines(rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[
         else:
             lines += [start, GAP + remark.strip()]
     return lines
+
+
+def _group_rows(columns: Sequence[Column]) -> list[Column]:
+    """Return a table in which the part of the names before a comma heads a group of rows."""
+    headings, *rows = zip(*columns, strict=True)
+    grouped = [headings]
+    for title, group in groupby(rows, lambda row: row[0].partition(", ")[0]):
+        grouped.append((title, *[""] * (len(columns) - 1)))
+        grouped += [(GAP + name.partition(", ")[2], *cells) for name, *cells in group]
+    return [*zip(*grouped, strict=True)]
 
 
 def _align_spreads(column: Column) -> Column:

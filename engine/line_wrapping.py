@@ -92,8 +92,8 @@ def _piece_end(words: list[str], start: int) -> int:
 
 
 def _quoted_end(words: list[str], start: int) -> int:
-    """Return the end of a command in backticks, or of a quoted word, that begins at `start`."""
-    if words[start].lstrip("($").startswith(("`", "'")):
+    """Return the end of a command in backticks, a quoted word, or a call with a string."""
+    if words[start].lstrip("($").startswith(("`", "'")) or '("' in words[start]:
         in_command, quote = False, ""
         for end in range(start, len(words)):
             for one in words[end]:

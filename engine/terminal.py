@@ -78,7 +78,7 @@ def print_lines(*lines: str, stderr: bool = False, flush: bool = False) -> None:
     """Print a message in one write, since processes share their streams. A line end inside one of
     the `lines` is escaped, so that a name cannot forge a line."""
     stream = sys.stderr if stderr else sys.stdout
-    _write(stream, message_text(lines, stream), flush or stderr)
+    _write(stream, message_text(lines, stream), flush)
 
 
 def print_text(text: str, *, stderr: bool = False) -> None:
@@ -88,7 +88,7 @@ def print_text(text: str, *, stderr: bool = False) -> None:
 
 def print_progress(line: str) -> None:
     """Print a line on stderr."""
-    print_lines(line, stderr=True)
+    print_lines(line, stderr=True, flush=True)
 
 
 def print_notice(text: str) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import sys
 from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import OutcomeUnknown
-from engine.terminal import print_lines, print_notice
+from engine.terminal import print_lines, print_notice, terminal_width
 from engine_cmd import layout
 from engine_cmd.flags import Parser, print_json
 
@@ -71,7 +72,10 @@ def print_report(flags: Namespace, report: Report) -> None:
     if flags.json:
         print_json({**to_json(report), "page": page, "error": None})
         return
-    print_lines(report.title, machine_line(report.machine))
+    machine = report.machine
+    if terminal_width(sys.stdout):  # without the time of day, it fits two lines
+        machine = machine | {"when": machine["when"].partition("T")[0]}
+    print_lines(report.title, machine_line(machine))
     for table in tables_of(report):
         print_lines("", *table_lines(table))
     lines = ["", *report.findings, *([f"Plots: {page}"] if page else [])]

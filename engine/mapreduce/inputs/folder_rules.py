@@ -70,6 +70,7 @@ class Table(Record):
         path = f".{self.folder.removeprefix(archive)}" if archive else name
         versions = filter(None, (re.fullmatch(_ICEBERG_VERSION, one) for one in self.log))
         last = max(versions, key=lambda found: int(found[1] or found[2]), default=None)
+        path = path.replace("\\", "\\\\").replace('"', '\\"')  # it stands in a string of Python
         export = form.export.format(table=path, version=last[0] if last else "LAST.metadata.json")
         return (
             f"{name} is {form.what}, whose files also hold deleted and replaced rows; "
