@@ -147,33 +147,29 @@ class ReachedCode:
         """Return for each global variable the top-level statements that may change it at import.
 
         For example, `@register` above a function fills the dict `HANDLERS` if the code of
-        `register` uses that name. So this follows the decorators and calls of each statement in the
-        user's modules, and records the statement for each variable that they reach, provided that
-        the variable is mutable or is named in a `global` statement.
+        `register` uses that name.
         """
         fillers: dict[Place, list[tuple[str, ast.AST]]] = {}
+        for module, statement, calls in self._calls_at_import():
+            reached = self._reach(self._references(module, calls))
+            for place in _mutable_variables(reached):
+                if statement not in reached[place]:  # otherwise it defines the variable
+                    fillers.setdefault(place, []).append((module, statement))
+        return fillers
+
+    def _calls_at_import(self) -> Iterator[tuple[str, ast.AST, list[ast.AST]]]:
+        """Yield (module, statement, its calls or decorators) for the top-level statements of the
+        class's module, and of the user's modules that are imported with it."""
         modules = [self._home]
-        for module in modules:
+        for module in modules:  # the list grows as imports are found
             for statement in filter(_runs_at_import, self._names(module)[_WHOLE]):
-                if isinstance(statement, _DEFINITIONS):
-                    is_split = statement.name not in self._names(module)
-                    calls: list[ast.AST] = [] if is_split else [*statement.decorator_list]
-                else:
+                if not isinstance(statement, _DEFINITIONS):
                     nodes = [*_walk(statement)]
-                    calls = [node for node in nodes if isinstance(node, ast.Call)]
                     imported = dict.fromkeys(self._imports(module, nodes))
                     modules += [n for n in imported if n in sys.modules and n not in modules]
-                reached = self._reach(self._references(module, calls))
-                rebound = [n for n in _walk([*reached.values()]) if isinstance(n, ast.Global)]
-                for place, found in reached.items():
-                    value = getattr(sys.modules.get(place[0]), place[1], None)
-                    is_variable = isinstance(found[0], ast.Assign | ast.AnnAssign)
-                    may_change = (is_variable and not isinstance(value, _CONSTANTS)) or any(
-                        place[1] in node.names for node in rebound
-                    )
-                    if may_change and statement not in found:
-                        fillers.setdefault(place, []).append((module, statement))
-        return fillers
+                    yield module, statement, [one for one in nodes if isinstance(one, ast.Call)]
+                elif statement.name in self._names(module):  # not removed by `_split_class`
+                    yield module, statement, [*statement.decorator_list]
 
     def _package(self, module: str) -> str:
         return module if self._paths[module].endswith("/__init__.py") else module.rpartition(".")[0]
@@ -294,6 +290,17 @@ def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
             for name in {name for node in ast.walk(statement) if (name := _name_set_by(node))}:
                 found.setdefault(name, []).append(statement)
     return found
+
+
+def _mutable_variables(reached: dict[Place, list[ast.AST]]) -> Iterator[Place]:
+    """Yield the variables in this code that hold a mutable object, or that it declares `global`."""
+    nodes = _walk([*reached.values()])
+    rebound = {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
+    for (module, name), statements in reached.items():
+        value = getattr(sys.modules.get(module), name, None)
+        is_variable = isinstance(statements[0], ast.Assign | ast.AnnAssign)
+        if name in rebound or (is_variable and not isinstance(value, _CONSTANTS)):
+            yield module, name
 
 
 def _runs_at_import(statement: ast.AST) -> bool:
