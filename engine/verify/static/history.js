@@ -1,6 +1,6 @@
 /* Inserts all texts as text nodes, so the content of a history can never run as code. */
 "use strict";
-const STEP = 62, ROW = 50, BOX = 28, TOP = 16, LETTER = 7.3;
+const STEP = 62, ROW = 50, BOX = 28, TOP = 16, LETTER = 7.3, LABEL_MAX = 24;
 const tip = document.getElementById("tip");
 
 function make(name, attributes, parent, text) {
@@ -17,37 +17,52 @@ function cut(text, letters) {
   return text.length <= letters ? text : text.slice(0, Math.max(letters - 1, 0)) + "…";
 }
 
+/* Returns the x of each rank of time. Ranks are spread where a box needs room for its label. */
+function positions(key) {
+  const ending = Array.from({ length: key.ranks }, () => []), xs = [0];
+  for (const box of key.boxes) ending[endOf(box)].push(box);
+  const needs = box => xs[box.from] + Math.min(box.label.length, LABEL_MAX) * LETTER + 18;
+  for (const boxes of ending.slice(1))
+    xs.push(boxes.reduce((x, box) => Math.max(x, needs(box)), xs.at(-1) + STEP));
+  return xs;
+}
+
+function endOf(box) { return Math.max(box.to, box.from + 1); }
+
 class KeyView {
   constructor(key, number) {
     this.key = key;
-    this.left = 24 + LETTER * Math.min(24, Math.max(8, ...key.rows.map(row => row.length + 7)));
+    this.xs = positions(key);
+    const left = 24 + LETTER * Math.min(24, Math.max(8, ...key.rows.map(row => row.length + 7)));
     this.section = make("section", { id: "key-" + number }, document.getElementById("keys"));
     make("h2", {}, this.section, "Key " + key.key);
     make("p", {}, this.section, key.sentence);
     const jump = make("a", { href: "#key-" + number }, this.section, "Go to the first error");
     jump.addEventListener("click", event => { event.preventDefault(); this.choose(null, true); });
-    const scroll = make("div", { class: "scroll" }, this.section);
-    this.svg = make("svg", { width: this.left + key.ranks * STEP + 20,
-      height: TOP + key.rows.length * ROW + 10, role: "img", "aria-label": key.sentence }, scroll);
+    const timeline = make("div", { class: "timeline" }, this.section);
+    const height = TOP + key.rows.length * ROW + 10;
+    this.names = make("svg", { width: left, height }, timeline);
+    this.svg = make("svg", { width: this.xs.at(-1), height, role: "img",
+      "aria-label": key.sentence }, make("div", { class: "scroll" }, timeline));
     key.rows.forEach((row, index) => this.row(row, index));
     this.boxes = key.boxes.map((box, index) => this.box(box, index));
     this.over = make("g", {}, this.svg);
     this.choose(null, false);
   }
-  x(rank) { return this.left + rank * STEP; }
+  x(rank) { return this.xs[rank]; }
   y(row) { return TOP + row * ROW + ROW / 2; }
   row(name, index) {
     if (name !== "") {
-      make("line", { class: "rule", x1: 0, x2: this.x(this.key.ranks) + 20,
+      make("line", { class: "rule", x1: 0, x2: "100%",
         y1: TOP + index * ROW, y2: TOP + index * ROW }, this.svg);
-      make("text", { class: "client", x: 4, y: this.y(index) + 4 }, this.svg,
+      make("text", { class: "client", x: 4, y: this.y(index) + 4 }, this.names,
         cut("client " + name, 24));
     }
   }
   box(box, index) {
     const group = make("g", { class: "op", tabindex: 0, role: "button",
       "aria-label": "client " + box.client + " " + box.label }, this.svg);
-    const width = Math.max((box.to - box.from) * STEP - 6, STEP - 8);
+    const width = this.x(endOf(box)) - this.x(box.from) - 6;
     make("rect", { x: this.x(box.from) + 3, y: this.y(box.row) - BOX / 2, width, height: BOX,
       rx: 5 }, group);
     make("text", { x: this.x(box.from) + 9, y: this.y(box.row) + 5 }, group,
