@@ -13,7 +13,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test test-setup test-all wheel docs lint newest lowest compat bench figures soak soak-status fuzz lab kernels clean help
+.PHONY: wordcount test test-setup test-all wheel docs lint newest lowest compat bench figures screenshots soak soak-status fuzz lab kernels clean help
 
 help:  ## list the targets
 	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 24
@@ -145,6 +145,9 @@ bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture
 
 figures: $(VENV)/.ready  ## draw the picture again from the saved results of `make bench`
 	$(PY) benchmarks/figures.py
+
+screenshots: $(TOOLS)  ## draw the manual's screenshots from real runs; ONLY='job bench' selects some
+	PYTHONPATH=tests:tests/shared:tests/redis $(PY) -m web.browser.screenshots $(ONLY)
 
 soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, one slice at a time
 	@MAKEFLAGS= $(PY) .ci/suite_runs.py soak $(SLICE)

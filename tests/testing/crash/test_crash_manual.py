@@ -45,7 +45,7 @@ def test_page_shows_each_operation_and_state_as_text(tmp_path):
         for width, dark in ((1360, False), (390, True)):
             tab.size(width, 900, dark=dark)
             tab.open((tmp_path / "page.html").as_uri())
-            check_layout(tab, width, dark=dark, name="crash")
+            check_layout(tab, width, dark=dark)
         assert report["summary"] in tab.text("#verdict")
         assert report["findings"][0]["cure"] in tab.text("#errors")
         assert f"rename {HOSTILE} to f" in tab.text(".culprit")

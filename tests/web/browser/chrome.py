@@ -34,6 +34,7 @@ FLAGS = (
     "--disable-sync",
     "--metrics-recording-only",
     "--hide-scrollbars",
+    "--disable-lcd-text",
     "--force-color-profile=srgb",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 )
@@ -92,9 +93,13 @@ class Tab:
                 "Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=9
             )
 
-    def picture(self, path: Path) -> None:
-        reply = self.call("Page.captureScreenshot", captureBeyondViewport=True)
-        path.write_bytes(b64decode(reply["data"]))
+    def screenshot(self, last: str) -> bytes:
+        """Return a PNG of the page from its top to the end of the element with this selector."""
+        box = f"document.querySelector({json.dumps(last)}).getBoundingClientRect()"
+        width, height = self.run(f"[innerWidth, Math.ceil(scrollY + {box}.bottom) + 12]")
+        clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
+        reply = self.call("Page.captureScreenshot", captureBeyondViewport=True, clip=clip)
+        return b64decode(reply["data"])
 
     def tree(self) -> list[tuple[str, str]]:
         """Return the role and name of every node of the accessibility tree."""

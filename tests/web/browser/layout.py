@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import re
-from pathlib import Path
 
 from support import eventually
 from web.browser.chrome import Tab
 
 from engine.kv.client.store import Store
 
-PICTURES = os.environ.get("ENGINE_PICTURES", "")
-"""Folder for screenshots of the page, for developers who change it."""
 CONTRAST = """
 (() => {
   const parts = text => text.match(/[\\d.]+/g).map(Number);
@@ -43,10 +39,8 @@ CONTRAST = """
 """Script that returns [WCAG contrast, font size in pixels, text] of every visible text."""
 
 
-def check_layout(
-    tab: Tab, width: int, *, dark: bool, name: str = "page", texts_min: int = 50
-) -> None:
-    """Check the page in a window of this width, and save a picture of it under this name."""
+def check_layout(tab: Tab, width: int, *, dark: bool, texts_min: int = 50) -> None:
+    """Check the page in a window of this width."""
     wide = "Math.max(document.documentElement.scrollWidth, document.body.scrollWidth)"
     assert tab.run(wide) <= tab.run("window.innerWidth") == width
     texts = tab.run(CONTRAST)
@@ -54,8 +48,6 @@ def check_layout(
     assert [one for one in texts if one[0] < 4.5 or one[1] < 12] == []
     paper = tab.run("getComputedStyle(document.body).backgroundColor")
     assert (sum(map(int, re.findall(r"\d+", paper))) < 200) == dark
-    if PICTURES:
-        tab.picture(Path(PICTURES) / f"{name}-{width}-{'dark' if dark else 'light'}.png")
 
 
 def check_latency_charts(tab: Tab, cluster: str) -> None:

@@ -67,7 +67,7 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
     for width, dark in ((1360, False), (390, True)):
         tab.size(width, 900, dark=dark)
         tab.open(address)
-        check_layout(tab, width, dark=dark, name=f"bench-{kind}")
+        check_layout(tab, width, dark=dark)
 
     assert result["findings"][0].replace("`", "") in tab.text("#verdict")
     assert all(case["name"] in tab.text("#results") for case in result["cases"])

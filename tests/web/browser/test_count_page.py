@@ -31,7 +31,7 @@ def tab(tmp_path_factory):
         yield started.tab()
 
 
-def show(tab, folder, name, *words):
+def show(tab, folder, *words):
     ran = engine(
         "count", *words, "--word-pattern", "[^ ]+", "--html", "p.html", "--json", cwd=folder
     )
@@ -40,7 +40,7 @@ def show(tab, folder, name, *words):
     for width, dark in ((390, True), (1360, False)):
         tab.size(width, 900, dark=dark)
         tab.open((folder / "p.html").as_uri())
-        check_layout(tab, width, dark=dark, name=name)
+        check_layout(tab, width, dark=dark)
     assert tab.run("[window.planted ?? 0, document.images.length]") == [0, 0]
     assert tab.errors == []
     assert {url for url in tab.requests if not url.startswith(("data:", "file:"))} == set()
@@ -52,7 +52,7 @@ def test_page_shows_top_words_zipf_plot_and_comparison(tab, tmp_path):
     text = "".join(f"{word} " * (10_000 // rank) for rank, word in enumerate(words, 1))
     (tmp_path / f"{HOSTILE}.txt").write_text(text)
     (tmp_path / "other.txt").write_text("other " * 500 + " ".join(map(str, range(50_000))))
-    rows = show(tab, tmp_path, "count", f"{HOSTILE}.txt", "--against", "other.txt")
+    rows = show(tab, tmp_path, f"{HOSTILE}.txt", "--against", "other.txt")
 
     (name, top), (other_name, other_top) = tab.run(TABLES.replace("SECTION", "#top"))
     assert (name, other_name, other_top[0][:2]) == (f"{HOSTILE}.txt", "other.txt", ["other", "500"])
@@ -74,7 +74,7 @@ def test_page_shows_the_first_of_many_groups(tab, tmp_path):
     for number in range(40):
         words = [f"only{number}"] * 2 + [f"w{at}" for at in range(1000)]
         (tmp_path / f"texts/{number:02}.txt").write_text(" ".join(words))
-    show(tab, tmp_path, "count-groups", "texts", "--by", "document")
+    show(tab, tmp_path, "texts", "--by", "document")
     tables = tab.run(TABLES.replace("SECTION", "#top"))
     assert [(name, rows[0][0], len(rows)) for name, rows in tables] == [
         (f"{number:02}.txt", f"only{number}", 25) for number in range(12)

@@ -109,7 +109,7 @@ def test_page_follows_a_job_through_a_death_to_its_end(tab, start, tmp_path):
     assert set(tab.run(COLOURS.format(".lost"))) == {RED}
     for width, dark in ((1280, False), (360, True)):
         tab.size(width, 900, dark=dark)
-        check_layout(tab, width, dark=dark, name="job", texts_min=30)
+        check_layout(tab, width, dark=dark, texts_min=30)
     assert_harmless(tab)
 
 
@@ -128,7 +128,7 @@ def test_second_copy_is_marked_and_its_loser_is_no_failure(tab, start, tmp_path)
     assert "second copy" in tab.text(".legend")
     assert set(tab.run(COLOURS.format(".backup"))) == {ORANGE}
     assert RED not in tab.run(COLOURS.format("rect"))
-    check_layout(tab, 1280, dark=False, name="copied-job", texts_min=20)
+    check_layout(tab, 1280, dark=False, texts_min=20)
 
 
 def test_open_page_shows_the_error_with_its_record(tab, start, tmp_path):
@@ -144,7 +144,7 @@ def test_open_page_shows_the_error_with_its_record(tab, start, tmp_path):
     assert r"</pre></script>\x1b[31m\u202e&amp;zzz" in tab.text("#errors pre")
     assert tab.run(COLOURS.format(".failed")) == [RED]
     tab.size(360, 900)
-    check_layout(tab, 360, dark=False, name="failed-job", texts_min=20)
+    check_layout(tab, 360, dark=False, texts_min=20)
     assert_harmless(tab)
 
 

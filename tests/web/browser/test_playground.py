@@ -79,12 +79,12 @@ class Page:
         before = self.playground.status()["store"]["acknowledged"]
         return self.wait_for_store(lambda store: store["compared"] > before + 1, "checked writes")
 
-    def check_layouts(self, name: str) -> None:
+    def check_layouts(self) -> None:
         others = ci_or_full((), ((360, False), (1280, True)))
         for width, dark in (*others, (360, True), (1280, False)):
             self.tab.size(width, 900, dark=dark)
             self.tab.run("scrollTo(0, 0)")
-            check_layout(self.tab, width, dark=dark, name=f"playground-{name}")
+            check_layout(self.tab, width, dark=dark)
 
 
 def pid_in(reply: str) -> int:
@@ -116,7 +116,7 @@ def page(opened: Page) -> Page:
 def test_page_is_readable_and_needs_its_token(page: Page) -> None:
     page.wait_for_checked_writes()
     page.wait_for_text("#sentences", "Nothing is lost.")
-    page.check_layouts("good")
+    page.check_layouts()
     buttons = {("button", "Kill the leader"), ("button", "Pause worker 3")}
     eventually(lambda: buttons <= set(page.tab.tree()), "the buttons of running processes")
     assert [one for one in page.tab.errors if "409" not in one] == []  # 409: a refused click
@@ -184,7 +184,7 @@ def test_lost_majority_is_no_loss(page: Page) -> None:
     page.wait_for_text("#sentences", "Without a majority the store refuses reads and writes")
     page.wait_for_text("#rate-text", "Last check")
     page.click("Plant a lost write", "Cannot delete a write while the store has no leader.")
-    page.check_layouts("unavailable")
+    page.check_layouts()
     for number in (1, 2, 3):
         page.click(f"Kill replica {number}", "Killed")
     for number in (1, 2, 3):
@@ -200,7 +200,7 @@ def test_planted_lost_write_turns_the_page_red(page: Page) -> None:
         page.wait_for_text("#sentences", f"{key} was acknowledged with")
         assert page.tab.run("window.wasRed")
         assert store.get(key) is None
-        page.check_layouts("lost")
+        page.check_layouts()
         page.click("Repair", "Repaired")
         assert store.get(key) is not None
     assert page.wait_for_checked_writes()["lost"] == 0

@@ -118,7 +118,7 @@ def test_page_fits_and_has_enough_contrast(stage: Stage, width: int, dark: bool)
     stage.tab.size(width, 900, dark=dark)
     try:
         eventually(lambda: stage.tab.run("document.querySelector('#chart text') !== null"))
-        check_layout(stage.tab, width, dark=dark, name="shards")
+        check_layout(stage.tab, width, dark=dark)
     finally:
         stage.tab.size(1280, 900)
 
