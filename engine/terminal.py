@@ -54,8 +54,10 @@ class Verbatim(str):
 
 def terminal_width(stream: TextIO | None) -> int | None:
     """Return the number of columns of a stream, or None if it is not a terminal."""
+    if stream is None:
+        return None
     try:
-        return stream and (os.get_terminal_size(stream.fileno()).columns or DEFAULT_WIDTH)
+        return os.get_terminal_size(stream.fileno()).columns or DEFAULT_WIDTH
     except (AttributeError, OSError, ValueError):  # a program may have set any object as stream
         return None
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from engine.record import Record
-from engine.terminal import quote
+from engine.terminal import printable, quote
 from engine.testing.crash.crash_states import Crash
 from engine.testing.crash.findings import CAUSES, FailureGroup
 from engine.testing.crash.settings import KILL, CrashSettings
@@ -95,6 +95,9 @@ class CrashReport:
                 finding.kept or f"add --replay {quote(group.states[0])} to get it in a folder",
             ),
         ]
+
+    def text(self) -> str:
+        return "\n".join(map(printable, self.lines()))
 
     def lines(self) -> list[str]:
         lines: list[str] = []
