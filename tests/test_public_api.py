@@ -214,6 +214,7 @@ shards query --cluster sharded
 shards down --cluster sharded
 raft init r
 mr run wordcount text --out out --workers 1 --top 1
+count text --top 1
 mr apps
 data generate --to texts --size 1M
 keys new --dir keys a
