@@ -36,6 +36,7 @@ MODULES = {
     "log": "store.log",
     "checker": "checker.speed",
     "crash": "checker.crash_states",
+    "kernels": "kernels.compare",
 }
 
 

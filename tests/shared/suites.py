@@ -121,7 +121,7 @@ SUITES = {
         kv/client_suite/test_forks redis/processes/test_export mapreduce/outputs/test_store_sink
         bench/test_store benchmarks/test_store project/test_compiled_modules
         project/test_minimal_python releases/test_format_level cli/test_kv_transfer
-        kv/processes/test_quarantine cli/test_chaos_server
+        kv/processes/test_quarantine cli/test_chaos_server benchmarks/test_kernel_workloads
         """,
         "bench jobs labs redis simulations store-pages tool-pages",
         soak_slices=2,

@@ -1,0 +1,1 @@
+"""Benchmark of the compiled code alone, to compare two builds."""
