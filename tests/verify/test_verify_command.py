@@ -207,7 +207,7 @@ def test_installed_command_checks_histories(tmp_path: Path) -> None:
     ran = engine("verify", saved(tmp_path, BAD), "--model", "register")
     assert ran.code == 1
     assert "not linearizable" in ran.out
-    assert "0 if it is linearizable" in engine("verify", "--help").out
+    assert "0 if it is linearizable" in " ".join(engine("verify", "--help").out.split())
 
 
 def test_command_offers_every_model() -> None:
