@@ -11,13 +11,13 @@ import re
 import shutil
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import chdir
+from contextlib import chdir, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from code_rules import ROOT
 from documented_examples import blocks_of
-from harness import Start, programs
+from harness import Program, Start, programs
 from playground.running_playground import RunningPlayground
 from raw_redis_client import require_program
 from support import eventually
@@ -54,7 +54,18 @@ class Stage:
     """Browser tab and the programs of one scene. With `quick`, loads are short."""
 
     def __init__(self, tab: Tab, start: Start, quick: bool) -> None:
-        self.tab, self.start, self.quick = tab, start, quick
+        self.tab, self._start, self.quick = tab, start, quick
+        self._programs: list[Program] = []
+
+    def start(self, *command: object) -> Program:
+        self._programs.append(self._start(*command))
+        return self._programs[-1]
+
+    def close(self) -> None:
+        """Stop the programs with SIGTERM, so that they remove their temporary files."""
+        for program in reversed(self._programs):
+            program.process.terminate()
+            program.wait()
 
     def show(self, *command: object, page: str = "page.html", code: int = 0) -> None:
         """Run a command to its end, and open the page that it has written."""
@@ -136,7 +147,7 @@ SCENES: dict[str, tuple[Callable[[Stage], None], str]] = {
     "bench": (bench, ".plots"),
     "count": (count, "#comparison"),
     "crash": (crash, "#timeline"),
-    "dashboard": (dashboard, "[aria-labelledby=replicas]"),
+    "dashboard": (dashboard, "[aria-labelledby=latency]"),
     "job": (job, "#partitions"),
     "playground": (playground, "[aria-labelledby=job]"),
     "violation": (violation, "#key-0"),
@@ -154,10 +165,10 @@ def draw(out: Path, names: Iterable[str] = SCENES, *, quick: bool = False) -> No
             chdir(folder),
             browser(Path(folder, "browser")) as chrome,
             programs(Path(folder)) as start,
+            closing(Stage(tab := chrome.tab(), start, quick)) as stage,
         ):
-            tab = chrome.tab()
             tab.size(WIDTH, 900)
-            scene(Stage(tab, start, quick))
+            scene(stage)
             assert tab.errors == [], tab.errors
             text = tab.run(f"{VISIBLE_TEXT}(...{json.dumps([last, f'{Path.cwd()}/'])})")
             paths = re.findall(r"(?<![\w/<])/[\w.-]+/\S+", text)

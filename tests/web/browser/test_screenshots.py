@@ -29,7 +29,7 @@ def test_exactly_the_embedded_screenshots_are_drawn(tmp_path: Path) -> None:
 
 def test_absolute_path_is_not_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def scene(stage: Stage) -> None:
-        stage.tab.open("data:text/html,<p>Output in /home/user/out</p>")
+        stage.tab.open(f"data:text/html,<p>Output in {tmp_path}</p>")
 
     monkeypatch.setitem(SCENES, "planted", (scene, "p"))
     with pytest.raises(AssertionError, match="would show paths"):
