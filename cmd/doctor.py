@@ -26,7 +26,7 @@ OPEN_FILES_MIN = 1024
 SYNC_SLOW_SECONDS = 0.020
 SYNCS = 21
 VOLATILE = ("tmpfs", "ramfs", "devtmpfs")
-REMOTE = ("nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs")
+REMOTE = ("nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "fuse.sshfs")
 
 
 class Finding(NamedTuple):
@@ -188,16 +188,15 @@ def fork() -> Finding:
 
 
 def pidfd() -> Finding:
-    """Check for pidfds (Linux), which report the exit of a process at once; without them, workers
-    are polled."""
-    from engine.runtime.interpreter import pidfd_open
+    """Check for pidfds, without which each worker is a new interpreter instead of a fork."""
+    from engine.runtime.system import IS_LINUX, pidfd_open
 
-    if sys.platform != "linux":
-        return Finding(WARN, "no pidfd on this system", "exits of workers are detected by polling")
+    if not IS_LINUX:
+        return Finding(OK, "only Linux has them; here each worker is a new interpreter")
     try:
         descriptor = pidfd_open(os.getpid())
     except OSError as error:
-        hint = "exits of workers are detected by polling; Linux 5.3 or later has pidfds"
+        hint = "workers start more slowly; Linux 5.3 or later has pidfds"
         return Finding(WARN, f"pidfd_open: {error.strerror}", hint)
     os.close(descriptor)
     return Finding(OK, "exits of workers are detected at once")
@@ -217,7 +216,7 @@ def open_files() -> Finding:
 
 def memory() -> Finding:
     """Compare the memory with what a worker on each core would take, within cgroup limits."""
-    from engine.runtime.limits import available_memory, usable_cores
+    from engine.runtime.system import available_memory, usable_cores
 
     cores, free = usable_cores(), available_memory()
     found = f"{_size(free)} free for {cores} workers"
@@ -240,7 +239,7 @@ def sockets() -> Finding:
     import socket
     import tempfile
 
-    from engine.wire.addresses import IPC_PATH_MAX
+    from engine.runtime.system import IPC_PATH_MAX
 
     with tempfile.TemporaryDirectory(prefix="engine-") as folder:
         path = os.path.join(folder, "coordinator")

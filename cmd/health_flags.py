@@ -79,6 +79,6 @@ def port_reserver(flags: Namespace, resources: ExitStack) -> Callable[[ReplicaIn
         address = health_address(flags, replica.id - 1)
         assert address is not None
         reserved = resources.enter_context(reserve_port(*address, USERS))
-        return format_address(*reserved.getsockname()[:2])
+        return format_address(address[0], reserved)
 
     return reserve if health_address(flags) else None

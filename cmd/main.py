@@ -216,7 +216,7 @@ def report_failure(error: BaseException, as_json: bool) -> int:
 
     if isinstance(error, MemoryError):
         error.__traceback__ = None  # it keeps the memory
-        from engine.runtime.limits import out_of_memory
+        from engine.runtime.system import out_of_memory
 
         error = EngineError(out_of_memory())
     if not isinstance(error, EngineError):

@@ -13,6 +13,7 @@ import gc
 import os
 import shutil
 import signal
+import sys
 import tarfile
 import tempfile
 import uuid
@@ -30,6 +31,7 @@ from stalls import random_stalls
 from suites import SUITES, suite_of
 from support import REPORT_LINES, WATCHDOG, ci_or_full, power_or_skip
 
+from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.workers.fresh_process import stop_zygote
 from engine.wire.token_auth import make_token
 
@@ -165,6 +167,9 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     # Every replica fills a spare segment with zeros: of the default size, about 20 GB in a run.
     os.environ["ENGINE_SEGMENT_BYTES"] = ci_or_full(ci=str(SEGMENT_BYTES), full="")
+    if sys.platform == "darwin":  # its TMPDIR is long, and leads through a symbolic link
+        tempfile.tempdir = os.path.realpath("/tmp")
+        raise_descriptor_limit()  # from 256
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", tempfile.gettempdir())  # tmp_path stays readable
     folder = tempfile.mkdtemp(prefix="et-")
     os.environ["TMPDIR"] = tempfile.tempdir = folder

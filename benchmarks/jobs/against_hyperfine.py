@@ -19,7 +19,7 @@ from harness.targets import Target, target_lines
 from harness.workload import engine_command, make_parser, parse_counts, print_computer, work_folder
 
 from engine.bench.stopwatch import rotated
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from jobs import inputs
 
 

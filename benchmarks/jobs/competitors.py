@@ -22,7 +22,7 @@ from harness.rounds import Competitor
 from harness.system_info import ROOT, environment
 from harness.workload import HERE, engine_command
 
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from jobs.expected_output import compare
 
 PEERS = HERE / "jobs/peers"

@@ -38,7 +38,7 @@ from harness.workload import (
     warm_bytecode,
 )
 
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from jobs import competitors, inputs, report, worker_failure
 from jobs.competitors import Build, Candidate, Inputs
 from jobs.inputs import Corpus, parse_size

@@ -127,7 +127,7 @@ def run(flags: Namespace) -> int:
     from engine.bench.machine import busy_warnings, describe_machine
     from engine.mapreduce.inputs.input_files import public_name
     from engine.mapreduce.outputs.output_committer import make_temporary_output
-    from engine.runtime.limits import usable_cores
+    from engine.runtime.system import usable_cores
     from engine.storage.files import remove_tree
 
     _check_versions(flags)

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
+from engine.runtime.system import IS_LINUX
 from engine.terminal import Verbatim, print_lines, print_progress, quote, quote_path
 from engine_cmd.flags import (
     Parser,
@@ -144,7 +145,7 @@ def patience_flag(parser: Parser) -> None:
 
 def _config(flags: Namespace) -> RunConfig:
     """Return the configuration for these flags. Raises UsageError, NotFoundError, RefusedError."""
-    from engine.testing.chaos.fault_plan import needs_shards
+    from engine.testing.chaos.fault_plan import LINUX_FAULTS, needs_shards
     from engine.testing.chaos.runner import RunConfig
 
     if flags.unsafe:
@@ -156,6 +157,8 @@ def _config(flags: Namespace) -> RunConfig:
                 f"--unsafe {flags.unsafe} breaks the store that it starts: add --i-am-testing."
             )
     replicas, seed, faults, names, seconds, sharded = _fault_plan(flags)
+    if not IS_LINUX and (refused := sorted(names.intersection(LINUX_FAULTS))):
+        raise UsageError(f"The fault {refused[0]} needs Linux: choose others with --only.")
     if replicas not in REPLICAS:
         raise UsageError(f"A run has 3, 5 or 7 replicas, not {replicas}.")
     return RunConfig(
@@ -176,7 +179,13 @@ def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], 
     duration, and whether a sharded store was requested."""
     import secrets
 
-    from engine.testing.chaos.fault_plan import check_kind, fault_kinds_for, read_plan, schedule
+    from engine.testing.chaos.fault_plan import (
+        LINUX_FAULTS,
+        check_kind,
+        fault_kinds_for,
+        read_plan,
+        schedule,
+    )
 
     if flags.plan:
         if flags.seconds or flags.only or flags.replicas or flags.seed is not None:
@@ -191,6 +200,9 @@ def _fault_plan(flags: Namespace) -> tuple[int, int, Iterable[Fault], set[str], 
     only = flags.only.split(",") if flags.only else ()
     kinds = [check_kind(kind, target_required=False) for kind in only]
     kinds = kinds or fault_kinds_for("kv", sharded=flags.sharded)
+    if not (IS_LINUX or only):
+        kinds = [kind for kind in kinds if kind not in LINUX_FAULTS]
+        print_progress(f"these faults need Linux, and are left out: {', '.join(LINUX_FAULTS)}")
     seed = flags.seed if flags.seed is not None else secrets.randbelow(1_000_000)
     shortest, longest = WINDOW_SECONDS_MAX
     window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))

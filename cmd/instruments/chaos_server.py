@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from argparse import Namespace
 from collections import Counter
 from contextlib import suppress
@@ -15,6 +14,7 @@ from time import monotonic_ns
 from typing import Any
 
 from engine.errors import UsageError
+from engine.runtime.system import IS_LINUX
 from engine.terminal import Verbatim, command_line, print_lines, print_notice, print_progress
 from engine.testing.kill_tests.server_chaos.faults import (
     DISK_KINDS,
@@ -63,8 +63,8 @@ def run(parser: Parser, flags: Namespace, command: list[str]) -> int:
         return _list(flags.json)
     if not command:
         parser.error("--server needs a command, as in `-- python server.py {port} {dir}`")
-    if sys.platform != "linux":
-        raise UsageError("--server needs Linux.")
+    if not IS_LINUX:
+        raise UsageError("--server needs Linux: run it in a container or a virtual machine.")
     settings = ServerSettings(
         choose_seed() if flags.seed is None else flags.seed,
         server_kinds(flags.only.split(",") if flags.only else ()),

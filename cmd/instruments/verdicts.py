@@ -33,7 +33,7 @@ def run_check(check: Callable[[list[str]], int], argv: list[str]) -> int:
         raise
     except Exception as error:
         raise _failure(error) from None
-    from engine.runtime.limits import out_of_memory
+    from engine.runtime.system import out_of_memory
 
     raise OutcomeUnknown(f"There is no verdict. {out_of_memory()}")
 

@@ -235,7 +235,7 @@ def _print_result(
 
 def _limit_reached(result: KeyResult, timeout: float | None) -> str:
     if result.bound == "memory":
-        from engine.runtime.limits import out_of_memory
+        from engine.runtime.system import out_of_memory
 
         return f"out of memory. {out_of_memory()}"
     limit = f"--timeout {timeout:g}" if result.bound == "seconds" else f"{CONFIGURATIONS_MAX:,}"

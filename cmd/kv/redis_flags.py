@@ -196,8 +196,8 @@ class RedisPorts:
         assert self._listener is not None
         host, port, *_ = self._listener
         port = _shift_port(port, replica.id - 1, f"replica {replica.id}")
-        socket = self._resources.enter_context(reserve_port(host, port, USERS))
-        return _format_address(host, int(socket.getsockname()[1]))
+        port = self._resources.enter_context(reserve_port(host, port, USERS))
+        return _format_address(host, port)
 
 
 def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:

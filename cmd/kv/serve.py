@@ -142,7 +142,7 @@ def parent_flag(parser: Parser) -> None:
 def exit_with_parent(parent: int) -> None:
     import signal
 
-    from engine.kernels.process import parent_death_signal
+    from engine.runtime.system import parent_death_signal
 
     parent_death_signal(signal.SIGTERM)
     if os.getppid() != parent:

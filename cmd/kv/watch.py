@@ -160,7 +160,7 @@ def _check_stdout() -> None:
     import select
 
     poll = select.poll()
-    poll.register(STDOUT, 0)
+    poll.register(STDOUT, select.POLLOUT)  # macOS reports nothing for an empty mask
     if any(flags & (select.POLLERR | select.POLLHUP) for _, flags in poll.poll(0)):
         raise BrokenPipeError
 

@@ -73,5 +73,5 @@ def _reserve_ports(flags: Namespace, resources: ExitStack, part: int) -> list[st
             position = words.index(flag) + 1
             host, port = parse_address(words[position], users)
             reserved = resources.enter_context(reserve_port(host, port, users))
-            words[position] = format_address(host, reserved.getsockname()[1])
+            words[position] = format_address(host, reserved)
     return words

@@ -161,6 +161,8 @@ class _TerminationSignals:
 
     def wait(self, processes: Sequence[StoreProcess]) -> None:
         """Wait for a signal, or until `engine shards down` has stopped all of `processes`."""
+        # Without a handler, macOS discards the signal even while it is blocked.
+        signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_BLOCK, self._numbers)
         while not all(process.has_ended for process in processes):
             if signal.sigwait(self._numbers) != signal.SIGCHLD:

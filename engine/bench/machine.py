@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import os
 import platform
 from pathlib import Path
 from typing import Any
@@ -11,7 +10,7 @@ from typing import Any
 import psutil
 
 from engine import __version__
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import allowed_cores, cpu_model, usable_cores
 
 IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
 """File systems on which a sync costs nothing."""
@@ -24,7 +23,7 @@ def describe_machine(folder: str | Path) -> dict[str, Any]:
     """Return hardware and software as plain values; the benchmark writes its files in `folder`."""
     return {
         "when": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-        "cpu": _cpu_model(),
+        "cpu": cpu_model(),
         "cores": usable_cores(),
         "memory_bytes": psutil.virtual_memory().total,
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
@@ -50,23 +49,12 @@ def filesystem(folder: str | Path) -> str:
     return max(parts[::-1], key=lambda part: len(part.mountpoint)).fstype if parts else "unknown"
 
 
-def _cpu_model() -> str:
-    try:
-        for line in Path("/proc/cpuinfo").read_text().splitlines():
-            if line.startswith("model name"):
-                return line.split(":", 1)[1].strip()
-    except OSError:
-        pass  # not Linux
-    return platform.processor() or platform.machine()
-
-
 def busy_warnings() -> list[str]:
     """Watch the cores that this process may use for a moment, and return a warning if they are
     busy. The caller's own processes must be idle meanwhile."""
     percents = psutil.cpu_percent(BUSY_SECONDS, percpu=True)
-    if hasattr(os, "sched_getaffinity"):
-        allowed = os.sched_getaffinity(0)
-        percents = [one for core, one in enumerate(percents) if core in allowed] or percents
+    allowed = allowed_cores()
+    percents = [one for core, one in enumerate(percents) if core in allowed] or percents
     used = sum(percents) / 100
     if used < BUSY_SHARE * len(percents):
         return []

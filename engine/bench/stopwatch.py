@@ -21,6 +21,7 @@ import psutil
 
 from engine.errors import EngineError
 from engine.record import Record
+from engine.runtime.system import descendants_of, is_in_disk_wait
 
 T = TypeVar("T")
 Watch = Callable[[psutil.Process], float | None]
@@ -76,44 +77,20 @@ class TreeSampler:
     def __init__(self, *, states: bool = False) -> None:
         self.samples: list[TreeSample] = []
         self._states = states
-        self._lists_children = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 
     def __call__(self, launcher: psutil.Process) -> float:
         cpu_before, now = time.thread_time(), time.monotonic()
         resident, waiting = 0, set()
-        for pid in self._descendants(launcher.pid):
+        for pid in descendants_of(launcher.pid):
             with suppress(psutil.Error, OSError):  # the process has ended meanwhile
                 resident += psutil.Process(pid).memory_info().rss
-                if self._states and any(map(_is_in_disk_wait, _thread_folders(pid))):
+                if self._states and is_in_disk_wait(pid):
                     waiting.add(pid)
         self.samples.append(TreeSample(now, resident, frozenset(waiting)))
         cost, elapsed = time.thread_time() - cpu_before, now - self.samples[0].at
         share = 5 * SAMPLE_SHARE if self._states else SAMPLE_SHARE
         # The first samples are the most costly, and must not make a short run go unobserved.
         return max(SAMPLE_SECONDS, min(cost / share, elapsed / 2), elapsed / SAMPLES_PER_RUN)
-
-    def _descendants(self, pid: int) -> list[int]:
-        found: list[int] = []
-        with suppress(psutil.Error, OSError):
-            if not self._lists_children:  # slower: psutil reads all processes of the machine
-                return [child.pid for child in psutil.Process(pid).children(recursive=True)]
-            for folder in _thread_folders(pid):
-                for child in map(int, _read(f"{folder}/children").split()):
-                    found += [child, *self._descendants(child)]
-        return found
-
-
-def _thread_folders(pid: int) -> list[str]:
-    return [f"/proc/{pid}/task/{thread}" for thread in os.listdir(f"/proc/{pid}/task")]
-
-
-def _is_in_disk_wait(thread_folder: str) -> bool:
-    return _read(f"{thread_folder}/stat").rpartition(b")")[2].startswith(b" D")
-
-
-def _read(path: str) -> bytes:
-    with open(path, "rb", buffering=0) as file:
-        return file.read()
 
 
 def measure(

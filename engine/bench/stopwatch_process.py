@@ -53,7 +53,7 @@ def start(stdout: str, stderr: str, command: list[str]) -> int:
 def kill_children(group: int) -> int:
     """Kill the command's process group and all children; return the number of these. Their own
     children are adopted and killed next."""
-    with suppress(ProcessLookupError):
+    with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
         os.killpg(group, signal.SIGKILL)
     try:
         with open(f"/proc/self/task/{os.getpid()}/children") as file:
@@ -100,6 +100,8 @@ def main(timeout: str, stdout: str, stderr: str, *command: str) -> None:
         while True:
             os.wait()
     signal.setitimer(signal.ITIMER_REAL, 0)
+    if sys.platform != "linux":  # the orphans were not adopted
+        kill_children(pid)
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     unit = 1 if sys.platform == "darwin" else 1024  # unit of ru_maxrss
     cost = {

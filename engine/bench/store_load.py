@@ -24,7 +24,7 @@ from engine.bench.store_workload import (
 from engine.closeable import Closeable
 from engine.errors import EngineError
 from engine.kernels.load import Clients
-from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.termination import is_main_thread
 from engine.sansio import NEVER, SECOND, Nanos, to_nanos
 

@@ -14,6 +14,10 @@ def parent_death_signal(number: int) -> None:
     systems other than Linux.
     """
 
+def watch_parent(number: bytearray) -> None:
+    """Start a thread that sends this process the signal `number[0]` within 50 ms of the end of its
+    parent. Setting that byte to 0 ends the thread, which never takes the GIL. OSError."""
+
 def pidfd_open(pid: int) -> int:
     """`os.pidfd_open` for a Python that was built without it. OSError."""
 

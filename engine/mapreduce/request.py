@@ -124,7 +124,7 @@ class Summary(Record):
 
 def default_memory(workers: int) -> int:
     """Return 512 MB per worker, or an equal share of the available memory if that is less."""
-    from engine.runtime.limits import available_memory
+    from engine.runtime.system import available_memory
 
     share = int(available_memory() * MEMORY_SHARE) // max(workers, 1)
     return max(MEMORY_BYTES_MIN, min(MEMORY_BYTES, share))

@@ -18,7 +18,7 @@ from engine.mapreduce.messages import INPUT_ERRORS
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import HASH_SEED, Plan, make_job_config, make_plan
 from engine.mapreduce.request import ATTEMPT_OUTCOMES, MEMORY_BYTES, NotForWorkers, Request, Summary
-from engine.runtime.limits import own_peak_memory, usable_cores
+from engine.runtime.system import own_peak_memory, usable_cores
 from engine.sansio import SECOND
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import remove_tree, unlink_if_exists

@@ -30,7 +30,7 @@ from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.outputs.output_committer import OutputDirectory, Part
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import ATTEMPT_OUTCOMES, Request, Summary, default_memory
-from engine.runtime.limits import own_peak_memory
+from engine.runtime.system import own_peak_memory
 from engine.storage.files import OpenFile, unlink_if_exists
 
 _JOB = 1

@@ -10,12 +10,10 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from threading import Event, RLock
@@ -25,10 +23,10 @@ from typing import Any
 from engine.closeable import Closeable
 from engine.corpora.generate import generate
 from engine.errors import JobFailed, RefusedError
-from engine.kernels.process import parent_death_signal
 from engine.kv.admin.supervisor import last_error_message, replica_environment
 from engine.playground.job import BYTES_PER_SECOND
 from engine.playground.replicas import ALLOWED_ACTIONS, signal_process
+from engine.runtime.system import guard_before_exec
 from engine.testing.chaos.process_group import DOWN, PAUSED, process_state
 from engine.web.http_server import HOST
 
@@ -57,7 +55,7 @@ class JobProcess:
                 stdout=result,
                 stderr=log,
                 env=env,
-                preexec_fn=partial(parent_death_signal, signal.SIGKILL),
+                preexec_fn=guard_before_exec(),  # on macOS it ends with the process group
             )
         self.port = 0
         """Port of the job's status page, once it is known."""

@@ -85,6 +85,7 @@ from engine.raft.messages import (
 )
 from engine.replica.server import RaftServer
 from engine.replica.state_machine import StateMachine
+from engine.runtime.system import boot_id
 from engine.sansio import ApplyRange, Environment, Event, Nanos, Ready, Received, Send, Synced
 from engine.storage.entries import CONFIG, Append, Entry, HardState, SnapshotMarker
 
@@ -193,7 +194,7 @@ class _Recorder:
             "life",
             version=VERSION,
             wall=time_ns(),
-            boot=_boot_id(),
+            boot=boot_id(),
             pid=os.getpid(),
             member=raft.node_id,
             term=term,
@@ -359,12 +360,3 @@ def _voter_sets(configuration: Configuration) -> tuple[tuple[int, ...], tuple[in
 def _term_runs(terms: Iterable[int]) -> list[list[int]]:
     """Return the number of consecutive entries of each term."""
     return [[term, len(list(run))] for term, run in groupby(terms)]
-
-
-def _boot_id() -> str:
-    """Return the ID of this boot: the monotonic clock restarts with each."""
-    try:
-        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-            return file.read().strip()
-    except OSError:
-        return ""  # not Linux: all traces count as those of one boot

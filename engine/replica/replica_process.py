@@ -24,8 +24,8 @@ from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.health import Health
 from engine.runtime.histogram import FSYNC_DURATION
-from engine.runtime.process_activity import own_usage
 from engine.runtime.stderr_log import log_info
+from engine.runtime.system import own_usage
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
 from engine.storage.files import is_disk_full
 from engine.storage.member_dir import MemberDirectory

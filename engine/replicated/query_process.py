@@ -34,7 +34,9 @@ from engine.replicated.state_machine import ClassStateMachine
 from engine.replicated.trail import CheckSchedule
 from engine.replicated.values import ATOMS, attributes_of
 from engine.runtime.child_setup import become_child
+from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.stderr_log import STDERR
+from engine.runtime.system import open_descriptors, path_of
 from engine.sansio import SECOND, Nanos
 
 SLOW_QUERY: Nanos = SECOND // 20
@@ -194,10 +196,15 @@ class QueryRunner:
         """Let go of the replica's connections, locks and files, but keep their numbers taken."""
         null = os.open(os.devnull, os.O_RDWR)
         for number in open_descriptors() - self._inherited - {connection, null}:
-            path = os.path.realpath(f"/dev/fd/{number}")  # only Linux resolves it
-            is_own = path.startswith((self._folder + os.sep, "/dev/fd/"))
-            if is_own or not stat.S_ISREG(os.fstat(number).st_mode):
+            is_file = stat.S_ISREG(os.fstat(number).st_mode)
+            if not is_file or self._is_own_file(number):
                 os.dup2(null, number)
+
+    def _is_own_file(self, fd: int) -> bool:
+        try:
+            return path_of(fd).startswith(self._folder + os.sep)
+        except OSError:
+            return True  # it was deleted
 
     def _serve(self, machine: ClassStateMachine, connection: socket.socket) -> None:
         connection.setblocking(True)
@@ -249,12 +256,6 @@ class _CopyInDoubt(Exception):
     """The copy may differ from the object; the argument is the reply."""
 
 
-def open_descriptors() -> set[int]:
-    """Return the file descriptors of this process."""
-    listed = os.listdir("/dev/fd")
-    return {int(name) for name in listed if os.path.lexists(f"/dev/fd/{name}")}
-
-
 def _outline(instance: Any) -> list[Any]:
     """Return a cheap summary that detects most changes of an object: the value, length or identity
     of each attribute."""
@@ -272,22 +273,9 @@ def _reap(pid: int) -> bool:
 
 
 def _send(connection: socket.socket, message: Any) -> None:
-    data = msgpack.packb(message)
-    connection.sendall(len(data).to_bytes(4) + data, socket.MSG_NOSIGNAL)
+    send_packet(connection, msgpack.packb(message))
 
 
 def _receive(connection: socket.socket) -> Any:
     """Return the next message, or None if the other process has ended."""
-
-    def read(size: int) -> bytes:
-        data = b""
-        while len(data) < size:
-            if not (part := connection.recv(size - len(data), socket.MSG_WAITALL)):
-                raise ConnectionResetError
-            data += part
-        return data
-
-    try:
-        return msgpack.unpackb(read(int.from_bytes(read(4))))
-    except ConnectionError:
-        return None
+    return msgpack.unpackb(packet) if (packet := receive_packet(connection)) else None

@@ -31,7 +31,7 @@ from engine.replicated.messages import (
     GetClassState,
 )
 from engine.replicated.outside_state import OutsideState
-from engine.replicated.query_process import QueryRunner, open_descriptors
+from engine.replicated.query_process import QueryRunner
 from engine.replicated.query_rounds import QueryRequestHandler
 from engine.replicated.repair import StateDownload, StateOffer
 from engine.replicated.state_machine import (
@@ -43,6 +43,7 @@ from engine.replicated.state_machine import (
 from engine.replicated.trail import digest_at
 from engine.replicated.values import EXTENDED, attributes_of
 from engine.runtime.stderr_log import ThrottledLog, log_error, log_info, log_warning
+from engine.runtime.system import open_descriptors
 from engine.sansio import NEVER, SECOND, Link, Nanos, earliest
 from engine.storage.entries import COMMAND, Entry
 from engine.storage.files import write_atomically

@@ -7,8 +7,9 @@
 * `workers`: starts and supervises worker processes; `interpreter` starts fresh interpreters and
   sets hash seeds, `child_setup` runs first in each process; `supervised_fork` runs one function
   in a child
-* `limits`: cores, memory and descriptors; `stderr_log`, `termination`: log lines, SIGTERM; `forks`:
-  detects a fork
+* `system`: cores, memory, descriptors, and all else that differs between Linux and macOS;
+  `poll_set` replaces epoll there
+* `stderr_log`, `termination`: log lines, SIGTERM; `forks`: detects a fork
 * `health`: whether a process works and can serve; `probe_server` reports it over HTTP, at one of
   the `tcp_ports`, and `systemd` to the service manager
 

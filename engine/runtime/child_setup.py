@@ -1,9 +1,9 @@
 """First steps of a child process: title, signals, and detection of the parent's death.
 
-Two mechanisms end a worker when the coordinator dies, however it dies. The kernel kills the worker
-when the thread that started it ends (Linux; the chain is coordinator, zygote, worker). And the
-worker has the read end of a pipe whose write end only the coordinator has, so the pipe becomes
-readable when the coordinator is gone.
+Two mechanisms end a worker when the coordinator dies, however it dies. The worker is killed when
+its parent ends (`parent_death_signal`; the chain is coordinator, zygote, worker). And the worker
+has the read end of a pipe whose write end only the coordinator has, so the pipe becomes readable
+when the coordinator is gone.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ import sys
 from collections.abc import Callable
 
 from engine.errors import EngineError
-from engine.kernels.process import parent_death_signal, set_title
+from engine.kernels.process import set_title
+from engine.runtime.system import PARENT_IS_A_THREAD, parent_death_signal
 from engine.runtime.termination import is_main_thread
 from engine.static_typing import Any
 from engine.terminal import print_notice, print_text
@@ -33,10 +34,10 @@ def parent_pipe() -> int | None:
 def lasting_parent() -> int | None:
     """Return the `parent` for `become_child`: this process if the current thread lasts as long.
 
-    The kernel kills the child when the thread that started it ends, so only the main thread may
+    Linux kills the child when the thread that started it ends, so there only the main thread may
     request that.
     """
-    return os.getpid() if is_main_thread() else None
+    return os.getpid() if is_main_thread() or not PARENT_IS_A_THREAD else None
 
 
 def become_child(title: str, parent: int | None, pipe: int | None) -> None:

@@ -13,10 +13,10 @@ import select
 import signal
 import sys
 from collections.abc import Callable
-from functools import cache
 from operator import attrgetter
 
 from engine.errors import RefusedError, UsageError
+from engine.runtime.system import has_pidfd, pidfd_open
 from engine.static_typing import Any
 
 SEED = "PYTHONHASHSEED"
@@ -160,46 +160,6 @@ def import_function(name: str) -> Any:
     module, _, path = name.partition(":")
     __import__(module)
     return attrgetter(path)(sys.modules[module])
-
-
-@cache
-def has_pidfd() -> bool:
-    """Return whether a descriptor can stand for a process: on Linux 5.3, unless in a sandbox."""
-    if sys.platform != "linux":
-        return False
-    try:
-        fd = pidfd_open(os.getpid())
-    except OSError:
-        return False
-    try:
-        pidfd_send_signal(fd, 0)  # signal 0 only checks that the call is permitted
-    except OSError:
-        return False
-    finally:
-        os.close(fd)
-    return True
-
-
-def pidfd_open(pid: int) -> int:
-    """Return a descriptor that stands for a process. Raises OSError.
-
-    Python lacks the calls for pidfds if it was built for old versions of Linux, as conda's is.
-    """
-    if hasattr(os, "pidfd_open"):
-        return os.pidfd_open(pid)
-    from engine.kernels import process
-
-    return process.pidfd_open(pid)
-
-
-def pidfd_send_signal(fd: int, number: int) -> None:
-    """Send a signal to the process that a pidfd stands for. Raises OSError."""
-    if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(fd, number)
-    else:
-        from engine.kernels import process
-
-        process.pidfd_send_signal(fd, number)
 
 
 def has_exited(fd: int, timeout_ms: int = 0) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from engine.record import Record
-from engine.runtime.limits import UNLIMITED, available_memory, own_memory_figures
+from engine.runtime.system import UNLIMITED, available_memory, limit_memory, own_memory_figures
 
 _RLIMITS = {resource.RLIMIT_DATA: "VmData:", resource.RLIMIT_AS: "VmSize:"}
 """Limits of memory, each with the figure of the process that it applies to."""
@@ -51,11 +51,11 @@ def within_available_memory() -> Iterator[None]:
     before = soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
     if used := own_memory_figures().get("VmData:"):
         limit = used + max(ALLOWANCE_MIN, available_memory() * 15 // 16)
-        resource.setrlimit(resource.RLIMIT_DATA, (limit if soft < 0 else min(limit, soft), hard))
+        limit_memory(resource.RLIMIT_DATA, (limit if soft < 0 else min(limit, soft), hard))
     try:
         yield
     finally:
-        resource.setrlimit(resource.RLIMIT_DATA, before)
+        limit_memory(resource.RLIMIT_DATA, before)
 
 
 def economize_under_rlimit() -> None:

@@ -10,9 +10,9 @@ import signal
 from collections.abc import Callable
 from time import monotonic_ns
 
-from engine.runtime.limits import raise_descriptor_limit
 from engine.runtime.self_restart import RestartRequested
 from engine.runtime.stderr_log import log_line
+from engine.runtime.system import raise_descriptor_limit
 from engine.sansio import Environment, Nanos
 from engine.sansio_server import Server
 from engine.static_typing import Protocol

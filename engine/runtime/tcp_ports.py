@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import ipaddress
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 
 from engine.errors import EngineError, RefusedError, UsageError
+from engine.runtime.system import CAN_RESERVE_PORTS
 
 PORT_MAX = 65535
 BACKLOG = 511
@@ -62,12 +65,14 @@ def bind_socket(
     return bound
 
 
-def reserve_port(host: str, port: int, users: str) -> socket.socket:
+@contextmanager
+def reserve_port(host: str, port: int, users: str) -> Iterator[int]:
     """Reserve a port, any free one if 0, for processes that listen there with `reuse_port`.
 
-    The returned socket accepts no connections; as long as it is open, a restarted process finds its
-    port free. Raises RefusedError.
+    On Linux a socket holds the port during the block, so a restarted process finds it free. Raises
+    RefusedError.
     """
     with bind_socket((host, port), users) as probe:
         port = probe.getsockname()[1]
-    return bind_socket((host, port), users, reuse_port=True)
+    with bind_socket((host, port), users, reuse_port=True) if CAN_RESERVE_PORTS else nullcontext():
+        yield port

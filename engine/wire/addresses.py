@@ -22,15 +22,13 @@ import errno
 import os
 import re
 import stat
-import sys
 from typing import Any
 
 from engine.errors import RefusedError, UsageError
 from engine.permissions import ACCESS, has_trusted_owner, others_may
+from engine.runtime.system import IPC_PATH_MAX
 from engine.wire import token_auth
 
-IPC_PATH_MAX = 107 if sys.platform == "linux" else 103
-"""Maximum bytes of a Unix socket's path, from `struct sockaddr_un`."""
 SOCKET_NAME_MAX = 16
 """Longest name of the further sockets in the directory of a private address."""
 

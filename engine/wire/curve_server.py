@@ -15,7 +15,6 @@ from __future__ import annotations
 import os
 import resource
 import shutil
-import sys
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from time import monotonic
@@ -24,6 +23,7 @@ import zmq
 
 from engine.errors import RefusedError
 from engine.record import Record
+from engine.runtime.system import HAS_ABSTRACT_SOCKETS
 from engine.wire import addresses
 from engine.wire.key_roles import READER
 from engine.wire.keyring import (
@@ -65,7 +65,7 @@ NO_SENDER = Sender("", -1)
 def _self_test_address() -> Iterator[str]:
     """Provide a local address. On Linux it has no file, which a killed server would leave behind;
     the socket requires a key there as anywhere, or else the server does not start."""
-    if sys.platform == "linux":
+    if HAS_ABSTRACT_SOCKETS:
         yield f"ipc://@engine-{os.urandom(8).hex()}"
         return
     address = addresses.private_address()
@@ -372,8 +372,8 @@ class CurveServer:
             return  # it is closed already
         with copy:
             try:
-                listens = copy.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
-                if not listens and copy.getsockname()[1] == self._port:
+                copy.getpeername()  # fails for the listening socket
+                if copy.getsockname()[1] == self._port:
                     copy.shutdown(socket.SHUT_RDWR)
             except (OSError, IndexError):
                 return  # it is another connection, or is closed already

@@ -48,8 +48,56 @@ cdef extern from *:
     #endif
 
     #include <pthread.h>
+    #include <signal.h>
     #include <stdlib.h>
     #include <time.h>
+    #include <unistd.h>
+
+    /* Start a thread that owns `argument` and receives no signals. */
+    static int start_thread(void *(*run)(void *), void *argument)
+    {
+        pthread_t thread;
+        pthread_attr_t attributes;
+        sigset_t all, before;
+        int error;
+        pthread_attr_init(&attributes);
+        pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
+        pthread_attr_setstacksize(&attributes, 64 << 10);
+        sigfillset(&all);
+        pthread_sigmask(SIG_SETMASK, &all, &before);
+        error = pthread_create(&thread, &attributes, run, argument);
+        pthread_sigmask(SIG_SETMASK, &before, NULL);
+        pthread_attr_destroy(&attributes);
+        if (error)
+            free(argument);
+        return error;
+    }
+
+    typedef struct {
+        const volatile char *number;
+        pid_t parent;
+    } parent_watch;
+
+    static void *signal_when_orphaned(void *argument)
+    {
+        parent_watch *self = argument;
+        struct timespec interval = {0, 50 * 1000000L};
+        while (*self->number && getppid() == self->parent)
+            nanosleep(&interval, NULL);
+        kill(getpid(), *self->number); /* signal 0 does nothing */
+        free(self);
+        return NULL;
+    }
+
+    static int start_parent_watch(const char *number)
+    {
+        parent_watch *self = malloc(sizeof *self);
+        if (self == NULL)
+            return ENOMEM;
+        self->number = number;
+        self->parent = getppid();
+        return start_thread(signal_when_orphaned, self);
+    }
 
     typedef struct {
         volatile uint64_t *alive;
@@ -73,9 +121,6 @@ cdef extern from *:
 
     static int start_heart(uint64_t *page, int alive, int phase, uint64_t phases, int ms)
     {
-        pthread_t thread;
-        pthread_attr_t attributes;
-        int error;
         heart *self = malloc(sizeof *self);
         if (self == NULL)
             return ENOMEM;
@@ -84,20 +129,14 @@ cdef extern from *:
         self->phases = phases;
         self->pause.tv_sec = ms / 1000;
         self->pause.tv_nsec = ms % 1000 * 1000000L;
-        pthread_attr_init(&attributes);
-        pthread_attr_setdetachstate(&attributes, PTHREAD_CREATE_DETACHED);
-        pthread_attr_setstacksize(&attributes, 64 << 10);
-        error = pthread_create(&thread, &attributes, beat_for_ever, self);
-        pthread_attr_destroy(&attributes);
-        if (error)
-            free(self);
-        return error;
+        return start_thread(beat_for_ever, self);
     }
     """
     ctypedef unsigned long uintptr_t
     void rewrite(uintptr_t start, uintptr_t end, const char *title, size_t length) nogil
     void name_thread(const char *name) nogil
     int die_with_parent(int number) nogil
+    int start_parent_watch(const char *number) nogil
     int open_pidfd(int pid) nogil
     int signal_pidfd(int fd, int number) nogil
     int start_heart(uint64_t *page, int alive, int phase, uint64_t phases, int ms) nogil
@@ -131,6 +170,13 @@ def parent_death_signal(int number):
     cdef int error = die_with_parent(number)
     if error:
         raise OSError(error, f"PR_SET_PDEATHSIG {number}")
+
+
+def watch_parent(bytearray number not None):
+    Py_INCREF(number)  # the thread may read it until the process has ended
+    cdef int error = start_parent_watch(number)
+    if error:
+        raise OSError(error, "no thread to watch the parent")
 
 
 def pidfd_open(int pid):

@@ -21,7 +21,7 @@ from support import WATCHDOG, ci_or_full, engine, eventually, is_running, run, s
 from engine.bench.job_limits import PARTS, TaskTime, divide_time
 from engine.bench.job_runs import JobRunner
 from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from engine_cmd.instruments.bench_mr import _worker_counts
 
 pytestmark = pytest.mark.forked_programs(

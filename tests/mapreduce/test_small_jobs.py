@@ -19,7 +19,7 @@ from engine.mapreduce import client, runners, small_word_count
 from engine.mapreduce.environments import job_environment
 from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
 from engine.mapreduce.outputs import output_committer
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from engine.storage.journal import Journal
 
 LIST_MODULES = """

@@ -25,6 +25,7 @@ LAYERS = (
         "engine.waiting",
     ),
     ("engine.arguments", "engine.bounded_input"),
+    ("engine.runtime.system", "engine.runtime.poll_set"),
     ("engine.sansio", "engine.wire.codec", "engine.wire.schema"),
     ("engine.sansio_server", "engine.wire.envelope"),
     ("engine.rpc", "engine.wire", "engine.storage", "engine.verify"),

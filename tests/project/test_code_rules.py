@@ -25,6 +25,7 @@ from code_rules import (
     parsed_sources,
     python_files,
 )
+from linux_names import LINUX_METHODS, LINUX_NAMES, LINUX_PATHS
 
 FUNCTION_LINES_MAX = 100
 
@@ -148,19 +149,57 @@ OPTIONAL_NAMES = re.compile(
 old C library, and lacks many of them on any Linux."""
 
 
+def qualified_names(source: Source) -> Found:
+    """Yield each `module.name` that is used or imported."""
+    for node in source.nodes(ast.Attribute, ast.ImportFrom):
+        if isinstance(node, ast.ImportFrom):
+            yield from ((node.lineno, f"{node.module}.{one.name}") for one in node.names)
+        elif isinstance(node.value, ast.Name):
+            yield node.lineno, f"{node.value.id.lstrip('_')}.{node.attr}"
+
+
 def optional_names(source: Source) -> Found:
     """Reject an optional name unless the file asks for it with `hasattr`."""
-    used, checked = [], set()
-    for node in source.nodes(ast.Attribute, ast.ImportFrom, ast.Call):
-        if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
-            used.append((node.lineno, f"{node.value.id.lstrip('_')}.{node.attr}"))
-        elif isinstance(node, ast.ImportFrom):
-            used += [(node.lineno, f"{node.module}.{one.name}") for one in node.names]
-        elif isinstance(node, ast.Call) and called(node) == "hasattr":
-            checked.add(".".join(ast.unparse(one).strip("'") for one in node.args))
-    for line, name in used:
+    checked = {
+        ".".join(ast.unparse(one).strip("'") for one in node.args)
+        for node in source.nodes(ast.Call)
+        if called(node) == "hasattr"
+    }
+    for line, name in qualified_names(source):
         if OPTIONAL_NAMES.fullmatch(name) and name not in checked:
             yield line, f"{name} is missing in some builds of Python: check with hasattr"
+
+
+MAY_USE_LINUX = (
+    "engine/runtime/system.py",
+    # Tools that say that they need Linux.
+    "engine/testing/chaos/descriptor_exhaustion.py",
+    "engine/testing/chaos/power_loss/",
+    "engine/testing/crash/",
+    "engine/testing/kill_tests/server_chaos/",
+    "engine/runtime/workers/zygote",  # runs only if `has_pidfd`
+    "engine/storage/files.py",  # chooses the call that syncs
+    "engine/bench/stopwatch_process.py",  # imports nothing of engine
+    # They only recognize such paths among a user's arguments.
+    "cmd/plain_flags.py",
+    "engine/bench/job_inputs.py",
+)
+
+
+def linux_names(source: Source) -> Found:
+    """Reject names and paths that macOS lacks, and tests of the platform."""
+    advice = "choose between Linux and macOS in engine/runtime/system.py"
+    patterns = {**LINUX_NAMES, "engine.kernels.process": r"parent_death_signal|pidfd_\w+"}
+    for line, name in qualified_names(source):
+        module, _, member = name.rpartition(".")
+        if module in patterns and re.fullmatch(patterns[module], member, re.VERBOSE):
+            yield line, f"{name}: {advice}"
+    for node in source.nodes(ast.Attribute):
+        if node.attr in (*LINUX_METHODS, "prctl"):
+            yield node.lineno, f"{node.attr}: {advice}"
+    for node in source.nodes(ast.Constant):
+        if isinstance(node.value, str) and re.match(f"{LINUX_PATHS}|(linux|darwin)$", node.value):
+            yield node.lineno, f"{node.value}: {advice}"
 
 
 SET_ONCE = {"_installed", "_found"}
@@ -306,6 +345,12 @@ RULES = [
         python_files("engine", "cmd"),
         optional_names,
         Source("engine/x.py", "import os\nos.memfd_create('x')\n"),
+    ),
+    Rule(
+        "one module knows the calls of Linux",
+        lambda path: python_files("engine", "cmd")(path) and not path.startswith(MAY_USE_LINUX),
+        linux_names,
+        Source("engine/x.py", "import select\nselect.epoll()\n"),
     ),
     Rule(
         "no sleep",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import select
 import signal
@@ -17,7 +18,7 @@ import pytest
 from in_process_gateway import InProcessGateway, UserFile
 from raw_redis_client import RawRedisClient, encode_command
 from redis_scripts import INCREMENT
-from support import eventually, import_or_skip
+from support import eventually, import_or_skip, needs_linux
 
 from engine.redis.commands import script_commands
 from engine.redis.commands.script_commands import ScriptCache
@@ -51,11 +52,14 @@ def client(server: InProcessGateway) -> Iterator[RawRedisClient]:
         yield connection
 
 
+LUA_COMMAND = r"^engine lua|engine\.redis\.lua\.worker"  # macOS has no titles
+
+
 def running_child(client: RawRedisClient) -> psutil.Process:
     """Return the Lua process, after a script has started it."""
     assert client.call("eval", "return 1", "0") == b":1\r\n"
     children = psutil.Process().children()
-    (child,) = [one for one in children if " ".join(one.cmdline()).startswith("engine lua")]
+    (child,) = [one for one in children if re.search(LUA_COMMAND, " ".join(one.cmdline()))]
     return child
 
 
@@ -93,6 +97,7 @@ def test_script_leaves_no_state_for_the_next_run(client: RawRedisClient) -> None
     assert len({client.call("eval", draw, "0") for _ in range(4)}) > 2
 
 
+@needs_linux
 def test_process_has_limits_and_none_of_the_gateways_files(client: RawRedisClient) -> None:
     child = running_child(client)
     assert child.rlimit(resource.RLIMIT_AS) == (1 << 30, 1 << 30)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from simulated_store import KEYS, TICK, SimulatedStore
+from support import needs_linux
 
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.executor import requests
@@ -220,6 +221,7 @@ def test_only_the_closed_client_of_a_frame_loses_its_element(store):
     ("pop", "silent_ms", "is_gone"),
     [(f"blpop {A} 0", 0, True), (f"lpop {A}", 0, False), (f"lpop {A}", 5000, True)],
 )
+@needs_linux
 def test_client_that_has_closed_its_end_gets_an_element_only_if_it_reads(
     store, pop, silent_ms, is_gone
 ):

@@ -233,7 +233,7 @@ def test_unreachable_peer_does_not_affect_others(scene: Endpoints) -> None:
 def test_idle_peer_is_disconnected(scene: Endpoints, monkeypatch: pytest.MonkeyPatch) -> None:
     idle, busy, client = scene.server(), scene.server(), scene.environment()
     scene.meet(client, address_of(busy))
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     scene.meet(client, address_of(idle))
     client.send([Send(peer("nonsense"), Stop("?"))])
     now = monotonic_ns() + module.IDLE_TIMEOUT - SECOND
@@ -248,7 +248,7 @@ def test_idle_peer_is_disconnected(scene: Endpoints, monkeypatch: pytest.MonkeyP
     assert scene.links(client)[-1] == (address_of(idle), False), "its own disconnect is reported"
     assert scene.links(busy) == [("client", True)]
     assert len(client._poller) == 2, "it polls what it has let go"
-    scene.poll_until(lambda: len(os.listdir("/proc/self/fd")) <= before, "its sockets to be closed")
+    scene.poll_until(lambda: len(os.listdir("/dev/fd")) <= before, "its sockets to be closed")
     # The next message connects again, and waiting still works for the other peers.
     scene.events[client].clear()
     scene.meet(client, address_of(idle))
@@ -388,7 +388,7 @@ def test_poll_respects_limit(scene: Endpoints) -> None:
 def test_close_releases_all_descriptors() -> None:
     # Descriptors opened by the first use of a context are not counted.
     for count in range(2):
-        before = len(os.listdir("/proc/self/fd"))
+        before = len(os.listdir("/dev/fd"))
         scene = Endpoints()
         servers = [scene.server() for _ in range(3)]
         client = scene.environment()
@@ -401,9 +401,7 @@ def test_close_releases_all_descriptors() -> None:
             scene.close(environment)
         assert not any(os.path.exists(os.path.dirname(path)) for path in paths)
         if count:
-            eventually(
-                lambda n=before: len(os.listdir("/proc/self/fd")) <= n, description="descriptors"
-            )
+            eventually(lambda n=before: len(os.listdir("/dev/fd")) <= n, description="descriptors")
 
 
 def test_pending_messages_are_sent_within_linger_time(scene: Endpoints) -> None:

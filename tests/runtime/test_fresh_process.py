@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import eventually, is_running, run
+from support import eventually, is_running, needs_linux, run
 
 from engine.runtime.interpreter import has_exited
 from engine.runtime.workers import fresh_process
@@ -38,7 +38,7 @@ def report():
     return found
 
 
-@pytest.mark.parametrize("has_zygote", [True, False])
+@pytest.mark.parametrize("has_zygote", [pytest.param(True, marks=needs_linux), False])
 def test_process_has_the_current_surroundings(tmp_path, monkeypatch, has_zygote):
     monkeypatch.setattr(fresh_process, "has_pidfd", lambda: has_zygote)
     parent, _, _, _, mask, _ = report()
@@ -62,6 +62,7 @@ def test_threads_get_the_exit_codes_of_their_own_processes():
     assert exit_with(3) == 3, "the zygote outlives the thread that has started it"
 
 
+@needs_linux
 def test_killed_zygote_is_replaced():
     process = FreshProcess("signal:pause", title="pause")
     assert not has_exited(process.sentinel)
@@ -86,5 +87,5 @@ os.kill(os.getpid(), 9)
 def test_processes_end_with_a_killed_program_and_not_with_its_copy(tmp_path):
     Path(tmp_path, "program.py").write_text(KILLED)
     pids = set(map(int, run([sys.executable, "program.py"], cwd=tmp_path).out.split()))
-    assert len(pids) == 2
+    assert len(pids) == 1 + fresh_process.has_pidfd()  # with the zygote
     eventually(lambda: not any(is_running(one) for one in psutil.process_iter() if one.pid in pids))

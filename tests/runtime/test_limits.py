@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from engine.mapreduce.request import default_memory
-from engine.runtime.limits import available_memory, usable_cores
 from engine.runtime.process_memory import measure_memory
+from engine.runtime.system import available_memory, usable_cores
 
 MB = 1 << 20
 NONE_V1 = (1 << 63) - 4096
@@ -120,7 +120,7 @@ def test_full_page_cache_does_not_shrink_the_workers(
         "memory.stat": f"file {7900 * MB}\nshmem {400 * MB}\nactive_file {7500 * MB}\n",
     }
     assert limits(root, "0::/\n", V2, files)[1] == 7500  # shared memory cannot be dropped
-    monkeypatch.setattr("engine.runtime.limits.available_memory", partial(available_memory, root))
+    monkeypatch.setattr("engine.runtime.system.available_memory", partial(available_memory, root))
     assert default_memory(4) == 512 * MB
 
 
@@ -196,7 +196,7 @@ def test_the_mount_with_most_ancestors_is_read(root: Path) -> None:
 def test_this_machine_has_limits_and_no_slow_import_reads_them() -> None:
     code = (
         "import sys; before = set(sys.modules)\n"
-        "from engine.runtime.limits import available_memory, usable_cores\n"
+        "from engine.runtime.system import available_memory, usable_cores\n"
         "assert usable_cores() >= 1 and available_memory() > 1 << 20\n"
         "print(*sorted(set(sys.modules) - before))"
     )
@@ -204,7 +204,7 @@ def test_this_machine_has_limits_and_no_slow_import_reads_them() -> None:
     assert ran.stdout.split() == [
         "engine",
         "engine.runtime",
-        "engine.runtime.limits",
+        "engine.runtime.system",
         "engine.static_typing",
     ]
 

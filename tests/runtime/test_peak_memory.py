@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from engine.runtime.limits import peak_memory_of
+from engine.runtime.system import peak_memory_of
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="/proc is Linux's")

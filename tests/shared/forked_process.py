@@ -28,7 +28,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from engine.runtime.interpreter import has_exited, pidfd_open
+from engine.runtime.interpreter import has_exited
+from engine.runtime.system import pidfd_open
 from engine.testing.chaos.keeper import Keeper, KeptProcess
 from engine_cmd.main import main
 

@@ -27,7 +27,7 @@ import pytest
 from forked_process import ARGUMENT_BYTES, STORE_VERBS, ForkingPopen
 from support import ci_or_full, eventually, is_running
 
-from engine.runtime.interpreter import has_pidfd
+from engine.runtime.system import has_pidfd
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.kill_tests.temporary_store import REDIS_MODULES, REPLICA_MODULES
 

@@ -59,6 +59,7 @@ def ci_or_full(ci: T, full: T) -> T:
     return full
 
 
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 in_soak = pytest.mark.skipif(ci_or_full(True, False), reason="runs in `make soak`")
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import engine, run
+from support import engine, needs_linux, run
 
 from engine.errors import DamagedData
 from engine.verify.history import Operation, history_lines
@@ -90,14 +90,11 @@ def test_configuration_limit_is_undecided(
     assert (code, json.loads(output)["undecided"]) == (5, [{"key": "z", "bound": "configurations"}])
 
 
-linux_only = pytest.mark.skipif(sys.platform != "linux", reason="needs limits of memory")
-
-
 def shell(script: str, *arguments: str) -> tuple[int, str, str]:
     return run(["sh", "-c", script, "sh", sys.executable, "-m", "engine_cmd.main", *arguments])
 
 
-@linux_only
+@needs_linux
 @pytest.mark.parametrize(("others", "code"), [(GOOD, 5), (BAD, 1)])
 def test_search_without_memory_is_undecided_and_hides_no_violation(
     tmp_path: Path, others: list[Operation], code: int
@@ -107,15 +104,15 @@ def test_search_without_memory_is_undecided_and_hides_no_violation(
     assert (ran[0], json.loads(ran[1])["undecided"]) == (code, [{"key": "z", "bound": "memory"}])
 
 
-@linux_only
+@needs_linux
 def test_search_stays_within_the_available_memory(tmp_path: Path) -> None:
     """Under the limit of a cgroup no allocation fails: the kernel kills the process."""
     program_text = (
-        "from engine.runtime import limits, process_memory\n"
+        "from engine.runtime import process_memory, system\n"
         "from engine_cmd.main import main\n"
         "process_memory.available_memory = lambda *_: 0\n"
         "print(main(['verify', 'history.jsonl', '--model', 'register', '--timeout', '20']))\n"
-        "assert limits.own_peak_memory() < 120 << 20\n"
+        "assert system.own_peak_memory() < 120 << 20\n"
     )
     saved(tmp_path, HARD)
     ran = run([sys.executable, "-c", program_text], cwd=tmp_path)
@@ -155,7 +152,8 @@ def test_crash_has_not_the_exit_code_of_a_verdict(
     assert json.loads(capsys.readouterr().out)["exit_code"] == code
 
 
-@linux_only
+@needs_linux
+@needs_linux
 def test_full_stdout_is_no_violation(tmp_path: Path) -> None:
     ran = shell('"$@" > /dev/full', "verify", saved(tmp_path, GOOD), "--model", "register")
     assert ran[0] == 70

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support import needs_linux
 
 from engine.errors import RefusedError, UsageError
 from engine.wire.addresses import IPC_PATH_MAX, check_dial, check_listen, private_address
@@ -148,6 +149,7 @@ def test_missing_directory_is_rejected(private: Path) -> None:
         check_listen(f"ipc://{private}/none/s", None)
 
 
+@needs_linux
 def test_only_stale_socket_file_is_replaced(private: Path) -> None:
     path = private / "s"
     with socket.socket(socket.AF_UNIX) as server:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from curve_keys import KeyFolders, ListenerThread
-from support import WATCHDOG, eventually
+from support import WATCHDOG, eventually, needs_linux
 
 from engine.wire import reconnecting_dialer
 from engine.wire.endpoint import Dialer, Listener, ReconnectingDialer
@@ -61,6 +61,7 @@ def dialer(keys: str, resolver: Resolver) -> Iterator[ReconnectingDialer]:
             yield dialer
 
 
+@needs_linux
 def test_dialer_outlasts_a_slow_resolver_and_a_missing_name(
     dialer: ReconnectingDialer, resolver: Resolver
 ) -> None:
@@ -73,6 +74,7 @@ def test_dialer_outlasts_a_slow_resolver_and_a_missing_name(
     assert (dialer.link is not None, dialer.last_error) == (True, None)
 
 
+@needs_linux
 def test_dialer_tries_all_addresses_of_a_name(
     dialer: ReconnectingDialer, resolver: Resolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,6 +88,7 @@ def test_dialer_tries_all_addresses_of_a_name(
     assert dialer.link is not None
 
 
+@needs_linux
 def test_listener_waits_for_its_name(keys: str, resolver: Resolver) -> None:
     with socket.create_server(("127.0.0.3", 0)) as reserved:
         address = f"tcp://{resolver.name}:{reserved.getsockname()[1]}"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from curve_keys import KeyFolders, poll_until
-from support import WATCHDOG, eventually
+from support import WATCHDOG, eventually, needs_linux
 
 from engine.errors import ConnectionFailed, RefusedError
 from engine.wire import listening_socket, token_auth
@@ -106,6 +106,7 @@ def connect_raw(address: str) -> tuple[socket.socket, bool]:
     return made, len(made.recv(4096)) == 10
 
 
+@needs_linux
 def test_too_many_connections_do_not_stop_server(start: Callable[..., Server]) -> None:
     """The loop is stopped meanwhile, and its limit is lowered below the number of open files."""
     server = start("ipc://*")
@@ -127,6 +128,7 @@ def test_too_many_connections_do_not_stop_server(start: Callable[..., Server]) -
     assert int(server.read().split()[0]) >= CROWD - len(accepted) + 3
 
 
+@needs_linux
 def test_two_endpoints_do_not_take_each_others_reserve(start: Callable[..., Server]) -> None:
     """A client that is refused connects to the other endpoint while the reserve is in use."""
     server = start("ipc://*")
@@ -146,6 +148,7 @@ def gets_a_link(address: str) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["ipc", "token", "keys"])
+@needs_linux
 def test_refused_client_reports_reason(
     kind: str, start: Callable[..., Server], tmp_path: Path
 ) -> None:
@@ -247,6 +250,7 @@ def test_removed_socket_files_are_recreated(
     assert list(folder.iterdir()) == []
 
 
+@needs_linux
 def test_socket_file_of_another_server_is_kept(
     folder: Path, gets_in: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:

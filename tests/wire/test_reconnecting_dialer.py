@@ -122,7 +122,7 @@ def recorded(dialer: ReconnectingDialer) -> list[Any]:
 
 
 def descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))
+    return len(os.listdir("/dev/fd"))
 
 
 class RawListener:

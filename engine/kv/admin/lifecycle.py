@@ -10,12 +10,12 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, RefusedError
-from engine.kernels.process import parent_death_signal
 from engine.kv.admin.cluster_control import get_statuses, is_listening
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.cluster_config import ReplicaInfo
 from engine.runtime.health import Health
 from engine.runtime.stderr_log import log_info, log_warning
+from engine.runtime.system import parent_death_signal
 from engine.runtime.systemd import SystemdNotifier
 
 if TYPE_CHECKING:

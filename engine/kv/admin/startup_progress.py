@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from engine.record import Record
+from engine.runtime.system import bytes_read_by
 
 if TYPE_CHECKING:
     from engine.replica.client_messages import Status
@@ -46,8 +47,7 @@ class ReplicaProgress(Record):
             process = psutil.Process(pid)
             times = process.cpu_times()
             cpu = int(times.user + times.system)
-            if hasattr(process, "io_counters"):  # not on macOS
-                read = process.io_counters().read_chars >> 20
+            read = bytes_read_by(pid) >> 20
         except psutil.Error:
             pass  # the process has just exited
         text = f"replica {replica} is loading, with {cpu} s of processor time and {read} MB read"

@@ -29,8 +29,8 @@ from engine.kv.cluster_config import (
 )
 from engine.kv.format_level import FIRST_LEVEL
 from engine.permissions import open_private
-from engine.runtime.interpreter import pidfd_open
 from engine.runtime.stderr_log import log_error, log_info, log_warning
+from engine.runtime.system import pidfd_open
 from engine.runtime.systemd import without_systemd
 from engine.storage.files import is_disk_full
 from engine.storage.member_dir import MemberDirectory

@@ -10,8 +10,12 @@ from typing import NoReturn
 
 from engine.closeable import Closeable
 from engine.errors import UsageError
-from engine.kernels.process import parent_death_signal
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue
+from engine.runtime.system import (
+    guard_before_exec,
+    guard_program,
+    signal_group,
+)
 from engine.storage.files import OpenFile
 
 _HANDLED_SIGNALS = {*FORWARDED_SIGNALS, signal.SIGTSTP, signal.SIGCONT, signal.SIGCHLD}
@@ -22,7 +26,7 @@ class ChildCommand(Closeable):
     """A command that is forked at once and waits for `start`.
 
     Later there are threads, and the code between fork and exec must not need a lock that one of
-    them held. On Linux the system kills the command if this process is killed.
+    them held. The command is killed if this process is killed.
     """
 
     def __init__(self, arguments: Sequence[str], signals: SignalQueue, terminal: Terminal) -> None:
@@ -31,6 +35,7 @@ class ChildCommand(Closeable):
         """The exit code, negative for a signal, once the process has ended."""
         self.stopped_by = 0
         """The signal that has stopped it, 0 while it runs."""
+        self._request_kill = guard_before_exec()
         start_fd, self._start_pipe = os.pipe()
         self._failure_pipe, failure_fd = os.pipe()
         # Signals are blocked until the child has the default handlers.
@@ -44,6 +49,7 @@ class ChildCommand(Closeable):
         signal.pthread_sigmask(signal.SIG_SETMASK, mask_before)
         os.close(start_fd)
         os.close(failure_fd)
+        self._release_guard = guard_program(self.pid)
         try:
             os.setpgid(self.pid, self.pid)  # the child does it too, and either may be first
         except OSError:
@@ -53,7 +59,7 @@ class ChildCommand(Closeable):
         """Wait for `start` in the child process, and run the command there."""
         try:
             os.setpgid(0, 0)
-            parent_death_signal(signal.SIGKILL)
+            self._request_kill()
             start_message = os.read(start_fd, 64)
             if not start_message:
                 os._exit(0)
@@ -105,11 +111,7 @@ class ChildCommand(Closeable):
     def send_signal(self, number: int) -> bool:
         """Send a signal to the process group. False: the group is empty, or belongs to another
         user."""
-        try:
-            os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):
-            return False
-        return True
+        return signal_group(self.pid, number)
 
     def close(self) -> None:
         """Kill it if it was not started, or has not ended."""
@@ -117,6 +119,7 @@ class ChildCommand(Closeable):
         os.close(self._failure_pipe)
         if self.code is None and self.send_signal(signal.SIGKILL):
             os.waitpid(self.pid, 0)
+        self._release_guard()
 
 
 # --- the controlling terminal and its foreground process group ------------------------------------

@@ -7,15 +7,17 @@ import shutil
 import signal
 from base64 import b64encode
 from collections.abc import Sequence
-from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
-from engine.kernels.process import parent_death_signal
 from engine.kv.client.watches.watch import Event
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
-from engine.runtime.unnamed_files import unnamed_file
+from engine.runtime.system import (
+    guard_before_exec,
+    guard_program,
+    signal_group,
+    unnamed_file,
+)
 
 if TYPE_CHECKING:
     from subprocess import Popen
@@ -40,20 +42,21 @@ class EventCommand:
     def run(self, event: Event, after: int, signals: SignalQueue) -> int:
         """Run the command and return its exit code; `after` is where a later watch continues.
 
-        Signals are passed on, and raise `StoppedBySignal` once the command has ended. On Linux the
-        system kills the command if this process is killed. Raises UsageError.
+        Signals are passed on, and raise `StoppedBySignal` once the command has ended. The command
+        is killed if this process is killed. Raises UsageError.
         """
         process = self._start(event, after)
-        stopped_by = 0
+        release_guard, stopped_by = guard_program(process.pid), 0
         while process.poll() is None:
             signals.wait(())
             for number in signals.take_arrived():
                 if number in FORWARDED_SIGNALS:
                     stopped_by = number
-                    _signal_group(process.pid, number)
+                    signal_group(process.pid, number)
+        release_guard()
         if stopped_by:
             if stopped_by != signal.SIGTERM:  # the background jobs of a shell ignore Ctrl-C
-                _signal_group(process.pid, signal.SIGTERM)
+                signal_group(process.pid, signal.SIGTERM)
             raise StoppedBySignal(stopped_by)
         return process.returncode if process.returncode >= 0 else 128 - process.returncode
 
@@ -79,13 +82,7 @@ class EventCommand:
                     stdin=value,
                     env=environment,
                     start_new_session=True,
-                    # One system call, which needs no lock that a thread of ZeroMQ could hold.
-                    preexec_fn=partial(parent_death_signal, signal.SIGKILL),
+                    preexec_fn=guard_before_exec(),
                 )
         except OSError as error:
             raise self._cannot_run(error.strerror) from None
-
-
-def _signal_group(group: int, number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):  # it is empty, or belongs to another user
-        os.killpg(group, number)

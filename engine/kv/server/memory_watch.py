@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 
 from engine.kv.state.usage import Usage
 from engine.record import Record
-from engine.runtime.limits import UNLIMITED
 from engine.runtime.process_memory import ProcessMemory
+from engine.runtime.system import UNLIMITED
 from engine.sansio import SECOND, Nanos
 from engine.wire.codec import register_message
 

@@ -13,7 +13,7 @@ from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
 from engine.mapreduce.request import Request, Summary, default_memory
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from engine.static_typing import Any, Iterator
 from engine.storage.files import write_atomically
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import io
-import os
 from threading import Thread
 
 from engine.kernels.frequencies import Batch
+from engine.runtime.system import start_writeback
 from engine.static_typing import Any, Callable, Iterable
 
 _SUBMITTED_BYTES = 1 << 20
@@ -22,8 +22,8 @@ class EagerFile(io.FileIO):
     def write(self, data: Any, /) -> int:
         count, start = super().write(data), self._submitted
         self._submitted = self.tell() // _SUBMITTED_BYTES * _SUBMITTED_BYTES
-        if self._submitted > start and hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(self.fileno(), start, self._submitted - start, os.POSIX_FADV_DONTNEED)
+        if self._submitted > start:
+            start_writeback(self.fileno(), start, self._submitted - start)
         return count
 
 

@@ -23,7 +23,7 @@ from engine.mapreduce.environments.job_environment import (
 )
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
-from engine.runtime.process_activity import maps_file
+from engine.runtime.system import maps_file
 from engine.runtime.workers.progress_pages import ProgressPages
 from engine.runtime.workers.supervisor import Supervisor
 from engine.sansio import (

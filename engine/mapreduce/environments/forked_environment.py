@@ -35,8 +35,7 @@ from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.interpreter import has_exited, import_name
-from engine.runtime.limits import peak_memory_of
-from engine.runtime.unnamed_files import unnamed_file
+from engine.runtime.system import peak_memory_of, unnamed_file
 from engine.runtime.workers.child_streams import ChildStreams
 from engine.runtime.workers.fresh_process import FreshProcess
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send

@@ -107,7 +107,7 @@ class JobEnvironment(Environment):
             _remove_while_written(self.output.parts_path)
 
     def _probe(self, work: messages.Probe) -> tuple[messages.Activity, ...]:
-        from engine.runtime.process_activity import read_activity
+        from engine.runtime.system import read_activity
 
         local = ((node, pid) for node, pid in work.processes if self.is_local(node, pid))
         found = ((node, read_activity(pid)) for node, pid in local)

@@ -16,7 +16,7 @@ from engine.kernels.process import set_title
 from engine.mapreduce import messages, progress
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.runtime.interpreter import has_exited
-from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.termination import flush_streams
 from engine.runtime.workers.progress_pages import ProgressPages
 from engine.runtime.workers.supervisor import parent_pipe

@@ -9,14 +9,17 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from engine.runtime.system import open_descriptors, path_of
+
 
 def written_files() -> list[str]:
     """Return the files that this process has open for writing, except the engine's own."""
     found = []
-    for name in os.listdir("/proc/self/fd") if os.path.isdir("/proc/self/fd") else ():
-        with suppress(OSError):
-            if int(name) > 2 and fcntl.fcntl(int(name), fcntl.F_GETFL) & os.O_WRONLY:
-                found.append(os.readlink(f"/proc/self/fd/{name}"))
+    with suppress(FileNotFoundError):  # the system does not list descriptors
+        for fd in sorted(open_descriptors()):
+            with suppress(OSError):
+                if fd > 2 and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_WRONLY:
+                    found.append(path_of(fd))
     return [path for path in found if "/.job/" not in path and os.path.isfile(path)]
 
 

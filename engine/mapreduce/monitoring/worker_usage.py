@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from time import thread_time
 from typing import Any
 
-from engine.runtime.process_activity import read_usage
+from engine.runtime.system import read_usage
 
 SAMPLE_SECONDS = 0.5
 SAMPLE_SHARE = 0.01

@@ -25,7 +25,7 @@ from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.scheduling.failure_tracker import FailureTracker, TrackedTask
 from engine.mapreduce.spark.messages import TaskCall, TaskSettings, read_message, write_message
 from engine.runtime.interpreter import has_exited
-from engine.runtime.unnamed_files import unnamed_file
+from engine.runtime.system import unnamed_file
 from engine.runtime.workers.fresh_process import FreshProcess, start_zygote
 from engine.runtime.workers.progress_pages import PAGE_BYTES
 from engine.sansio import SECOND

@@ -38,7 +38,7 @@ from engine.mapreduce.spark.messages import (
     write_message,
 )
 from engine.mapreduce.spark.shared_folder import open_folder
-from engine.runtime.limits import peak_memory_of, raise_descriptor_limit
+from engine.runtime.system import peak_memory_of, raise_descriptor_limit
 from engine.runtime.termination import flush_streams
 from engine.storage.external_merge import Merge
 from engine.storage.files import write_atomically

@@ -12,10 +12,10 @@ from engine.redis.databases import DATABASES
 from engine.redis.datatypes.command import Args
 from engine.redis.executor.figures import Figures, database_figures
 from engine.redis.executor.requests import FIGURES
-from engine.redis.net.networking import BULK_MAX, KEEPALIVE, Client
+from engine.redis.net.networking import BULK_MAX, KEEPALIVE_IDLE, Client
 from engine.redis.replies import Reply, VerbatimString
 from engine.redis.store.task_frames import NO_SESSION, TaskFrame
-from engine.runtime.process_activity import own_usage
+from engine.runtime.system import own_usage
 from engine.sansio import Nanos
 
 if TYPE_CHECKING:
@@ -150,6 +150,6 @@ def config_values(gateway: CommandGateway) -> dict[str, str]:
         "maxmemory-policy": "noeviction",
         "port": str(gateway.listener.address[1]),
         "proto-max-bulk-len": str(BULK_MAX),
-        "tcp-keepalive": str(KEEPALIVE["TCP_KEEPIDLE"]),
+        "tcp-keepalive": str(KEEPALIVE_IDLE),
         "timeout": "0",
     }

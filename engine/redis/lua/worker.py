@@ -20,6 +20,7 @@ from engine.redis.lua.protocol import ABORT, CPU_SECONDS_MAX, DONE, START, LuaCa
 from engine.redis.lua.sandbox import OUT_OF_MEMORY, Sandbox, ScriptAbortedError
 from engine.redis.replies import CommandError, encode_error
 from engine.runtime.child_setup import become_child
+from engine.runtime.system import limit_memory
 
 ADDRESS_SPACE_MAX = 1 << 30
 """Limit of the whole process, which also holds the values that scripts read and write."""
@@ -59,7 +60,8 @@ def _restrict_process() -> None:
     ):
         current, _ = resource.getrlimit(limit)
         lowest = value if current == resource.RLIM_INFINITY else min(value, current)
-        resource.setrlimit(limit, (lowest, lowest))
+        set_limit = limit_memory if limit == resource.RLIMIT_AS else resource.setrlimit
+        set_limit(limit, (lowest, lowest))
 
 
 def main(parent: int, output: int) -> None:

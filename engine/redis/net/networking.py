@@ -20,7 +20,7 @@ from engine.errors import EngineError, UsageError
 from engine.kernels.resp import CommandBatch, RespStream
 from engine.redis.commands.command_table import find_command
 from engine.redis.datatypes.command import Command
-from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.system import TCP_INFO, keepalive_options, new_poller, raise_descriptor_limit
 from engine.runtime.tcp_ports import bind_socket
 from engine.sansio import Int64
 
@@ -44,7 +44,8 @@ BULK_MAX = 16 << 20
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
 """Enough for the names of a command and its subcommand."""
-KEEPALIVE = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+KEEPALIVE_IDLE = 15
+KEEPALIVE = keepalive_options(KEEPALIVE_IDLE, interval=5, count=3)
 """TCP keepalive, in seconds: a waiting client whose host is dead leaves the line after 30."""
 USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
@@ -100,7 +101,7 @@ class Client:
         """No command was received yet."""
         self.sent_bytes: Int64 = 0
         """Bytes of replies that were written to the socket."""
-        self.epoll_mask: Int64 = select.EPOLLIN
+        self.epoll_mask: Int64 = select.POLLIN
         self.buffered_bytes: Int64 = 0
         self.end_transaction()
 
@@ -126,9 +127,9 @@ class Client:
     def has_left(self, silent_ms: Int64) -> bool:
         """Return whether the client has closed its end, and has sent nothing for this long. The
         kernel knows that before the input is read."""
-        if not hasattr(socket, "TCP_INFO"):
+        if not TCP_INFO:
             return self.close_after_reply and not silent_ms
-        info: bytes = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        info: bytes = self.socket.getsockopt(socket.IPPROTO_TCP, TCP_INFO, _TCP_INFO.size)
         return bool(info[0] != _ESTABLISHED and _TCP_INFO.unpack(info)[1] >= silent_ms)
 
     @property
@@ -183,8 +184,8 @@ class RespListener:
         self._socket = bind_socket(address, USERS, EngineError, reuse_port=reuse_port, listen=True)
         self._socket.setblocking(False)
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
-        self._epoll = select.epoll()
-        self._epoll.register(self._socket.fileno(), select.EPOLLIN)
+        self._epoll = new_poller()
+        self._epoll.register(self._socket.fileno(), select.POLLIN)
 
     def fileno(self) -> int:
         """Return a file descriptor that is readable when any socket has an event."""
@@ -193,8 +194,8 @@ class RespListener:
     def read_ready(self, now: float) -> None:
         """Accept new connections and read what has arrived."""
         budget: Int64 = READ_BYTES_PER_LOOP
-        readable: Int64 = select.EPOLLIN
-        writable: Int64 = select.EPOLLOUT
+        readable: Int64 = select.POLLIN
+        writable: Int64 = select.POLLOUT
         mask: Int64
         for fd, mask in self._epoll.poll(0, 1024):
             client: Client | None = self.clients.get(fd)
@@ -207,7 +208,7 @@ class RespListener:
                 if budget > 0:
                     client.active_at = now
                     budget -= self._read(client)
-            elif mask & (select.EPOLLHUP | select.EPOLLERR):
+            elif mask & (select.POLLHUP | select.POLLERR):
                 self.drop(client)
 
     @property
@@ -254,9 +255,8 @@ class RespListener:
         try:
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for name, value in KEEPALIVE.items():
-                if hasattr(socket, name):
-                    accepted.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            for option, value in KEEPALIVE:
+                accepted.setsockopt(socket.IPPROTO_TCP, option, value)
             self._last_client_id += 1
             client = Client(accepted, self._last_client_id, now)
         except OSError:  # the client has disconnected already
@@ -264,7 +264,7 @@ class RespListener:
             return
         self.counts["connections"] += 1
         self.clients[accepted.fileno()] = client
-        self._epoll.register(accepted.fileno(), select.EPOLLIN)
+        self._epoll.register(accepted.fileno(), select.POLLIN)
         self._on_connect(client)
 
     def _read(self, client: Client) -> int:
@@ -339,9 +339,9 @@ class RespListener:
 
     def _update_epoll(self, client: Client) -> None:
         input_full = client.stream.unread >= UNPROCESSED_INPUT_MAX and client.blocked
-        mask: Int64 = 0 if client.close_after_reply or input_full else select.EPOLLIN
+        mask: Int64 = 0 if client.close_after_reply or input_full else select.POLLIN
         if client.stream.unsent and not client.holds:
-            mask |= select.EPOLLOUT
+            mask |= select.POLLOUT
         if mask != client.epoll_mask:
             client.epoll_mask = mask
             self._epoll.modify(client.socket.fileno(), mask)

@@ -157,7 +157,7 @@ class Handshake:
     arrives."""
 
     def __init__(self, plain: socket.socket, deadline: float) -> None:
-        self.socket, self.deadline, self.epoll_mask = plain, deadline, select.EPOLLIN
+        self.socket, self.deadline, self.epoll_mask = plain, deadline, select.POLLIN
 
 
 class TlsRespListener(RespListener):
@@ -199,7 +199,7 @@ class TlsRespListener(RespListener):
         if len(self._handshakes) >= HANDSHAKES_MAX:
             self._abort_handshake(next(iter(self._handshakes)), "crowd")
         fd = accepted.fileno()
-        self._epoll.register(fd, select.EPOLLIN)
+        self._epoll.register(fd, select.POLLIN)
         self._handshakes[fd] = Handshake(accepted, now + HANDSHAKE_TIMEOUT)
 
     def _on_other_event(self, fd: int, now: float) -> None:
@@ -210,7 +210,7 @@ class TlsRespListener(RespListener):
             self._continue_handshake(fd, self._handshakes[fd], now)
 
     def _continue_handshake(self, fd: int, handshake: Handshake, now: float) -> None:
-        mask = select.EPOLLIN
+        mask = select.POLLIN
         try:
             if not isinstance(handshake.socket, TlsSocket):
                 first_byte = handshake.socket.recv(1, socket.MSG_PEEK)
@@ -225,7 +225,7 @@ class TlsRespListener(RespListener):
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLWantWriteError:
-            mask = select.EPOLLOUT
+            mask = select.POLLOUT
         except (OSError, ValueError):
             self._abort_handshake(fd, "tls")
             return

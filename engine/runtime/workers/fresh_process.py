@@ -19,23 +19,14 @@ from typing import Any, NoReturn
 
 from engine.kernels.process import set_title
 from engine.runtime.child_setup import become_child, lasting_parent
-from engine.runtime.interpreter import (
-    Interpreter,
-    has_exited,
-    has_pidfd,
-    import_function,
-    import_name,
-    pidfd_send_signal,
-)
+from engine.runtime.interpreter import Interpreter, has_exited, import_function, import_name
 from engine.runtime.supervised_fork import run_and_exit
+from engine.runtime.system import has_pidfd, pidfd_send_signal, unnamed_file
 from engine.runtime.termination import flush_streams
-from engine.runtime.unnamed_files import unnamed_file
 from engine.runtime.workers.process_starters import ChildExited, ChildStarted, pack, unpack
-from engine.runtime.workers.zygote import Fork, ZygoteStarter, can_fork
+from engine.runtime.workers.zygote import Fork, ZygoteStarter, can_fork, inherited_state
 
 HASH_SEED = 0
-_INHERITED = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cpus_allowed", b"CapEff", b"Seccomp")
-"""Lines of /proc/self/status. If the program changes one, it gets a new zygote."""
 
 
 class FreshProcess:
@@ -177,11 +168,7 @@ def _stop_unused() -> None:
 
 
 def _current_zygote(modules: tuple[str, ...]) -> _SharedZygote:
-    inherited: list[object] = [os.getpgid(0), os.getpriority(os.PRIO_PROCESS, 0)]
-    with suppress(OSError), open("/proc/self/status", "rb") as status:
-        inherited += [line for line in status if line.startswith(_INHERITED)]
-        with open("/proc/self/limits", "rb") as limits:
-            inherited.append(limits.read())
+    inherited = inherited_state()  # if the program changes it, it gets a new zygote
     if not _zygotes or _zygotes[-1].inherited != inherited:
         _stop_unused()
         _zygotes.append(_SharedZygote(inherited, modules))

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import mmap
 import os
-import sys
 
-from engine.storage.files import unlink_if_exists, write_all
+from engine.runtime.system import allocate_file
+from engine.storage.files import unlink_if_exists
 
 WORDS = 16
 PAGE_BYTES = WORDS * 8
@@ -72,9 +72,6 @@ def _allocate(fd: int, path: str, size: int) -> None:
     """Allocate the disk space now: on a full disk, writing to a hole in a mapped file raises
     SIGBUS."""
     try:
-        if sys.platform == "darwin":
-            write_all(fd, bytes(size))
-        else:
-            os.posix_fallocate(fd, 0, size)
+        allocate_file(fd, size)
     except OSError as error:
         raise OSError(error.errno, error.strerror, path) from None

@@ -11,7 +11,6 @@ import atexit
 import os
 import select
 import signal
-import sys
 from collections.abc import Iterable
 from typing import Any
 
@@ -19,8 +18,8 @@ from engine.closeable import Closeable
 from engine.errors import UsageError
 from engine.record import Record
 from engine.runtime.child_setup import Target, parent_pipe
-from engine.runtime.interpreter import has_exited, has_pidfd, pidfd_send_signal
-from engine.runtime.limits import peak_memory_of
+from engine.runtime.interpreter import has_exited
+from engine.runtime.system import has_pidfd, peak_memory_of, pidfd_send_signal
 from engine.runtime.workers.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
 from engine.runtime.workers.zygote import ZygoteStarter, can_fork
 from engine.sansio import ProcessExited
@@ -212,7 +211,7 @@ def _braced(text: str) -> str:
 
 def _kill(child: _Child) -> None:
     try:
-        if sys.platform == "linux" and has_pidfd():
+        if has_pidfd():
             pidfd_send_signal(child.fd, signal.SIGKILL)
         elif not has_exited(child.fd):  # so it was not reaped, and its pid was not reused
             os.kill(child.pid, signal.SIGKILL)

@@ -28,8 +28,9 @@ from contextlib import suppress
 from typing import Any
 
 from engine.runtime.child_setup import Target, lasting_parent
-from engine.runtime.interpreter import Interpreter, has_exited, has_pidfd, import_name, pidfd_open
+from engine.runtime.interpreter import Interpreter, has_exited, import_name
 from engine.runtime.supervised_fork import SupervisedFork
+from engine.runtime.system import has_pidfd, pidfd_open
 from engine.runtime.workers.process_starters import (
     PACKET_MAX,
     ChildExited,
@@ -39,6 +40,17 @@ from engine.runtime.workers.process_starters import (
 )
 
 JOIN_MS = 5_000
+_INHERITED = (b"Umask", b"Uid", b"Gid", b"Groups", b"Cpus_allowed", b"CapEff", b"Seccomp")
+
+
+def inherited_state() -> list[object]:
+    """Return the settings of this process that a zygote inherits and passes on."""
+    inherited: list[object] = [os.getpgid(0), os.getpriority(os.PRIO_PROCESS, 0)]
+    with suppress(OSError), open("/proc/self/status", "rb") as status:
+        inherited += [line for line in status if line.startswith(_INHERITED)]
+        with open("/proc/self/limits", "rb") as limits:
+            inherited.append(limits.read())
+    return inherited
 
 
 def thread_count() -> int:

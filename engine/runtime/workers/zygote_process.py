@@ -15,7 +15,8 @@ from typing import Any, NoReturn
 
 from engine.runtime import child_setup
 from engine.runtime.child_setup import Target
-from engine.runtime.interpreter import import_function, pidfd_open
+from engine.runtime.interpreter import import_function
+from engine.runtime.system import pidfd_open
 from engine.runtime.workers.process_starters import PACKET_MAX, pack, report_failure, unpack
 
 DESCRIPTORS_MAX = 16

@@ -14,7 +14,8 @@ import os
 import resource
 import socket
 
-from engine.runtime.limits import raise_descriptor_limit
+from engine.errors import UsageError
+from engine.runtime.system import IS_LINUX, raise_descriptor_limit
 from engine.testing.chaos.process_cluster import Process
 from engine.waiting import Deadline
 
@@ -32,6 +33,8 @@ class DescriptorExhaustion:
     """Connections to a Unix socket of a child process that never send anything."""
 
     def __init__(self, process: Process, path: str) -> None:
+        if not IS_LINUX:
+            raise UsageError("The descriptors of a server can only be used up on Linux.")
         self.process, self.path = process, path
         self.limit = 0
         """The server's descriptor limit while the connections are open."""

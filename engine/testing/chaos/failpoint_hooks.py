@@ -11,6 +11,7 @@ from typing import Any
 
 from engine.replica.server import RaftServer
 from engine.runtime.background_thread import BackgroundThread
+from engine.runtime.system import path_of
 from engine.sansio import Event, Link, Received, RequestBatch, Send
 from engine.sansio_server import observers
 from engine.testing.chaos.failpoints import (
@@ -184,11 +185,6 @@ class _HookedStateMachine:
 # --- files ---------------------------------------------------------------------------------------
 
 
-def _open_path(fd: int) -> str:
-    """Return the current path of an open file."""
-    return os.readlink(f"/proc/self/fd/{fd}")
-
-
 def _hook_folders(counter: FailpointCounter) -> None:
     from engine.storage.filesystem import LocalDirectory
 
@@ -213,12 +209,12 @@ def _hook_files(counter: FailpointCounter) -> None:
     write, sync = LocalFile.write, LocalFile.sync
 
     def written(self: LocalFile, offset: int, chunks: Sequence[Any]) -> None:
-        kind = file_kind(os.path.basename(_open_path(self.fileno())))
+        kind = file_kind(os.path.basename(path_of(self.fileno())))
         data = b"".join(map(bytes, chunks))
         counter.write(kind, data, lambda part: write(self, offset, [part]))
 
     def synced(self: LocalFile) -> None:
-        kind = file_kind(os.path.basename(_open_path(self.fileno())))
+        kind = file_kind(os.path.basename(path_of(self.fileno())))
         counter.wrap_operation(sync, kind, "sync")(self)
 
     LocalFile.write, LocalFile.sync = written, synced  # type: ignore[method-assign, assignment]
@@ -290,10 +286,10 @@ def _hook_member_files(counter: FailpointCounter) -> None:
     write_all, sync_file = files.write_all, files.sync_file
 
     def written(fd: int, data: Any) -> None:
-        counter.write(_member_kind(_open_path(fd)), data, lambda part: write_all(fd, part))
+        counter.write(_member_kind(path_of(fd)), data, lambda part: write_all(fd, part))
 
     def synced(fd: int) -> None:
-        counter.wrap_operation(sync_file, _member_kind(_open_path(fd)), "sync")(fd)
+        counter.wrap_operation(sync_file, _member_kind(path_of(fd)), "sync")(fd)
 
     files.os = _HookedOs(counter)  # type: ignore[assignment, attr-defined]
     files.write_all, files.sync_file = written, synced

@@ -123,6 +123,11 @@ FAULT_KINDS: dict[str, FaultKind] = {
         sharded=True,
     ),
 }
+LINUX_FAULTS = (
+    *("power-loss", "kill-recovering", "descriptors", "slow-sync", "failing-sync"),
+    *("full-disk", "full-disk-logs", "full-disk-restart"),
+)
+"""Kinds that preload a library into a replica, or change its limits while it runs."""
 
 
 class Fault(Record):

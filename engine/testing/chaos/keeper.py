@@ -7,8 +7,8 @@
 The keeper is a new interpreter in a session of its own, so neither Ctrl-C nor a signal to the
 owner's process group reaches it, and the owner may have any threads. It imports modules once and
 then forks, which starts a replica in milliseconds. When the owner closes it or dies, it kills all
-its descendants and removes its two folders. If the keeper is killed, the kernel kills its children
-(Linux), and `close` removes the folders.
+its descendants and removes its two folders. If the keeper is killed, its children are killed too,
+and `close` removes the folders.
 
 The channel is a stream socket with one JSON array on each line; `keeper_process` is the other end::
 
@@ -125,7 +125,7 @@ class Keeper(Closeable):
             self._number += 1
             line = json.dumps([self._number, *request]).encode() + b"\n"
             try:
-                sent = socket.send_fds(self._channel, [line], descriptors)
+                sent = socket.send_fds(self._channel, [line], descriptors) if descriptors else 0
                 if sent < len(line):
                     self._channel.sendall(line[sent:])
             except OSError:

@@ -24,14 +24,22 @@ from typing import Any, NoReturn
 from engine.errors import UsageError
 from engine.kernels.process import set_title
 from engine.runtime.child_setup import die_with_parent
+from engine.runtime.system import (
+    adopt_orphans,
+    guard_program,
+    signal_group,
+    unadopted_descendants,
+    wait_until_stopped,
+)
 from engine.storage.files import DirectoryLock
 from engine.terminal import print_text
+from engine.waiting import wait_until
 from engine.wire.addresses import SOCKET_NAME_MAX, private_address
 
 OWNER_CHECK_SECONDS = 0.2
 """Interval of the checks for the owner, whose forked children may keep the channel open."""
 LONGEST_SOCKET = f"engine-{'0' * 16}/{'0' * SOCKET_NAME_MAX}"
-PR_SET_CHILD_SUBREAPER = 36
+EXIT_SECONDS = 5.0
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -41,6 +49,7 @@ class Children:
     def __init__(self, sockets: str) -> None:
         self._sockets = sockets
         self._exit_codes: dict[int, int | None] = {}
+        self._guards: dict[int, Callable[[], None]] = {}
         self._locks: list[DirectoryLock] = []
 
     def run_module(self, module: str, arguments: list[str], *streams: int) -> int:
@@ -85,7 +94,7 @@ class Children:
         with open(errors, "rb") as pipe:
             if reason := pipe.read().decode():
                 raise UsageError(f"{command[0]} cannot be started: {reason}.")
-        self._exit_codes[pid] = None
+        self._exit_codes[pid], self._guards[pid] = None, guard_program(pid)
         return pid
 
     def lock_folder(self, path: str) -> None:
@@ -100,9 +109,9 @@ class Children:
     def send_signal(self, pid: int, number: int) -> None:
         """Send a signal to the process group of a child that has not exited."""
         if self.exit_code(pid) is None:
-            os.killpg(pid, number)
-            if number == signal.SIGSTOP and hasattr(os, "waitid"):
-                os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            signal_group(pid, number)
+            if number == signal.SIGSTOP:
+                wait_until_stopped(pid)
 
     def reap(self) -> None:
         """Reap the children that have exited."""
@@ -110,22 +119,25 @@ class Children:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] in self._exit_codes:
                     self._exit_codes[ended[0]] = os.waitstatus_to_exitcode(ended[1])
+                if release_guard := self._guards.pop(ended[0], None):
+                    release_guard()
 
     def close(self) -> None:
         """End all descendants, before the folders are removed."""
         kill_descendants()
 
 
-def adopt_orphans() -> None:
-    """Become the parent of descendants whose own parent ends (Linux)."""
-    import ctypes
-
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+def _kill_unadopted() -> bool:
+    """Kill the descendants that would not become children; return whether there were none."""
+    for pid in (found := unadopted_descendants()):
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, signal.SIGKILL)
+    return not found
 
 
 def kill_descendants() -> None:
     """Kill and reap all descendants, except for those of another user."""
+    wait_until(_kill_unadopted, EXIT_SECONDS)
     with suppress(ChildProcessError):
         while True:
             if os.waitpid(-1, os.WNOHANG)[0]:

@@ -34,6 +34,7 @@ from typing import IO, TypeAlias
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
+from engine.runtime.system import wait_until_stopped
 from engine.testing.chaos.instrumented_process import MAX_SECONDS
 from engine.testing.chaos.keeper import Keeper, KeptProcess
 from engine.testing.chaos.power_loss.controller import Loss, PowerLoss
@@ -268,9 +269,8 @@ class Cluster(Closeable):
         already."""
         process = self._nodes[name].process
         process.send_signal(signal.SIGSTOP)
-        with contextlib.suppress(ChildProcessError):  # already reaped, or the keeper has waited
-            # A signal takes a moment to arrive.
-            os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        if process.returncode is None:
+            wait_until_stopped(process.pid)  # a signal takes a moment to arrive
 
     def resume(self, name: str) -> None:
         """Continue a process with SIGCONT."""

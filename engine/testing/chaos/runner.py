@@ -30,6 +30,7 @@ from engine.kv.client.store import Store
 from engine.kv.sharding import ShardedEndpoints, shard_of
 from engine.record import Record
 from engine.replica.client_messages import Status
+from engine.runtime.system import IS_LINUX
 from engine.testing.chaos.checker import Checker
 from engine.testing.chaos.fault_plan import FAULT_KINDS, NO_FAULT, Fault, plan_to_json
 from engine.testing.chaos.full_disks import read_unless_tied
@@ -122,7 +123,8 @@ class ChaosRun:
             if any(self.folder.iterdir()):
                 raise RefusedError(f"{self.folder} is not empty: name a new folder.")
             try:
-                check_folder(str(self.folder), str(self.folder))
+                if IS_LINUX:  # only a power loss needs a disk
+                    check_folder(str(self.folder), str(self.folder))
             except UsageError:
                 if not existed:
                     self.folder.rmdir()
@@ -152,7 +154,7 @@ class ChaosRun:
                 spares=SPARE_REPLICAS,
                 flags=(*sizes, *self.serve_flags),
                 factor=config.factor,
-                power=True,
+                power=IS_LINUX,
                 program="engine.testing.chaos.mutants" if program_arguments else PROGRAM,
                 program_arguments=program_arguments,
                 max_seconds=int(config.seconds + 3600),

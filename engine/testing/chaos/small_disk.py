@@ -16,6 +16,7 @@ from typing import Self
 
 from engine.closeable import Closeable
 from engine.errors import EngineError, UsageError
+from engine.runtime.system import IS_LINUX
 
 MEGABYTES_MIN = 2
 TOOLS_SECONDS = 60.0
@@ -46,6 +47,8 @@ class SmallDisk(Closeable):
 
     def open(self) -> None:
         """Create and mount the file system."""
+        if not IS_LINUX:
+            raise EngineError("A small disk can only be mounted on Linux.")
         if os.geteuid() != 0:
             raise EngineError("Only root can mount a small disk.")
         for tool in ("mkfs.ext4", "mount", "umount"):

@@ -20,7 +20,8 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import EngineError
 from engine.record import Record
-from engine.testing.chaos.keeper_process import adopt_orphans, exit_after, kill_descendants
+from engine.runtime.system import adopt_orphans
+from engine.testing.chaos.keeper_process import exit_after, kill_descendants
 from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name

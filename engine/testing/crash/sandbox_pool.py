@@ -20,10 +20,10 @@ from typing import Any
 from engine.closeable import Closeable
 from engine.errors import RefusedError, UsageError
 from engine.kernels.process import set_title
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import adopt_orphans, usable_cores
 from engine.terminal import print_notice
 from engine.testing.chaos.keeper import Keeper
-from engine.testing.chaos.keeper_process import Children, adopt_orphans, exit_after, keep
+from engine.testing.chaos.keeper_process import Children, exit_after, keep
 from engine.testing.crash.consumed_files import put_back
 from engine.testing.crash.folders import FolderWriter, is_within
 from engine.testing.crash.isolation import aside_path

@@ -23,7 +23,6 @@ from types import FrameType
 from typing import Any
 
 from engine.kernels.checksum import crc32c
-from engine.kernels.process import parent_death_signal
 from engine.record import Record
 from engine.replicated.calls import run_method
 from engine.replicated.definition import COMMAND, load_class
@@ -32,6 +31,7 @@ from engine.replicated.model import ClassModel
 from engine.replicated.outside_state import OutsideState
 from engine.replicated.ropes import crc_of
 from engine.replicated.values import UnsupportedValue, attributes_of, is_own_module, set_attributes
+from engine.runtime.system import parent_death_signal
 from engine.terminal import print_data
 from engine.verify.history import Operation
 

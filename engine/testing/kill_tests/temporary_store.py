@@ -155,7 +155,7 @@ class TemporaryStore(Closeable):
             keeper.request("lock_folder", folder)  # so commands know that the store is up
             for name in group.names if redis and part != CONTROLLER else ():
                 port = self._resources.enter_context(reserve_port("127.0.0.1", 0, "Redis clients"))
-                group.redis_ports[name] = port.getsockname()[1]
+                group.redis_ports[name] = port
             if proxy and part != CONTROLLER:
                 group.proxy_clients()
         self._start_replicas(self.replicas())

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from support import WATCHDOG
+from support import WATCHDOG, needs_linux
 
 from engine.kernels.accept import ConnectionLimit, install
 
@@ -54,6 +54,7 @@ def _inode(fd: str) -> int:
         return -1  # that of the directory listing itself
 
 
+@needs_linux
 def test_connections_beyond_the_limit_are_refused(listening: socket.socket) -> None:
     assert install()
     assert len(answer(listening)) == 10
@@ -66,6 +67,7 @@ def test_connections_beyond_the_limit_are_refused(listening: socket.socket) -> N
     assert quota.refused == 20
 
 
+@needs_linux
 def test_other_sockets_are_not_limited(listening: socket.socket) -> None:
     quotas = [ConnectionLimit(100_000 + n, **ALL, reject_message=b"") for n in range(100)]
     assert len(answer(listening)) == 10

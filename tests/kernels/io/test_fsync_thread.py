@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support import WATCHDOG, ci_or_full, eventually
+from support import WATCHDOG, ci_or_full, eventually, needs_linux
 
 from engine.kernels.fsync_thread import FsyncThread
 
@@ -96,6 +96,7 @@ def test_invalid_arguments_are_refused(files: list[int]) -> None:
             call()
 
 
+@needs_linux
 def test_close_finishes_what_was_submitted_and_leaks_nothing(files: list[int]) -> None:
     before = len(os.listdir("/dev/fd")), len(os.listdir("/proc/self/task"))
     for _ in range(20):

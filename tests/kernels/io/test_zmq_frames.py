@@ -473,7 +473,7 @@ def test_identified_frames_carry_user_and_descriptor(pair: SocketPair) -> None:
     ((route, frame, user, way),) = found
     assert (route, frame, user) == (pair.route, b"one", b"")
     with socket.socket(fileno=os.dup(int(way))) as connection:
-        assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) == 0
+        connection.getpeername()  # fails for the listening socket
 
 
 # --- heartbeats -----------------------------------------------------------------------------------

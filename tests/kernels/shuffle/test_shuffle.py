@@ -18,6 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import needs_linux
 from words_reference import reference_partition
 
 from engine.kernels.checksum import crc32c
@@ -721,6 +722,7 @@ def test_custom_partition_is_called_and_checked(fd: int) -> None:
     assert read([(fd, *section[3][:2])], 3) == [("cc", [1])]
 
 
+@needs_linux
 def test_no_space_keeps_the_table(fd: int) -> None:
     table = GroupTable(1, MEMORY)
     table.add("a", 1)

@@ -19,7 +19,7 @@ from harness import Program, programs
 from in_process import InProcess
 from kv.running_cluster import Cluster, cluster, complete_status
 from store_checks import stopped_and_checked
-from support import WATCHDOG, engine, eventually, run
+from support import WATCHDOG, engine, eventually, needs_linux, run
 
 from engine.errors import RefusedError
 from engine.kv import cluster_config
@@ -265,6 +265,7 @@ def test_modules_in_the_current_folder_are_not_imported(tmp_path: Path) -> None:
 # --- disks, and replicas that do not start --------------------------------------------------------
 
 
+@needs_linux
 def test_unwritable_stderr_does_not_stop_cluster(tmp_path: Path) -> None:
     """On a full disk, replicas are still restarted."""
     with programs(tmp_path) as start:

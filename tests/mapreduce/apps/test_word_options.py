@@ -19,7 +19,7 @@ from mapreduce.corpora import (
     tar_of,
     write,
 )
-from support import ci_or_full
+from support import ci_or_full, needs_linux
 
 from engine.errors import UsageError
 from engine.mapreduce import count, run
@@ -290,6 +290,7 @@ def test_documents_with_the_same_base_name_are_two_groups():
     assert counts("in", by="document") == {"in/a/1\tone": 1, "in/b/1\tone": 1}
 
 
+@needs_linux
 def test_names_that_are_not_utf8_stay_apart():
     write("in/caf\udce8", "one")
     write("in/caf\udce9", "one")

@@ -36,7 +36,7 @@ from engine.mapreduce.execution import (
 from engine.mapreduce.execution.executor import AttemptFailed, Executor
 from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
 from engine.mapreduce.inputs.input_files import file_identity
-from engine.runtime.limits import raise_descriptor_limit
+from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.workers.progress_pages import ProgressPages
 from engine.sansio import Job as WorldJob
 from engine.sansio import Link, ProgressChanged, Received, Send

@@ -415,7 +415,7 @@ def test_endless_word_is_refused_by_the_command_in_bounded_memory():
     write("small.gz", compress(b"a" * (4 << 20), "gz") * 1000)
     script = (
         "import sys; from engine_cmd.main import main; "
-        "from engine.runtime.limits import own_peak_memory; "
+        "from engine.runtime.system import own_peak_memory; "
         "print(main(sys.argv[1:]), own_peak_memory())"
     )
     line = "mr run wordcount small.gz --top 1 --on inline"

@@ -18,7 +18,7 @@ from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs import disk_reserve
 from engine.mapreduce.inputs.decoding import unpacking
 from engine.mapreduce.inputs.records import line_records
-from engine.runtime import limits
+from engine.runtime import system
 from engine.testing.chaos.small_disk import SmallDisk
 
 MEGABYTE = 1 << 20
@@ -52,7 +52,7 @@ def test_long_record_is_refused_before_its_file_has_expanded(kind):
 
 def test_whole_file_is_refused_before_it_fills_the_memory(monkeypatch):
     monkeypatch.setattr(line_records, "RECORD_BYTES_MAX", MEGABYTE)
-    monkeypatch.setattr(limits, "available_memory", lambda: 7 * MEGABYTE)
+    monkeypatch.setattr(system, "available_memory", lambda: 7 * MEGABYTE)
     with pytest.raises(JobFailed, match=r"a\.gz has more than 4,.* bytes, which is half of"):
         records(write_expanding("a.gz", 5), records="files")
     Path("b.gz").write_bytes(gzip.compress(b"a" * 3 * MEGABYTE))

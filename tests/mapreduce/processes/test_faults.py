@@ -12,7 +12,7 @@ from collections import Counter
 import psutil
 import pytest
 from harness import APPS, digest, programs, until, write_books
-from support import ci_or_full, is_running
+from support import ci_or_full, is_running, needs_linux
 
 from engine.mapreduce import progress
 from engine.runtime.workers.progress_pages import ProgressPages
@@ -143,6 +143,7 @@ def kill_during(world, method, when, name="SIGKILL"):
 
 @pytest.mark.parametrize("app", ["wordcount", "index"])
 @pytest.mark.parametrize("phase", PHASES)
+@needs_linux
 def test_worker_killed_in_every_phase(world, app, phase):
     expected = world.clean(app, "--reducers", 3)
     code = PATIENT + kill_during(world, *PHASES[phase])
@@ -308,6 +309,7 @@ def test_resume_rejects_changed_inputs(world, gate):
 SHORT_LEASE = "import engine.mapreduce.runners as runners\nrunners.LEASE_SECONDS = 0.5\n"
 
 
+@needs_linux
 def test_suspended_worker_is_replaced(world):
     expected = world.clean("index")
     code = SHORT_LEASE + kill_during(world, "scan", "after", "SIGSTOP")
@@ -454,6 +456,7 @@ def test_leftover_child_does_not_block_job(world):
     assert run.json()["distinct"] > 1000
 
 
+@needs_linux
 def test_job_that_closes_descriptors_gets_clear_error(world):
     add_poison(world)
     run = world.run(f"{APPS}/odd.py:Odd", "--set", "what=close_descriptors")
@@ -521,6 +524,7 @@ def test_damaged_files_are_recomputed(world, app, damage, record):
     check_nothing_left(world, run)
 
 
+@needs_linux
 def test_full_disk_gives_clear_error(world):
     """The file system is really full: 1 MB, mounted in a namespace that ends with the program."""
     small = world.folder / "small"
@@ -566,6 +570,7 @@ def test_small_memory_limit_spills_to_disk(world, memory):
         assert run.json()["rss_max_bytes"] < (memory + 64) << 20
 
 
+@needs_linux
 def test_workers_have_process_titles(world, gate):
     gate.close()
     run = world.run(GATED, "--workers", 2)

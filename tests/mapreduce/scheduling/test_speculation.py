@@ -13,7 +13,7 @@ from engine.mapreduce import messages as m
 from engine.mapreduce import progress
 from engine.mapreduce.scheduling.dispatcher import COPIES_MAX
 from engine.mapreduce.scheduling.scheduler import RecoveredJob, Scheduler, SchedulerConfig
-from engine.runtime.process_activity import maps_file, read_activity
+from engine.runtime.system import maps_file, read_activity
 from engine.sansio import (
     SECOND,
     JobFinished,

@@ -681,7 +681,7 @@ def test_buffers_are_bounded(proxy: Proxy, place: RawServer) -> None:
 
 DESTINATION = """
 import os, signal, sys, zmq
-from engine.kernels.process import parent_death_signal
+from engine.runtime.system import parent_death_signal
 parent_death_signal(signal.SIGKILL)
 if os.path.exists(sys.argv[1]):
     os.unlink(sys.argv[1])

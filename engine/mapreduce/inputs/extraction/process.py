@@ -136,7 +136,7 @@ def serve(descriptor: int) -> None:
     import gc
     import resource
 
-    from engine.kernels.process import parent_death_signal
+    from engine.runtime.system import limit_memory, parent_death_signal
 
     parent_death_signal(signal.SIGKILL)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -160,11 +160,11 @@ def serve(descriptor: int) -> None:
             kind, arguments = request
             size = document.tell()
             if not 0 <= given[0] <= MEMORY_BYTES + size:
-                resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES + size, given[1]))
+                limit_memory(resource.RLIMIT_DATA, (MEMORY_BYTES + size, given[1]))
             signal.setitimer(signal.ITIMER_PROF, _seconds_max(kind, size))
             reply = _extract(kind, document.getvalue(), arguments)
             signal.setitimer(signal.ITIMER_PROF, 0)
-            resource.setrlimit(resource.RLIMIT_DATA, given)
+            limit_memory(resource.RLIMIT_DATA, given)
             connection.sendall(msgpack.packb(reply, unicode_errors="replace"))
             document = BytesIO()
     os._exit(0)

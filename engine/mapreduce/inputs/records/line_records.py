@@ -64,7 +64,7 @@ class FileReader(RecordReader):
         for piece in source:
             pieces.append(piece)
             if (size := size + len(piece)) > RECORD_BYTES_MAX:
-                from engine.runtime.limits import available_memory
+                from engine.runtime.system import available_memory
 
                 limit = limit or (size + available_memory()) // 2  # it is held as bytes and as text
                 if size > limit:

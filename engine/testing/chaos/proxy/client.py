@@ -29,6 +29,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, UsageError
 from engine.record import Record
+from engine.runtime.packets import receive_packet, send_packet
 from engine.sansio import SECOND, Nanos
 from engine.testing.chaos.client_faults.events import ClientEvent
 from engine.testing.chaos.keeper import Keeper, KeptProcess, end_by_channel
@@ -44,6 +45,7 @@ POLL_SECONDS = 0.02
 """Limit of one wait, because another thread may have received the event meanwhile."""
 NAME_BYTES_MAX = 80
 PACKET_MAX = 1 << 18
+"""No longer a limit; release 0.1 made the name public."""
 EVENTS_PER_RESPONSE = 200
 
 
@@ -75,7 +77,7 @@ class Proxy(Closeable):
         self._dropped_replies: list[tuple[str, str]] = []
         self.directory = ""
         """Folder of the proxy's sockets; `close` removes it."""
-        self._channel, their_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._channel, their_end = socket.socketpair()
         self._process: subprocess.Popen[bytes] | KeptProcess
         with their_end:
             if keeper is None:
@@ -224,7 +226,7 @@ class Proxy(Closeable):
     def _send_command(self, *command: Any) -> Any:
         with self._lock:
             try:
-                self._channel.send(msgpack.packb(command))
+                send_packet(self._channel, msgpack.packb(command))
             except OSError:
                 raise self._channel_closed() from None
             return self._read_response()
@@ -250,7 +252,7 @@ class Proxy(Closeable):
     def _receive(self) -> tuple[bool, Any] | None:
         """Receive a packet and return the response; for an event, store it and return None."""
         try:
-            packet = self._channel.recv(PACKET_MAX)
+            packet = receive_packet(self._channel)
         except OSError:
             packet = b""
         if not packet:

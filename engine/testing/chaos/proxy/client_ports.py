@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import socket
-import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from engine.runtime.system import peer_pid
 from engine.testing.chaos.client_faults.injector import Injector
 from engine.testing.chaos.client_faults.program import Program
 from engine.testing.chaos.client_faults.requests import Client
 from engine.testing.chaos.proxy.connection import ProxiedConnection
 from engine.testing.chaos.proxy.links import NATIVE_CLIENTS, REDIS_CLIENTS, REQUEST
 from engine.testing.chaos.proxy.zmtp import Message
-
-_CREDENTIALS = struct.Struct("3i")
 
 
 class ClientPorts:
@@ -37,8 +35,7 @@ class ClientPorts:
     def on_accepted(self, connection: ProxiedConnection) -> None:
         near, source, peer = connection.endpoints[REQUEST].sock, connection.link.source, 0
         if source == NATIVE_CLIENTS:
-            credentials = near.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            peer = _CREDENTIALS.unpack(credentials)[0]
+            peer = peer_pid(near)
         elif source == REDIS_CLIENTS:
             with suppress(OSError):  # the client has reset it already
                 near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -13,8 +13,10 @@ import select
 import socket
 import struct
 from collections import deque
+from contextlib import suppress
 from itertools import islice
 
+from engine.runtime.system import PEER_CLOSED
 from engine.testing.chaos.proxy.links import DIRECTIONS, REDIS_CLIENTS, REPLY, REQUEST, Link
 from engine.testing.chaos.proxy.resp import RespSplitter
 from engine.testing.chaos.proxy.zmtp import Splitter
@@ -188,12 +190,12 @@ class ProxiedConnection:
         """Return the epoll events to wait for, for each endpoint."""
         if self.state is not ConnectionState.OPEN:
             # The source's greeting stays in the kernel's buffer until it can be delivered.
-            return [select.EPOLLRDHUP, select.EPOLLOUT]
+            return [PEER_CLOSED, select.POLLOUT]
         events_by_endpoint = []
         for direction, endpoint in enumerate(self.endpoints):
             waiting = self._delayed_bytes[direction] + self.endpoints[1 - direction].queued_bytes
-            events = select.EPOLLIN if waiting < BUFFERED_BYTES_MAX else 0
-            events |= select.EPOLLOUT if endpoint.out_buffers else 0
+            events = select.POLLIN if waiting < BUFFERED_BYTES_MAX else 0
+            events |= select.POLLOUT if endpoint.out_buffers else 0
             events_by_endpoint.append(0 if endpoint.closed else events)
         return events_by_endpoint
 
@@ -202,6 +204,7 @@ class ProxiedConnection:
         self.state = ConnectionState.CLOSED
         for endpoint in self.endpoints:
             if reset:
-                endpoint.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+                with suppress(OSError):  # macOS refuses options once the peer has gone
+                    endpoint.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
             endpoint.sock.close()
             endpoint.discard()

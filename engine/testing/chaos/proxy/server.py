@@ -2,7 +2,7 @@
 
 For every link it listens at a socket of its own, connects to the destination for each connection
 that it accepts there, and relays both directions. `engine.testing.chaos.proxy.links` decides what
-happens to each message, according to commands on the control channel: a SOCK_SEQPACKET socket with
+happens to each message, according to commands on the control channel: a socket whose packets are
 msgpack arrays. Every command gets a response::
 
     harness   [command, argument, ...]
@@ -33,6 +33,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVarTuple
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import UsageError
+from engine.runtime.packets import receive_packet, send_packet
+from engine.runtime.system import new_poller, parent_death_signal, raise_descriptor_limit
 from engine.sansio import SECOND, Nanos
 from engine.testing.chaos.proxy.connection import READ_BYTES, ConnectionState, ProxiedConnection
 from engine.testing.chaos.proxy.links import (
@@ -50,8 +52,6 @@ from engine.wire.addresses import is_valid_socket_path, private_address
 if TYPE_CHECKING:
     from engine.testing.chaos.proxy.client_ports import ClientPorts
 
-PACKET_MAX = 1 << 17
-"""Maximum packet on the control channel; under half of the smallest socket buffer."""
 ROWS_PER_RESPONSE = 500
 """Number of rows in one response."""
 LOG_MAX = 1 << 16
@@ -81,7 +81,7 @@ class ProxyServer:
         self._client_ports: ClientPorts | None = None
         self._link_connections: dict[int, set[ProxiedConnection]] = {}
         self._listeners: dict[int, socket.socket] = {}
-        self._epoll = select.epoll()
+        self._epoll = new_poller()
         self._connection_fds: dict[int, tuple[ProxiedConnection, int]] = {}
         """The connection and the direction of each of its descriptors."""
         self._accept_handlers: dict[int, Callable[[], None]] = {}
@@ -140,7 +140,7 @@ class ProxyServer:
 
     def _add_accept_handler(self, fd: int, handler: Callable[[], None]) -> None:
         self._accept_handlers[fd] = handler
-        self._epoll.register(fd, select.EPOLLIN)
+        self._epoll.register(fd, select.POLLIN)
 
     def _log_event(self, link: Link, kind: str, delays: tuple[Nanos, ...] = ()) -> None:
         self._log.append((monotonic_ns(), link.source, link.destination, kind, delays))
@@ -151,7 +151,7 @@ class ProxyServer:
         while True:
             try:
                 source_socket, _ = self._listeners[link.number].accept()
-            except BlockingIOError:
+            except (BlockingIOError, ConnectionAbortedError):
                 return
             source_socket.setblocking(False)
             if link.refuses_connections:
@@ -199,7 +199,7 @@ class ProxyServer:
                 del self._connection_fds[far]
                 self._on_refused(connection)
                 return
-        if events & ~select.EPOLLOUT and not connection.endpoints[endpoint].closed:
+        if events & ~select.POLLOUT and not connection.endpoints[endpoint].closed:
             self._read(connection, endpoint)
         self._flush_or_close(connection)
 
@@ -249,12 +249,12 @@ class ProxyServer:
             if events == endpoint.epoll_events:
                 continue
             if not endpoint.epoll_events:
-                self._epoll.register(endpoint.sock, events)
+                self._epoll.register(endpoint.sock.fileno(), events)
             elif events:
-                self._epoll.modify(endpoint.sock, events)
+                self._epoll.modify(endpoint.sock.fileno(), events)
             else:
                 # A closed endpoint that is registered for no events would report its close forever.
-                self._epoll.unregister(endpoint.sock)
+                self._epoll.unregister(endpoint.sock.fileno())
             endpoint.epoll_events = events
 
     def _close(self, connection: ProxiedConnection, *, reset: bool = False) -> None:
@@ -339,10 +339,7 @@ class ProxyServer:
     # --- commands --------------------------------------------------------------------------------
 
     def _on_command(self) -> None:
-        try:
-            packet = self._control.recv(PACKET_MAX)
-        except ConnectionResetError:
-            packet = b""
+        packet = receive_packet(self._control)
         if not packet:
             self._accept_handlers.clear()
             return
@@ -430,7 +427,7 @@ class ProxyServer:
 
     def _send(self, *packet: object) -> None:
         try:
-            self._control.send(msgpack.packb(packet))
+            send_packet(self._control, msgpack.packb(packet))
         except (BrokenPipeError, ConnectionResetError):
             self._accept_handlers.clear()
 
@@ -440,19 +437,17 @@ def main() -> None:
 
     The arguments are a descriptor, a process ID and a number.
     """
-    import resource
     import shutil
 
-    from engine.kernels.process import parent_death_signal
     from engine.runtime.child_setup import become_child
 
     channel, harness, seed = map(int, sys.argv[1:])
     become_child("engine: fault proxy", None, None)
     # A connection takes two descriptors here, and a cluster has many.
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    raise_descriptor_limit()
     directory = os.path.dirname(private_address().removeprefix("ipc://"))
     control = socket.socket(fileno=channel)
+    control.setblocking(True)  # the harness may have a default timeout
     server = ProxyServer(control, directory, seed)
 
     def end(number: int, frame: object) -> NoReturn:
@@ -470,7 +465,7 @@ def main() -> None:
         parent_death_signal(signal.SIGTERM)
         if os.getppid() != harness:  # the harness exited before the line above
             return
-        control.send(msgpack.packb(["done", directory]))
+        send_packet(control, msgpack.packb(["done", directory]))
         server.run()
     finally:
         server.heal_clients()

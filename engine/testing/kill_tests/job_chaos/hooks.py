@@ -2,7 +2,8 @@
 
 At a point, a process sends a packet to the command and waits for its answer, so a signal arrives at
 exactly that point, however short the job is. All processes of a run share one socket; the answer
-comes through a pipe that is sent with the packet.
+comes through a pipe that is sent with the packet. The last packet comes with a file that has the
+result of the job.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import job_counters, restore_counters
 from engine.mapreduce.request import Request, Summary
+from engine.runtime.system import unnamed_file
 from engine.sansio import Event, Received, Send, Write
 from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
 from engine.testing.kill_tests.job_chaos.side_files import record_side_files
@@ -35,7 +37,8 @@ SETTINGS = "_ENGINE_JOB_CHAOS"
 """Variable through which the workers of a step get the settings of their run."""
 DEFINITION = "definition"
 """File of a run in which the coordinator passes `JobRun.definition`, which may exceed a packet."""
-PACKET_BYTES_MAX = 1 << 17
+PACKET_BYTES = 256
+"""Size of every packet: so small that the stream socket never mixes those of two processes."""
 TEXT_MAX = 4000
 """Characters of an error's message and of its traceback that are sent."""
 
@@ -47,14 +50,18 @@ def _channel(descriptor: int) -> socket.socket:
     return socket.socket(fileno=descriptor)
 
 
+def _send(channel: int, packet: dict[str, Any], descriptor: int) -> None:
+    data = json.dumps(packet).encode().ljust(PACKET_BYTES)
+    assert len(data) == PACKET_BYTES, packet
+    socket.send_fds(_channel(channel), [data], [descriptor])
+
+
 def _reach(point: str, amount: int = 1, **details: Any) -> None:
     """Report that `amount` tasks have passed a point, and wait for the command's answer."""
     settings = json.loads(os.environ[SETTINGS])
     packet = {"point": point, "step": settings["step"], "pid": os.getpid(), "amount": amount}
     answer, theirs = os.pipe()
-    socket.send_fds(
-        _channel(settings["channel"]), [json.dumps(packet | details).encode()], [theirs]
-    )
+    _send(settings["channel"], packet | details, theirs)
     os.close(theirs)
     os.read(answer, 1)
     os.close(answer)
@@ -87,7 +94,11 @@ def run_coordinator(request: Request, channel: int, variation: Variation | None)
     except EngineError as error:
         detail = "\n".join(getattr(error, "__notes__", ()))[-TEXT_MAX:]
         result = {"error": str(error)[:TEXT_MAX], "exit_code": error.exit_code, "detail": detail}
-    _channel(channel).send(json.dumps(result).encode())
+    with unnamed_file("result") as file:
+        file.write(json.dumps(result).encode())
+        file.flush()
+        file.seek(0)
+        _send(channel, {}, file.fileno())
 
 
 class ReportingEnvironment(coordinator.CoordinatorEnvironment):

@@ -24,12 +24,13 @@ from engine.mapreduce.outputs.output_committer import STEPS, OutputDirectory
 from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.runtime.child_setup import become_child
+from engine.runtime.system import signal_group
 from engine.runtime.termination import flush_streams
 from engine.terminal import print_text
 from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, Fault
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
-    PACKET_BYTES_MAX,
+    PACKET_BYTES,
     TEXT_MAX,
     run_coordinator,
 )
@@ -38,6 +39,7 @@ from engine.testing.kill_tests.job_chaos.variation import Variation
 EXIT_SECONDS = 10.0
 """Time that the killed processes of a run have to exit."""
 WAIT_SECONDS_MAX = 60.0
+BUFFER_BYTES = 1 << 17
 
 
 class Hit(Record):
@@ -103,14 +105,18 @@ class JobRun:
         self._start_coordinator(self.request)
 
     def _start_coordinator(self, request: Request) -> None:
-        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._channel, theirs = socket.socketpair()
+        # On macOS the default holds about 30 packets, and a full buffer may refuse a descriptor.
+        theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
+        self._channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         parent = os.getpid()
         flush_streams()
         with _uninterrupted(), theirs:
             if not (pid := os.fork()):
                 self._become_coordinator(request, parent, theirs.detach())
             self._pid = pid
-            os.setpgid(pid, pid)
+            with suppress(OSError):  # macOS may refuse while the child does the same
+                os.setpgid(pid, pid)
 
     def _become_coordinator(self, request: Request, parent: int, channel: int) -> NoReturn:
         try:
@@ -133,11 +139,12 @@ class JobRun:
         if not self._pid:
             return
         with _uninterrupted(), self._channel:
-            os.killpg(self._pid, signal.SIGKILL)
+            signal_group(self._pid, signal.SIGKILL)
             self._channel.settimeout(EXIT_SECONDS)
             with suppress(TimeoutError):
-                while self._channel.recv(PACKET_BYTES_MAX):  # it ends with the last process
-                    pass
+                # The channel ends with the last process.
+                while descriptors := socket.recv_fds(self._channel, PACKET_BYTES, 1)[1]:
+                    os.close(descriptors[0])
             os.waitpid(self._pid, 0)
             self._pid = 0
         self._workers.clear()
@@ -172,11 +179,14 @@ class JobRun:
 
     def receive(self) -> None:
         """Handle one packet: a point, the result of the job, or the end of its processes."""
-        data, pipes, _, _ = socket.recv_fds(self._channel, PACKET_BYTES_MAX, 1)
+        data, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES, 1)
         packet = json.loads(data) if data else self._crash()
         if "point" in packet:
-            self._on_point(packet, pipes[0])
+            self._on_point(packet, descriptors[0])
             return
+        if data:
+            with open(descriptors[0], "rb") as result:
+                packet = json.load(result)
         self.stop()
         if packet["error"] is not None:
             self.error = EngineError(packet["error"])

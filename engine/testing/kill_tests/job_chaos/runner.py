@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -16,7 +15,7 @@ from engine.mapreduce.outputs.output_committer import read_manifest
 from engine.mapreduce.request import Request, default_memory
 from engine.mapreduce.store_url import is_store_url
 from engine.mapreduce.units import format_duration, plural
-from engine.runtime.limits import usable_cores
+from engine.runtime.system import usable_cores
 from engine.storage.files import remove_tree
 from engine.testing.kill_tests.job_chaos import experiments
 from engine.testing.kill_tests.job_chaos.call_trace import CLOCK, Call, read_trace
@@ -52,8 +51,6 @@ UNEXPLAINED: dict[str, Any] = {
 
 def check_request(request: Request, folder: str | None) -> None:
     """Raise UsageError or RefusedError if a job cannot be tested, or not in this new folder."""
-    if sys.platform != "linux":
-        raise RefusedError("Kill tests of jobs need Linux.")
     if request.out:
         raise UsageError(
             "A kill test writes only into a folder of its own, never to an output, a URL or a "

@@ -25,8 +25,8 @@ from typing import NoReturn
 
 from engine.errors import EngineError
 from engine.runtime.child_setup import die_with_parent
+from engine.runtime.system import adopt_orphans
 from engine.terminal import print_progress
-from engine.testing.chaos.keeper_process import adopt_orphans
 from engine.testing.kill_tests.server_chaos.disk import Aim, RecordedDisk
 
 REQUEST_BYTES_MAX = 1024

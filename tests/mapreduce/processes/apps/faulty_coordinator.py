@@ -15,10 +15,11 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from engine.mapreduce import messages, runners
 from engine.mapreduce.environments import coordinator, job_environment
 from engine.mapreduce.scheduling import dispatcher
-from engine.runtime.interpreter import pidfd_open, pidfd_send_signal
 from engine.sansio import Received
 from engine.storage import journal
 from engine_cmd.main import main
@@ -133,13 +134,13 @@ class Random(Observed):
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
-        self.rng, self.pids, self.faults_left = random.Random(ARGUMENT), {}, 4
+        self.rng, self.processes, self.faults_left = random.Random(ARGUMENT), {}, 4
 
     def poll(self, frames, size):
         events = super().poll(frames, size)
         for event in events:
             if type(event) is Received and type(event.message) is messages.Join:
-                self.pids[event.link.node] = pidfd_open(event.message.pid)
+                self.processes[event.link.node] = psutil.Process(event.message.pid)
             elif type(event) is Received and self.faults_left and self.rng.random() < 0.25:
                 self.faults_left -= 1
                 self.inject(event.message)
@@ -147,7 +148,7 @@ class Random(Observed):
 
     def inject(self, message):
         fault = self.rng.choice(["kill", "kill", "pause", "pause", "flip", "remove", "die"])
-        node = self.rng.choice(sorted(self.pids))
+        node = self.rng.choice(sorted(self.processes))
         if fault == "kill":
             self.send_signal(node, signal.SIGKILL)
         elif fault == "pause":
@@ -162,8 +163,8 @@ class Random(Observed):
                 (flip_bits if fault == "flip" else os.unlink)(message.path)
 
     def send_signal(self, node, number):
-        with suppress(ProcessLookupError):
-            pidfd_send_signal(self.pids[node], number)
+        with suppress(psutil.NoSuchProcess):
+            self.processes[node].send_signal(number)
 
 
 def run_and_keep_result(scheduler, environment, run_to_end=job_environment.run_to_end):
