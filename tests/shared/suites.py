@@ -237,6 +237,12 @@ SUITES = {
         "jobs labs simulations",
         has_processes=False,
     ),
+    "macos": Suite(
+        "jobs, the store and the kill tests with only the calls that macOS has",
+        "macos/",
+        "bench jobs labs redis simulations",
+        soak_slices=0,
+    ),
     "clients": Suite("the clients of the store, plain and sharded", "kv/client_suite/", ""),
 }
 
