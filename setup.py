@@ -3,7 +3,8 @@
 A kernel includes files of its own folder and of `ext/common`, and no others.
 
 The Python modules of `ext/typed/modules.txt` are compiled too, each to a file beside its source,
-with the static types of `ext/typed/declarations.py`.
+with the static types of `ext/typed/declarations.py`. `ext/cold` keeps the compiler from optimizing
+generated code that seldom runs.
 
 `ext/power_loss/power_loss.c` is not a kernel and is never imported:
 `engine.testing.chaos.power_loss` preloads it into programs under test. It needs Linux and glibc.
@@ -13,17 +14,21 @@ Where it does not compile, for example with musl, the installation goes on witho
 With `CYTHON_CACHE_DIR`, builds in different folders share the C files that Cython writes.
 """
 
+import gc
 import multiprocessing
 import os
 import runpy
 import shlex
+import subprocess
 import sys
 import sysconfig
+import tempfile
 from functools import partial
 from pathlib import Path
 
 from Cython.Build import cythonize
 from setuptools import Extension, find_packages, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
 if sys.platform == "win32":
@@ -33,25 +38,35 @@ COMMON = Path("ext/common")
 SUPPORT = "engine.kernels.cython_support"
 """Module with the code that Cython would otherwise copy into each kernel: a third of their size."""
 # Debug information would be seven eighths of the wheel. Warnings are slow on generated code.
-FLAGS = ["-g0", "-fno-strict-aliasing", "-Wno-all", "-Wno-sign-compare"]
-NO_LOOPS = ("io", "store")
-"""Subjects without loops that -O3 would speed up; -O2 takes a quarter less time."""
+FLAGS = ["-g0", "-fno-strict-aliasing", "-fno-plt", "-Wno-all", "-Wno-sign-compare"]
+LEVELS = {
+    "-O3": "fields frequencies lines ngrams parquet_pages row_groups shuffle tokens words",
+    "-O1": "accept flat_replies fsync_thread histories html_tags message_pipe process small_files",
+}
+"""Kernels that gain from more than -O2, or lose nothing with less: `benchmarks/run.py kernels`."""
 # Compiled Python mostly calls the interpreter's library. -O1 inlines its helpers, unlike -Og.
 # The error catches a method that Cython has miscompiled as a value, which a lambda avoids.
-TYPED_FLAGS = ["-O1", "-fno-plt", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
+TYPED_FLAGS = ["-O1", "-fno-stack-protector", "-Werror=incompatible-pointer-types"]
+OPTIONAL_FLAGS = [
+    # On Intel's Skylake family, the speed of a loop otherwise depends on where it happens to lie.
+    "-Wa,-mbranches-within-32B-boundaries",
+    # GCC then spends no time on the locations of macros, nor on collecting its garbage.
+    "-ftrack-macro-expansion=0",
+    "--param=ggc-min-heapsize=400000",
+]
 sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
 
 own_flags = shlex.split(os.environ.get("ENGINE_CFLAGS", ""))
-flags = [*FLAGS, "-O2", *own_flags]
+levels = {name: level for level, names in LEVELS.items() for name in names.split()}
 extensions = [
     Extension(
         f"engine.kernels.{path.stem}",
         [str(path)],
         depends=sorted(map(str, [*path.parent.glob("*.h"), *COMMON.glob("*.h")])),
         include_dirs=[str(path.parent), str(COMMON)],
-        extra_compile_args=flags if path.parent.name in NO_LOOPS else [*FLAGS, "-O3", *own_flags],
+        extra_compile_args=[*FLAGS, levels.get(path.stem, "-O2"), *own_flags],
     )
     for path in sources
 ]
@@ -66,6 +81,7 @@ typed_extensions = [
 if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, and it takes a while
     # Processes that are not forked would run this file again, and a pool needs semaphores.
     can_fork = multiprocessing.get_start_method() == "fork" and os.access("/dev/shm", os.W_OK)
+    gc.set_threshold(1_000_000)  # collections were a quarter of Cython's time
     translate = partial(
         cythonize,
         shared_utility_qualified_name=SUPPORT,
@@ -76,14 +92,21 @@ if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, an
     )
     # engine/kernels/__init__.py has the rules that make a kernel safe without the GIL.
     directives = {"language_level": "3", "freethreading_compatible": True}
+    directives |= {"auto_pickle": False, "binding": False, "emit_code_comments": False}
+    flags = [*FLAGS, "-O2", *own_flags]
     extensions.append(Extension(SUPPORT, ["cython_support.c"], extra_compile_args=flags))
-    extensions = translate(extensions, compiler_directives=directives)
+    # The first file loads Cython's modules and tables here, so that the forks inherit them.
+    first = translate(extensions[:1], compiler_directives=directives)
+    extensions = first + translate(extensions[1:], compiler_directives=directives)
     typed["write_declarations"]()
     # The same behavior as interpreted: exceptions instead of wrong numbers or crashes.
     directives |= {"annotation_typing": False, "nonecheck": True, "overflowcheck": True}
-    directives |= {"infer_types": True, "auto_pickle": False, "binding": False}
+    directives |= {"infer_types": True}
     directives |= {"embedsignature": True, "embedsignature.format": "clinic"}
     typed_extensions = translate(typed_extensions, compiler_directives=directives)
+    write_marked = runpy.run_path("ext/cold/mark.py")["write_marked"]
+    for extension in (*extensions, *typed_extensions):
+        extension.sources = [write_marked(extension.name, *extension.sources)]
 
 if sys.platform == "linux":
     preloaded = Extension(
@@ -95,6 +118,25 @@ if sys.platform == "linux":
         optional=True,
     )
     extensions.append(preloaded)
+
+
+class BuildWithOptionalFlags(build_ext):
+    """Adds those of `OPTIONAL_FLAGS` that the compiler accepts."""
+
+    def build_extensions(self) -> None:
+        accepted = list(filter(self.accepts, OPTIONAL_FLAGS))
+        for extension in self.extensions:
+            extension.extra_compile_args = [*accepted, *extension.extra_compile_args]
+        super().build_extensions()
+
+    def accepts(self, flag: str) -> bool:
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "empty.c").touch()
+            trial = [*self.compiler.compiler_so, flag, "-Werror", "-c", "empty.c"]
+            try:
+                return subprocess.run(trial, cwd=folder, capture_output=True).returncode == 0
+            except OSError:  # the build itself reports a missing compiler
+                return False
 
 
 class BuildCurrentModules(build_py):
@@ -117,6 +159,6 @@ for name, folder in (("engine", "engine"), ("engine_cmd", "cmd")):
 setup(
     packages=packages,
     ext_modules=[*extensions, *typed_extensions],
-    cmdclass={"build_py": BuildCurrentModules},
+    cmdclass={"build_ext": BuildWithOptionalFlags, "build_py": BuildCurrentModules},
     options={"build_ext": {"parallel": os.cpu_count()}},
 )

@@ -14,8 +14,8 @@ those that the type checker has checked.
   also `int`, stays a Python object.
 * An attribute without an annotation has the type of a literal, constructor or parameter that is
   assigned to it. Cython infers local variables; annotate those that come out of a container.
-* A private method exists only in C, unless other code names it. Properties, generators, callbacks,
-  and methods with closures, `*` or `**` stay Python methods.
+* A private method or attribute exists only in C, unless other code names it. Properties,
+  generators, callbacks, and methods with closures, `*` or `**` stay Python methods.
 * A C method calls its base as `Base.method(self)`, since it has no `super()`.
 * Define no function inside a generator: it can form a cycle that no collection frees.
 """
@@ -97,6 +97,10 @@ def _usage() -> tuple[set[str], set[str]]:
     return bases, names
 
 
+def _is_only_in_c(name: str) -> bool:
+    return name.startswith("_") and name not in _usage()[1]
+
+
 def _own_attribute(target: ast.expr) -> str:
     """Return the name in `self.NAME`, or ""."""
     is_own = isinstance(target, ast.Attribute) and ast.unparse(target.value) == "self"
@@ -167,9 +171,11 @@ def _signature(module: str, function: ast.FunctionDef) -> str:
     parameters = [f"{_type(module, one.annotation)} {one.arg}" for one in arguments.args]
     for position in range(len(parameters) - len(arguments.defaults), len(parameters)):
         parameters[position] += "=*"
-    kind = "cdef" if name.startswith("_") and name not in _usage()[1] else "cpdef"
-    head = f"{kind} {_type(module, function.returns)} {name}"
-    return f"{head}({', '.join(parameters).replace('object self', 'self')})"
+    kind = "cdef" if _is_only_in_c(name) else "cpdef"
+    result = _type(module, function.returns)
+    # Without this, each caller would ask the interpreter whether there is an exception.
+    error = " except? -1" if result == SCALARS["bool"] else ""
+    return f"{kind} {result} {name}({', '.join(parameters).replace('object self', 'self')}){error}"
 
 
 def _function_lines(module: str, function: ast.FunctionDef, signature: str) -> Iterator[str]:
@@ -232,7 +238,7 @@ class Class:
         for name, found in self.attributes().items():
             assert name not in constants, f"{self.name}.{name} is also a class attribute"
             if name not in inherited:
-                yield f"    cdef public {found} {name}"
+                yield f"    cdef {'' if _is_only_in_c(name) else 'public '}{found} {name}"
         for name, method in self.methods.items():
             if signature := self.signature(name):
                 yield from [f"    {one}" for one in _function_lines(self.module, method, signature)]

@@ -47,14 +47,15 @@ def test_every_kernel_is_declared_compatible_with_free_threading():
     build = """
 import runpy, sys, Cython.Build, setuptools
 def cythonize(extensions, compiler_directives, **_):
-    print(compiler_directives["freethreading_compatible"], *[one.name for one in extensions])
-    sys.exit()
+    assert compiler_directives["freethreading_compatible"]
+    print(*[one.name for one in extensions])
+    return sys.exit() if extensions[-1].name.endswith("support") else extensions
 Cython.Build.cythonize = cythonize
 runpy.run_path("setup.py")
 """
     ran = run([sys.executable, "-c", build], cwd=ROOT)
     names = [f"engine.kernels.{name}" for name in [*KERNELS, "cython_support"]]
-    assert ran.out.split() == ["True", *names], ran.err
+    assert ran.out.split() == names, ran.err
     for path in kernel_sources():
         assert not re.search(r"# *cython:.*freethreading_compatible", path.read_text()), path
 
