@@ -1,8 +1,8 @@
-"""The picture of the README, drawn from the saved results of word count and the store.
+"""The picture of the manual, drawn from the saved results of word count and the store.
 
     python benchmarks/figures.py [--folder benchmarks/out] [--publish docs/images/figures.svg]
 
-It draws whatever was measured to FOLDER/figures.svg, and replaces the README's picture only with
+It draws whatever was measured to FOLDER/figures.svg, and replaces the manual's picture only with
 that of a full run. The picture has a background of its own, so it is readable on any page.
 """
 
@@ -20,7 +20,7 @@ from harness.workload import HERE
 from jobs.competitors import STD_RUST, TUNED_RUST
 from store.report import CLIENTS
 
-README_PICTURE = ROOT / "docs/images/figures.svg"
+MANUAL_PICTURE = ROOT / "docs/images/figures.svg"
 CORPORA = ("books", "repeated", "natural")
 LIMIT = "C, the limit"
 COUNTERS = ("engine", LIMIT, TUNED_RUST, STD_RUST)
@@ -207,7 +207,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add = parser.add_argument
     add("--folder", type=Path, default=HERE / "out", help="with wordcount.json and store.json")
-    add("--publish", type=Path, default=README_PICTURE, metavar="FILE", help="for a full run")
+    add("--publish", type=Path, default=MANUAL_PICTURE, metavar="FILE", help="for a full run")
     options = parser.parse_args()
     if not (message := draw_saved(options.folder, options.publish)):
         raise SystemExit(f"{options.folder} has no results to draw: run `make bench`.")

@@ -1,10 +1,10 @@
-"""The benchmarks of `make bench`, one after the other, with their targets and the README's picture.
+"""The benchmarks of `make bench`, one after the other, with their targets and the manual's picture.
 
     python benchmarks/run_all.py [--quick | --full] [--run NAME,…] [--porcupine PROGRAM] [OPTION …]
 
 Other options go to the word count. Each benchmark is a process of its own, and saves its results
 below `--folder`; a quick run uses the subfolder `quick`, and never replaces the picture of the
-README. The exit code is 1 if a benchmark failed or an output was wrong; a missed target is only
+manual. The exit code is 1 if a benchmark failed or an output was wrong; a missed target is only
 reported.
 """
 
@@ -17,7 +17,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from figures import README_PICTURE, draw_saved, read_results
+from figures import MANUAL_PICTURE, draw_saved, read_results
 from harness.targets import read_targets, target_lines
 from harness.workload import HERE, parse_names
 from run import MODULES
@@ -85,7 +85,7 @@ def main() -> int:
     goals = read_targets(goal for results in saved for goal in results.get("goals", ()))
     print("\n## All benchmarks", target_lines(goals), sep="\n\n", end="\n\n")
     may_publish = not failed and not options.quick and {"wordcount", "store"} <= set(options.run)
-    print(draw_saved(options.folder, README_PICTURE if may_publish else None) or "Nothing to draw.")
+    print(draw_saved(options.folder, MANUAL_PICTURE if may_publish else None) or "Nothing to draw.")
     if failed:
         print(f"These benchmarks failed: {', '.join(failed)}.", file=sys.stderr)
     return 1 if failed else 0

@@ -1,4 +1,4 @@
-"""The benchmarks evaluate targets, draw the README's picture, and count words correctly.
+"""The benchmarks evaluate targets, draw the manual's picture, and count words correctly.
 
 No test depends on a measured time.
 """
@@ -167,8 +167,8 @@ def save_results(
 
 def test_full_results_are_drawn_to_scale_and_published(bench, tmp_path):
     save_results(bench, tmp_path)
-    bench.figures.draw_saved(tmp_path, tmp_path / "readme.svg")
-    picture = ElementTree.parse(tmp_path / "readme.svg").getroot()
+    bench.figures.draw_saved(tmp_path, tmp_path / "manual.svg")
+    picture = ElementTree.parse(tmp_path / "manual.svg").getroot()
     labels = {element.text for element in picture.findall("{*}text")}
     assert {"Rust, tuned", "C, the limit", "1.25 s", "1,000 clients", "Redis", "38,400"} <= labels
     widths = [float(bar.get("width")) for bar in picture.findall("{*}rect")[1:]]
@@ -189,8 +189,8 @@ def test_full_results_are_drawn_to_scale_and_published(bench, tmp_path):
 )
 def test_partial_results_leave_the_readme_picture(bench, tmp_path, change, reason):
     save_results(bench, tmp_path, **change)
-    assert reason in bench.figures.draw_saved(tmp_path, tmp_path / "readme.svg")
-    assert not (tmp_path / "readme.svg").exists()
+    assert reason in bench.figures.draw_saved(tmp_path, tmp_path / "manual.svg")
+    assert not (tmp_path / "manual.svg").exists()
     assert ElementTree.parse(tmp_path / "figures.svg").getroot().findall("{*}rect")
 
 
@@ -206,10 +206,10 @@ def test_only_a_full_successful_run_publishes(
         return code
 
     monkeypatch.setattr(bench.run_all.subprocess, "call", pretend_to_measure)
-    monkeypatch.setattr(bench.run_all, "README_PICTURE", tmp_path / "readme.svg")
+    monkeypatch.setattr(bench.run_all, "MANUAL_PICTURE", tmp_path / "manual.svg")
     monkeypatch.setattr(sys, "argv", ["run_all.py", "--folder", str(tmp_path), *arguments])
     assert bench.run_all.main() == code
-    assert (tmp_path / "readme.svg").exists() == published
+    assert (tmp_path / "manual.svg").exists() == published
 
 
 # --- corpora and competitors ---------------------------------------------------------------------
