@@ -4,16 +4,20 @@ VENV := .venv
 PY := $(VENV)/bin/python
 # The exact versions of all tools, so that a new release of one cannot break a build or a test.
 CONSTRAINTS = constraints.txt
-PIP_INSTALL = -m pip install --quiet $(if $(CONSTRAINTS),--constraint $(CONSTRAINTS))
-INSTALL = $(PY) $(PIP_INSTALL) --upgrade pip \
-	&& $(PY) $(PIP_INSTALL) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[build]'
+PINNED = $(if $(CONSTRAINTS),--constraint $(CONSTRAINTS))
+PIP_INSTALL = -m pip install --quiet $(PINNED)
+STEP = PYTHONUNBUFFERED=1 $(PYTHON) .ci/step.py
+INSTALL = $(STEP) 'Installing pip' $(PY) $(PIP_INSTALL) --upgrade pip \
+	&& $(STEP) 'Building engine and installing it in $(VENV), which takes about two minutes' \
+	$(PY) -m pip install --verbose $(PINNED) $(if $(CONSTRAINTS),--build-constraint $(CONSTRAINTS)) --editable '.[build]'
+REBUILD = $(STEP) 'Building the kernels that have changed' $(PY) setup.py build_ext --inplace
 TEXTS ?= texts
 OUT ?= out/words.csv
 WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test test-setup test-all wheel docs lint newest lowest compat bench figures screenshots soak soak-status fuzz lab kernels clean help
+.PHONY: wordcount test test-setup test-all wheel wheels sdist release check-workflows docs lint newest lowest compat bench figures screenshots soak soak-status fuzz lab kernels clean help
 
 help:  ## list the targets
 	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 24
@@ -21,8 +25,8 @@ help:  ## list the targets
 # What an installation is made of. When only kernels changed, only they are built again.
 $(VENV)/.ready: pyproject.toml setup.py $(CONSTRAINTS) ext/*/* $(shell cat ext/typed/modules.txt)
 	@$(PYTHON) .ci/prerequisites.py
-	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
-	$(if $(filter-out ext/% engine/%,$?),$(INSTALL),$(PY) setup.py --quiet build_ext --inplace)
+	@test -x $(PY) || $(STEP) 'Creating the virtual environment $(VENV)' $(PYTHON) -m venv $(VENV)
+	@$(if $(filter-out ext/% engine/%,$?),$(INSTALL),$(REBUILD))
 	@touch $@
 
 # Extras of pyproject.toml, for the targets that need them: Spark, Arrow and an S3 server take a
@@ -59,7 +63,7 @@ test: $(TOOLS)  ## the quick tests of every part: under five minutes on two core
 # tests/shared/suites.py has the suites.
 test-clients test-crash test-extras test-instruments test-jobs test-spark test-text: $(VENV)/.extras
 test-spark: $(OLD_SPARK)
-test-packaging: $(VENV)/.docs
+test-packaging: $(VENV)/.docs $(VENV)/.extras
 test-redis test-releases: export ENGINE_TEST_COMPILED = 1
 SUITES := $(shell $(PYTHON) tests/shared/suites.py 2> /dev/null | cut -f 1)
 .PHONY: $(SUITES)
@@ -80,6 +84,26 @@ wheel:  ## build a manylinux wheel in dist/, whose kernels load on glibc 2.28
 	@test -x $(WHEEL)/bin/python || $(PYTHON) -m venv $(WHEEL)
 	$(WHEEL)/bin/python $(PIP_INSTALL) --no-compile auditwheel build cython patchelf setuptools ziglang
 	$(WHEEL)/bin/python .ci/wheel.py $(DIST)
+
+# The steps of .github/workflows/release.yml. Their environment needs no kernels.
+RELEASE := build/release
+RELEASE_PY := $(RELEASE)/bin/python
+$(RELEASE)/.ready: $(CONSTRAINTS)
+	$(PYTHON) -m venv $(RELEASE)
+	$(RELEASE_PY) $(PIP_INSTALL) --no-compile build cibuildwheel cython setuptools
+	@touch $@
+
+sdist: $(RELEASE)/.ready  ## build the source archive in dist/
+	@$(STEP) 'Building the sdist' $(RELEASE_PY) -m build --sdist --no-isolation --outdir $(DIST)
+
+wheels: $(RELEASE)/.ready  ## build and test a release's wheels for this platform; on Linux it needs Docker
+	$(RELEASE_PY) -m cibuildwheel --output-dir $(DIST) $(WHEELS_ARGS)
+
+release:  ## make release TAG=v0.4.0: attach the sdist and all wheels in dist/ to a release on GitHub
+	$(PYTHON) .ci/release.py "$$TAG" $(DIST)
+
+check-workflows:  ## check the workflows of GitHub; needs actionlint
+	actionlint .github/workflows/*.yml
 
 lint: $(TOOLS)  ## style, types, kernels
 	$(VENV)/bin/ruff check .
@@ -134,7 +158,7 @@ BENCH_EXTRAS := bench
 ifeq ($(PEERS),all)
 BENCH_EXTRAS := bench,peers,text
 endif
-bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture of the README
+bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture of docs/benchmarks.md
 	@test -x $(BENCH_PY) || $(PYTHON) -m venv $(BENCH_VENV)
 	rm -rf $(BENCH)/dist
 	$(PY) -m build --wheel --no-isolation --outdir $(BENCH)/dist . > /dev/null

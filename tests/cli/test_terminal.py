@@ -5,20 +5,15 @@ from __future__ import annotations
 import io
 import json
 import os
-import pty
 import re
-import select
 import shlex
 import subprocess
 import tarfile
-import termios
-import tty
 import unicodedata
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support import WATCHDOG, engine, engine_command, run
+from support import engine, engine_command, run, run_on_terminal
 
 from engine.line_wrapping import display_width, truncate, wrap
 from engine.runtime.stderr_log import log_warning
@@ -57,17 +52,8 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def on_terminal(*arguments: str, code: int | None = 0) -> str:
     """Return what `engine …` leaves on a terminal. It must have no control characters, and only a
     line with a path or a command may be wider than the terminal."""
-    ours, theirs = pty.openpty()
-    tty.setraw(theirs)
-    termios.tcsetwinsize(theirs, (24, 80))
-    command, data = engine_command(*arguments), b""
-    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=theirs, stderr=theirs) as child:
-        os.close(theirs)
-        with open(ours, "rb", buffering=0) as screen, suppress(OSError):  # Linux ends it with EIO
-            while select.select([screen], [], [], WATCHDOG)[0] and (chunk := screen.read(1 << 16)):
-                data += chunk
-    drawn = data.decode()
-    assert code in (None, child.returncode), drawn
+    status, drawn = run_on_terminal(engine_command(*arguments))
+    assert code in (None, status), drawn
     for line in re.split(r"\r\x1b\[K|\n", drawn):
         assert not {"Cc", "Cf"} & {*map(unicodedata.category, line.expandtabs())}, repr(line)
         is_piece = re.match(r"(engine:)? *(/|ipc://|`|Next: |File )", line)

@@ -29,10 +29,11 @@ CLEAN = {name: os.environ[name] for name in os.environ if not name.startswith("P
 
 
 class Built(NamedTuple):
-    """Paths of the two archives."""
+    """Paths of the two archives, and of the repository that they were built from."""
 
     sdist: Path
     wheel: Path
+    repository: Path
 
 
 @pytest.fixture(scope="module")
@@ -50,11 +51,14 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     for path in ROOT.iterdir():
         if path.is_file() and not path.name.startswith("."):
             shutil.copy(path, copy)
+    author = ["-c", "user.name=test", "-c", "user.email=", "-c", "commit.gpgsign=false"]
+    for verb in (["init"], ["add", "."], [*author, "commit", "-m", "tree"]):
+        assert run(["git", *verb], cwd=copy).code == 0
     dist = tmp_path_factory.mktemp("dist")
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", str(dist), str(copy)]
     ran = run(command, env=os.environ | QUICK_BUILD, timeout=None)
     assert ran.code == 0, ran.out[-4000:] + ran.err[-4000:]
-    return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")))
+    return Built(next(dist.glob("*.tar.gz")), next(dist.glob("*.whl")), copy)
 
 
 @pytest.fixture(scope="module")
@@ -176,6 +180,41 @@ def test_installed_kill_tests_need_no_compiler(installed: Path, tmp_path: Path) 
         assert "power-loss" in ran.out
 
 
+def ordinary_user(home: Path) -> dict[str, object]:
+    """Return the options with which a command runs without root, as the owner of a folder."""
+    if os.geteuid() != 0:
+        return {}
+    if not all(one.stat().st_mode & 1 for one in Path(sys.executable).resolve().parents):
+        pytest.skip("only root can run this Python")
+    os.chown(home, 65534, 65534)
+    return {"user": 65534, "group": 65534, "extra_groups": []}
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("source", ["wheel", "git"])
+@pytest.mark.parametrize("installer", ["pip", "uv"])
+def test_ordinary_user_runs_the_three_uses(built: Built, installer: str, source: str) -> None:
+    python = os.path.realpath(sys.executable)
+    package = built.wheel if source == "wheel" else f"git+{built.repository.as_uri()}"
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        user = ordinary_user(home := Path(folder))
+        if installer == "pip":
+            venv.create(home, symlinks=True)
+            command = [sys.executable, "-m", "pip", "--python", home / "bin/python", "install"]
+        else:
+            command = [import_or_skip("uv", "test-extras").find_uv_bin(), "tool", "install"]
+            command += ["--python", python, "--no-cache", "--compile-bytecode"]
+        pinned = ROOT / "constraints.txt"
+        command += ["--constraint", pinned, "--build-constraint", pinned, package]
+        places = {"UV_TOOL_DIR": f"{home}/tools", "UV_TOOL_BIN_DIR": f"{home}/bin"}
+        ran = run(command, cwd=home, env=CLEAN | QUICK_BUILD | places, timeout=None)
+        assert ran.code == 0, ran.err[-4000:]
+        shutil.copy(ROOT / "README.md", home)
+        check = shutil.copy(ROOT / ".ci/check_installation.py", home / "bin")
+        ran = run([python, check], cwd=home, env={"PATH": f"{home}/bin", "HOME": folder}, **user)
+        assert ran.code == 0, ran.out + ran.err
+
+
 def test_installed_crash_test_needs_no_root(built: Built) -> None:
     """The wheel is unpacked outside of pytest's folders, which another user cannot read."""
     python = os.path.realpath(sys.executable)
@@ -183,12 +222,7 @@ def test_installed_crash_test_needs_no_root(built: Built) -> None:
         wheel.extractall(home := Path(folder))
         for name in ("msgpack", "psutil"):
             shutil.copytree(Path(sysconfig.get_path("platlib"), name), home / name)
-        options = {"cwd": home, "env": {"PATH": "/nowhere"}}
-        if os.geteuid() == 0:
-            if not all(one.stat().st_mode & 1 for one in Path(python).parents):
-                pytest.skip("only root can run this Python")
-            os.chown(home, 65534, 65534)
-            options |= {"user": 65534, "group": 65534, "extra_groups": []}
+        options = {"cwd": home, "env": {"PATH": "/nowhere"}, **ordinary_user(home)}
         (home / "save.py").write_text(
             "import os\nprint(1, file=open('t', 'w'))\nos.rename('t', 'data/f')"
         )

@@ -1,4 +1,4 @@
-"""The blocks of the README work in their order, in one shell, from a fresh copy of the tree.
+"""The commands of the README print what it shows, in a fresh copy of the tree.
 
 `make wordcount` creates a real virtual environment from the package registry, and builds the
 kernels. The texts are generated beforehand, so no other host is reached.
@@ -8,47 +8,17 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import sys
 from pathlib import Path
 
 import pytest
 from code_rules import ROOT
-from documented_examples import blocks_of, matches
-from support import QUICK_BUILD, engine, run
+from documented_examples import blocks_of
+from support import QUICK_BUILD, engine, run, run_on_terminal
 
-SUBSTITUTES = {
-    "sudo apt install": "! command -v dpkg || dpkg --status",
-    "git clone …": "mv tree",
-    "engine crash": "! engine crash",
-    "make test": "make --dry-run test",
-    "engine playground": (
-        "coproc { exec engine playground; }; pid=$!; grep -q http <&${COPROC[0]}; "
-        "kill -INT $pid; wait $pid"
-    ),
-}
-"""Beginnings of lines that need root, an address, this test itself or a user, or that fail, and
-what runs instead."""
-SEPARATOR = "--- next block ---"
+README = ROOT / "README.md"
 MAKE_VARIABLES = "MAKE|MFLAGS|PYTHON|VIRTUAL_ENV|ENGINE_|TEXTS|OUT|WORKERS|MIRROR|RESUME"
-
-
-def steps() -> list[tuple[str, list[str] | None]]:
-    """Return the shell commands of each block, with the lines that the README shows for them."""
-    found: list[tuple[str, list[str] | None]] = []
-    for language, text in blocks_of(ROOT / "README.md"):
-        if language == "python":
-            action = "printf %s {} > longest.py" if "class " in text else "python -c {}"
-            found.append((action.format(shlex.quote(text)), None))
-        elif text.startswith("$ "):
-            command, *shown = text[2:].replace("\n$ ", "; ").splitlines()
-            found.append((command, shown))
-        elif text.startswith(("sudo ", "engine ")):
-            found.append((text, None))
-        else:
-            found[-1] = (found[-1][0], text.splitlines())
-    return found
 
 
 def copy_tree(target: Path) -> None:
@@ -76,32 +46,36 @@ def user_environment() -> dict[str, str]:
     }
 
 
-def any_figures(line: str) -> str:
-    """Return a shown line without what depends on the texts and on the machine."""
-    if re.fullmatch(r"( +[\d,.]+){3}  \w+", line):
-        return "…  …  …  …"
-    return line if line.isdigit() else re.sub(r"\d[\d,.]*|(?<=worker)s?", "…", line)
+def pattern_of(shown: str) -> str:
+    """Return a pattern for output, without what depends on the texts and on the machine."""
+    shown = re.sub(r"(?m)^( +[\d,.]+){3}  \w+$", "0 0 0 …", shown)
+    shown = re.sub(r"(The limit is) .*\n.*", r"\1 …", shown)
+    pattern = r"\s+".join(map(re.escape, re.sub(r"\d[\d,.]*", "0", shown).split()))
+    return re.sub("workers?", "workers?", pattern).replace("0", r"[\d,.]+").replace("…", ".*")
+
+
+def test_readme_is_short() -> None:
+    assert len(README.read_text().split()) <= 700
 
 
 @pytest.mark.processes
-def test_blocks_work_in_their_order(tmp_path: Path) -> None:
-    copy_tree(tmp_path / "tree")
-    texts = str(tmp_path / "tree/texts")
-    assert engine("data", "fetch", "--source", "generate", "--out", texts).code == 0
-    script = "".join(f"{commands}\necho {SEPARATOR}\n" for commands, _ in steps())
-    for start, substitute in SUBSTITUTES.items():
-        assert script.count(start) == 1
-        script = script.replace(start, substitute)
+def test_commands_print_what_is_shown(tmp_path: Path) -> None:
+    copy_tree(tmp_path)
+    assert engine("data", "fetch", "--source", "generate", "--out", tmp_path / "texts").code == 0
+    setup, *uses = [text for _, text in blocks_of(README)]
+    assert len(uses) == 3
+    options = {"cwd": tmp_path, "env": user_environment()}
     try:
-        ran = run(["bash", "-e", "-c", script], cwd=tmp_path, env=user_environment(), timeout=None)
+        ran = run(["bash", "-e", "-c", f"{setup}\nengine doctor"], **options, timeout=None)
+        assert ran.code == 0, ran.out[-3000:] + ran.err[-3000:]
+        assert "\n  compiling: " in ran.out
+        assert "warning" not in (ran.out + ran.err).lower()
+        assert f"load from {tmp_path}/engine/kernels" in ran.out
+        for use in uses:
+            command, _, shown = use.removeprefix("$ ").partition("\n")
+            script = f"{setup.splitlines()[-1]}\n{command} 2> errors"
+            code, drawn = run_on_terminal(["bash", "-c", script], **options)
+            assert code == 0, drawn + (tmp_path / "errors").read_text()
+            assert re.fullmatch(pattern_of(shown), drawn.strip(), re.DOTALL), drawn
     finally:
-        stopped = engine("kv", "down", "--dir", str(tmp_path / "engine/store"))
-        shutil.rmtree(tmp_path / "engine/.venv", ignore_errors=True)
-    assert ran.code == 0, ran.out[-3000:] + ran.err[-3000:]
-    assert "No store is up" in stopped.err
-    assert f"load from {tmp_path}/engine/engine/kernels" in ran.out
-    for (commands, shown), out in zip(steps(), ran.out.split(f"{SEPARATOR}\n"), strict=False):
-        if shown is not None:
-            lines = out.splitlines()
-            assert len(lines) == len(shown), (commands, out)
-            assert all(map(matches, lines, map(any_figures, shown))), (commands, out)
+        shutil.rmtree(tmp_path / ".venv", ignore_errors=True)

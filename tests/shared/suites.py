@@ -96,6 +96,7 @@ SUITES = {
         """
         project/test_documentation project/test_manual project/test_optional_library
         project/test_packaging project/test_readme project/test_suite_runs test_public_api
+        project/test_release project/test_macos_kernels
         kv/processes/test_deployment_examples cli/test_installation web/browser/test_screenshots
         """,
         ALL,

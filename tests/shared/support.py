@@ -11,10 +11,13 @@ import copy
 import os
 import pickle
 import platform
+import select
 import signal
 import subprocess
 import sys
+import termios
 import time
+import tty
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -151,6 +154,20 @@ def run(
         **options,
     )
     return CommandResult(completed.returncode, completed.stdout, completed.stderr)
+
+
+def run_on_terminal(command: Sequence[str], **options: Any) -> tuple[int, str]:
+    """Return the exit code of a command, and what it writes to a terminal of 80 columns."""
+    ours, theirs = os.openpty()
+    tty.setraw(theirs)
+    termios.tcsetwinsize(theirs, (24, 80))
+    streams, data = {"stdin": subprocess.DEVNULL, "stdout": theirs, "stderr": theirs}, b""
+    with subprocess.Popen(command, **streams, **options) as child:
+        os.close(theirs)
+        with open(ours, "rb", buffering=0) as screen, contextlib.suppress(OSError):  # EIO ends it
+            while select.select([screen], [], [], WATCHDOG)[0] and (chunk := screen.read(1 << 16)):
+                data += chunk
+    return child.returncode, data.decode()
 
 
 def engine_command(*arguments: object, code: str | None = None) -> list[str]:
