@@ -35,9 +35,17 @@ def install_command(*requirements: str) -> str:
     from importlib.machinery import PathFinder
 
     # The finder of setuptools takes any search for pip as its start, and then breaks setuptools.
-    if PathFinder.find_spec("pip") is None and shutil.which("uv"):  # its environments have no pip
+    if PathFinder.find_spec("pip") is None and (shutil.which("uv") or _is_environment_of_uv()):
         return command_line(["uv", "pip", "install", "--python", sys.executable, *requirements])
     return command_line([sys.executable, "-m", "pip", "install", *requirements])
+
+
+def _is_environment_of_uv() -> bool:
+    try:
+        with open(f"{sys.prefix}/pyvenv.cfg", "rb") as file:
+            return b"\nuv = " in file.read()
+    except OSError:
+        return False
 
 
 def install_advice(extra: str) -> str:

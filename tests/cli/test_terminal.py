@@ -152,6 +152,13 @@ def test_command_in_a_wrapped_error_can_be_pasted() -> None:
     assert paste(f"printf '%s\\n' {command}").splitlines()[-1].endswith(folder)
 
 
+@pytest.mark.parametrize("field", ["my t;\x1b[45m", "it's $HOME"])
+def test_suggested_field_can_be_pasted(field: str) -> None:
+    Path("a.jsonl").write_text((json.dumps({field: "whale whale sea"}) + "\n") * 3)
+    (word,) = re.findall(r"has text in (.*')\)", run(engine_command("count", "a.jsonl")).err)
+    assert "9 words, 2 distinct" in paste(f"engine count a.jsonl --field {word}")
+
+
 @pytest.mark.parametrize("width", range(10, 80, 7))
 def test_wrapping_keeps_commands_and_paths_whole(width: int) -> None:
     os.mkdir("my old texts")

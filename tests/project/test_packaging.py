@@ -211,8 +211,11 @@ def test_ordinary_user_runs_the_three_uses(built: Built, installer: str, source:
         assert ran.code == 0, ran.err[-4000:]
         shutil.copy(ROOT / "README.md", home)
         check = shutil.copy(ROOT / ".ci/check_installation.py", home / "bin")
-        ran = run([python, check], cwd=home, env={"PATH": f"{home}/bin", "HOME": folder}, **user)
+        options = {"cwd": home, "env": {"PATH": f"{home}/bin", "HOME": folder}, **user}
+        ran = run([python, check], **options)
         assert ran.code == 0, ran.out + ran.err
+        advice = run(["engine", "count", "README.md", "--out", "a.parquet"], **options).err
+        assert f" {'uv' if installer == 'uv' else '-m'} pip install " in advice
 
 
 def test_installed_crash_test_needs_no_root(built: Built) -> None:

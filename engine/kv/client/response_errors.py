@@ -36,7 +36,7 @@ _LIMIT_MESSAGES = {
     "sessions": "the store has reached its limit of sessions{}",
     "leases": "the store has reached its limit of leases{}",
     "lease": "the lease would have too many keys{}",
-    "range": "one request deletes at most {rows} keys{}: use `delete_range`",
+    "range": "one request deletes at most {rows} keys{}: use the client's method `delete_range`",
 }
 """Messages for TOO_LARGE and TOO_MANY, with the place of the size and the limit."""
 NO_LEASE_FOR_KEY = (

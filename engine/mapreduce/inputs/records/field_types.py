@@ -12,6 +12,7 @@ from engine.mapreduce.inputs.input_warnings import PLAIN_TEXT
 from engine.mapreduce.inputs.records.field_reader import TEXT_TYPE, field_path, is_index
 from engine.mapreduce.inputs.records.partitions import partitions_of
 from engine.mapreduce.inputs.records.record_formats import FORMATS
+from engine.terminal import quote
 
 _TOKEN = re.compile(r'"((?:[^"\\]++|\\.?)*+)(?:"\s*+(:)?|\Z)|[\[\]{}]|[\w.+-]+', re.DOTALL)
 _TYPES = {"[": "a list", "{": "an object", "n": "null", "t": "a boolean", "f": "a boolean"}
@@ -39,11 +40,16 @@ def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:
     alike = tuple(name.casefold() for name in wanted)
     texts = [path for path, kind in types.items() if kind == TEXT_TYPE]
     texts.sort(key=lambda path: not path.strip().casefold().startswith(alike))
-    listed = ", ".join(f"{path!r:.80}" for path in texts[:_LISTED_MAX])
+    listed = ", ".join(f"{_quoted(path):.80}" for path in texts[:_LISTED_MAX])
     named = (path for path, kind in types.items() if kind != TEXT_TYPE and path.casefold() in alike)
     parts = [f"{types[path]} in {path!r}" for path in named]
     parts.append(f"text in {listed}{', …' * (len(texts) > _LISTED_MAX)}" if texts else "no text")
     return " and ".join(parts)
+
+
+def _quoted(path: str) -> str:
+    """Return the path of a field as a word for a shell, always between quotes."""
+    return f"'{path}'" if quote(path) == path else quote(path)
 
 
 def json_types(data: bytes) -> dict[str, str]:
