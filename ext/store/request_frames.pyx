@@ -4,6 +4,7 @@
 them.
 """
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from frame_numbers cimport frame_shard
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -225,6 +226,7 @@ def decode_entry(bytes entry not None):
     return <uint32_t> little(row - HEAD + 2, 2), time, frames
 
 
+@cython.binding(True)  # a public function needs its signature
 def slot_of(bytes key not None):
     return key_slot(<const uint8_t *> PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 

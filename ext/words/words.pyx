@@ -5,6 +5,7 @@ machine's instruction set, over word_letters.h, word_table.h, word_reader.h, wor
 word_section.h. Here is only what Python sees: arguments, exceptions, and the GIL let go.
 """
 
+cimport cython
 from busy_flag cimport enter, leave
 from cpython.buffer cimport (
     PyBUF_C_CONTIGUOUS,
@@ -369,6 +370,7 @@ cdef inline bint is_ascii_letter(uint8_t byte) noexcept:
     return <uint8_t>((byte | 0x20) - 0x61) < 26
 
 
+@cython.binding(True)  # a public function needs its signature
 def find_words(text):
     if not isinstance(text, str):
         raise TypeError(f"find_words takes a str, not {type(text).__name__}")
