@@ -76,6 +76,6 @@ def test_commands_print_what_is_shown(tmp_path: Path) -> None:
             script = f"{setup.splitlines()[-1]}\n{command} 2> errors"
             code, drawn = run_on_terminal(["bash", "-c", script], **options)
             assert code == 0, drawn + (tmp_path / "errors").read_text()
-            assert re.fullmatch(pattern_of(shown), drawn.strip(), re.DOTALL), drawn
+            assert re.fullmatch(pattern_of(shown), drawn.rstrip(), re.DOTALL), drawn
     finally:
         shutil.rmtree(tmp_path / ".venv", ignore_errors=True)
