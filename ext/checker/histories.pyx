@@ -3,6 +3,7 @@
 An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order.
 """
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GET_SIZE
 from libc.stdint cimport UINT64_MAX, int64_t, uint64_t
@@ -93,6 +94,7 @@ cdef class TypeCache:
 # --- keys and times ------------------------------------------------------------------------------
 
 
+@cython.binding(True)  # a public function needs its signature
 def group_by_key(operations):
     """Return the operations of each key, sorted by key."""
     cdef dict by_key = {}
