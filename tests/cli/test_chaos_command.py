@@ -18,6 +18,7 @@ import psutil
 import pytest
 from support import ci_or_full, engine, eventually, first_seed, is_running, status_after
 
+from engine.terminal import command_line
 from engine.testing.kill_tests.program_run import KINDS, program_faults, program_kinds
 
 pytestmark = [
@@ -167,7 +168,7 @@ def test_check_gets_a_healed_store() -> None:
         assert any("kill:all" in line for line in run.stderr)
         out, _ = run.communicate()
     assert (run.returncode, "the check exited with code 7" in out) == (1, True), out
-    assert shlex.join(["--check", check]) in out
+    assert command_line(["--check", check]) in out
 
 
 def test_check_that_cannot_run_is_no_verdict() -> None:
