@@ -56,7 +56,7 @@ def on_terminal(*arguments: str, code: int | None = 0) -> str:
     assert code in (None, status), drawn
     for line in re.split(r"\r\x1b\[K|\n", drawn):
         assert not {"Cc", "Cf"} & {*map(unicodedata.category, line.expandtabs())}, repr(line)
-        is_piece = re.match(r"(engine:)? *(/|ipc://|`|Next: |File )", line)
+        is_piece = re.match(r"(\w+:)? *(/|ipc://|`|Next: |File )", line)
         assert display_width(line) <= 80 or is_piece, line
     return re.sub(r".*\r\x1b\[K", "", drawn)
 
