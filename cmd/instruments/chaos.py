@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from engine.errors import RefusedError, UsageError
-from engine.runtime.system import IS_LINUX
+from engine.runtime.system import IS_LINUX, raise_descriptor_limit
 from engine.terminal import Verbatim, print_lines, print_progress, quote, quote_path
 from engine_cmd.flags import (
     Parser,
@@ -92,6 +92,7 @@ def _run(argv: list[str]) -> int:
     settings = _config(flags)
     from engine.testing.chaos.runner import ChaosRun
 
+    raise_descriptor_limit()  # its clients need more than the 256 that macOS grants at first
     chaos = ChaosRun(settings, print_progress)
     ended_by = stop_on_signals(chaos.stop)
     print_progress(f"seed {settings.seed}, {settings.replicas} replicas, in {settings.folder}")
