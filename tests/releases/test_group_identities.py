@@ -12,7 +12,9 @@ from engine.shards.registry import REGISTRY_KEY
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)], ids=["controller first", "groups first"])
 def test_shards_move_between_releases_and_numbers_stay_taken(installation, tmp_path, order):
+    installation.install(CURRENT)  # for the fault proxy, whose client is this process
     with new_machine(tmp_path) as machine:
+        installation.install("0.2")
         store = HandStartedStore(machine, has_identities=False)
         with Store(store.controller_part.endpoints.clients) as keys:
             keys.delete(REGISTRY_KEY)  # the `create` of 0.2 writes none
