@@ -57,7 +57,7 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words into out/wor
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
 PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope
 
-test: $(TOOLS)  ## the quick tests of every part: about five minutes on two cores
+test: $(TOOLS)  ## the quick tests of every part: about six minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
 
 # tests/shared/suites.py has the suites.

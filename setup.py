@@ -81,7 +81,7 @@ typed_extensions = [
 if not {"sdist", "egg_info", "dist_info"} & set(sys.argv):  # they need no C, and it takes a while
     # Processes that are not forked would run this file again, and a pool needs semaphores.
     can_fork = multiprocessing.get_start_method() == "fork" and os.access("/dev/shm", os.W_OK)
-    gc.set_threshold(1_000_000)  # collections were a quarter of Cython's time
+    gc.set_threshold(1_000_000)  # frequent collections take a quarter of Cython's time
     translate = partial(
         cythonize,
         shared_utility_qualified_name=SUPPORT,

@@ -40,7 +40,7 @@ HOT_SUPPORT = re.compile(
     r"|PyLong_(As|From)|PyBool|FastCall|Vectorcall|TypeTest|IsSubtype|__Pyx_Raise$|Unicode_Join"
     r"|AllocateExtensionType"
 )
-"""What kernels use of Cython's shared module: keywords, exceptions, f-strings and memory views."""
+"""Hot functions of Cython's shared module: for keywords, exceptions, f-strings and memory views."""
 CALL_HELPER = re.compile(r"__pyx_(pw|tp|[gs]etprop)_|__Pyx_Call(NewInit|Tp)")
 ERROR_CLEANUP = re.compile(r"_error:;\n(?: *__Pyx_XDECREF\(__pyx_t_.*\n)+")
 SELF_IS_NONE = "unlikely(((PyObject *)__pyx_v_self) == Py_None)"

@@ -109,7 +109,7 @@ def test_keys_counters_and_tracebacks_of_a_job_are_escaped() -> None:
 
 
 def test_store_in_a_hostile_folder() -> None:
-    """Its suggestions can be pasted, and its data is escaped only on a terminal."""
+    """A store's suggestions can be pasted, and its data is escaped only on a terminal."""
     folder = "-a b;'\x1b"
     cluster = f"--cluster={folder}"
     try:
