@@ -503,7 +503,6 @@ cdef class GroupTable:
         cdef index_item *end = items + self.held.index.count
         cdef uint32_t partition
         cdef int64_t begin
-        cdef size_t i
         cdef list segments = []
         for partition in range(self.partitions):
             begin = blocks_size(&to.output)
@@ -513,8 +512,6 @@ cdef class GroupTable:
                 if end - item > PREFETCH_ITEMS:
                     __builtin_prefetch(item[PREFETCH_ITEMS].key)
                     __builtin_prefetch(self.held.grouped + item[PREFETCH_ITEMS].first)
-                    for i in range(min(item[2].count, <size_t>PREFETCH_ITEMS)):
-                        __builtin_prefetch(self.held.grouped[item[2].first + i])
                 self.write_item(to, item, failure)
                 item += 1
             if groups_end_block(to, failure) < 0:

@@ -26,20 +26,26 @@ typedef struct {
     size_t used, capacity;
 } groups_bytes;
 
+static __attribute__((noinline)) uint8_t *groups_grow(groups_bytes *out, size_t size) {
+    size_t capacity = (out->used + size) * 2 + 256;
+    uint8_t *bytes = realloc(out->bytes, capacity);
+    if (!bytes)
+        return NULL;
+    out->bytes = bytes;
+    out->capacity = capacity;
+    return bytes + out->used;
+}
+
 /* At least `size` writable bytes behind what is used; NULL when there is no memory. */
 static inline uint8_t *groups_room(groups_bytes *out, size_t size) {
-    if (out->capacity - out->used < size || !out->bytes) {
-        size_t capacity = (out->used + size) * 2 + 256;
-        uint8_t *bytes = realloc(out->bytes, capacity);
-        if (!bytes)
-            return NULL;
-        out->bytes = bytes;
-        out->capacity = capacity;
-    }
+    if (__builtin_expect(out->capacity - out->used < size || !out->bytes, 0))
+        return groups_grow(out, size);
     return out->bytes + out->used;
 }
 
-static inline int groups_append(groups_bytes *out, const void *from, size_t size) {
+/* Most sizes are constants, and then the copy is one instruction. */
+static inline __attribute__((always_inline)) int
+groups_append(groups_bytes *out, const void *from, size_t size) {
     uint8_t *room = groups_room(out, size);
     if (!room)
         return -1;
