@@ -27,9 +27,15 @@ HEADLINES = ("wordcount", "corpora", "store", "checker")
 FULL_OPTIONS = {
     "wordcount": "--parts all --corpora books,repeated,natural,cardinal --large-size 10G",
     "corpora": "--large",
+    "count": "--rounds 3",
+    "everyday": "--patience 120",
+    "tables": "--rounds 3",
     "hyperfine": "--size 128M",
+    "verdicts": "--parts separate",
     "store": "--kills 3 --keys 1000000",
+    "release": "--rounds 5",
     "crowds": "--lanes 1 --rounds 3",
+    "queues": "--seconds 2 --jobs 1500 --faults 2",
 }
 """Options with which the benchmarks yield all figures of docs/benchmarks.md."""
 

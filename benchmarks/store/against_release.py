@@ -51,7 +51,7 @@ Options = argparse.Namespace
 
 
 def pythons(options: Options) -> dict[str, str]:
-    return {"ours": sys.executable, "release": options.release}
+    return {"ours": sys.executable} | ({"release": options.release} if options.release else {})
 
 
 @contextmanager
@@ -157,10 +157,12 @@ def recovery(options: Options, work: Path) -> Iterator[Target]:
                     take_snapshots(folder)
                 seconds.setdefault((name, case), []).append(restart[name]())
     for case in cases:
-        ours, theirs = seconds["ours", case], seconds["release", case]
-        times = f"{median(ours):.2f} against {median(theirs):.2f} s"
-        text = f"restart with {keys:,} keys {case} ({times}) ÷ the release's"
-        yield Target(text, paired_ratio(ours, theirs), 0.4, "x")
+        ours, text = seconds["ours", case], f"restart with {keys:,} keys {case}"
+        if theirs := seconds.get(("release", case)):
+            text += f" ({median(ours):.2f} against {median(theirs):.2f} s) ÷ the release's"
+            yield Target(text, paired_ratio(ours, theirs), 0.4, "x")
+        else:
+            yield Target(text, median(ours), None, "s")
 
 
 def take_snapshots(folder: Path) -> None:
@@ -215,6 +217,6 @@ def main() -> int:
     add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
     options = parser.parse_args()
     if not options.release:
-        print("Without --release, only the part `writes` is measured.", file=sys.stderr)
-        options.parts = [part for part in options.parts if part == "writes"]
+        print("Without --release, the part `requests` is left out.", file=sys.stderr)
+        options.parts = [part for part in options.parts if part != "requests"]
     return run_parts("release", PARTS, options)
