@@ -95,7 +95,7 @@ static void count_share(int number, int processes, int run, const split *splits,
                           .kind = RUNS_KIND_COUNTS,
                           .job = JOB,
                           .task = (uint32_t)number};
-    if (section_write(counter, run, 0, &header, shared->parts[number])) die("a run");
+    if (section_write(counter, run, 0, &header, NULL, shared->parts[number])) die("a run");
 }
 
 static void merge_partition(int number, int processes, const int *runs, const char *output,

@@ -283,22 +283,22 @@ def test_full_run_passes_valid_options_to_every_benchmark(bench, tmp_path, monke
 
 
 def test_quick_run_measures_and_draws(bench, tmp_path):
-    """The full dose adds the limit, Rust, corpora, the checker, and the store with its peers."""
+    """The full dose adds Rust, corpora, the checker, and the store with its peers."""
     if filesystem(tmp_path) in IN_MEMORY:
         pytest.skip("the benchmarks need a real disk")
     (tmp_path / "book.txt").write_text("to be or not to be\n")
     command = [sys.executable, str(FOLDER / "run_all.py"), "--quick", "--folder", str(tmp_path)]
     command += ["--texts", str(tmp_path), "--size", "1K", "--large-size", "10K", "--rounds", "0"]
     command += ["--parts", "words", "--corpora", "repeated"]
-    command += ci_or_full(["--run", "wordcount", "--only", "engine"], [])
+    command += ci_or_full(["--run", "wordcount", "--only", "engine,limit"], [])
     ran = run(command)
     assert ran.code == 0, ran.err
     assert "| repeated 0.01 MB, peak RSS of the largest process relative to" in ran.out
     tables = json.loads((tmp_path / "quick/wordcount.json").read_text())["tables"]
-    answers = [
-        one["answer"] for table in tables for one in table["rows"] if one["name"] == "engine"
-    ]
-    assert answers == ["equal", "equal"]
+    rows = [one for table in tables for one in table["rows"]]
+    for name in ("engine", "limit"):
+        answers = [one["answer"] for one in rows if one["name"].startswith(name)]
+        assert answers == ["equal", "equal"], ran.out
     assert ">engine<" in (tmp_path / "quick/figures.svg").read_text()
 
 
