@@ -156,7 +156,7 @@ BENCH_VENV ?= $(BENCH)/venv
 BENCH_PY := $(BENCH_VENV)/bin/python
 BENCH_EXTRAS := bench
 ifeq ($(PEERS),all)
-BENCH_EXTRAS := bench,peers,text
+BENCH_EXTRAS := bench,peers,spark,text
 endif
 bench: $(VENV)/.ready  ## ratios to the peers and the targets; draws the picture of docs/benchmarks.md
 	@test -x $(BENCH_PY) || $(PYTHON) -m venv $(BENCH_VENV)
