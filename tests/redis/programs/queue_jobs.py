@@ -34,11 +34,18 @@ def record_sockets():
             self.port = address[1]
             super().connect(address)
 
-        def recv(self, *arguments):
-            data = super().recv(*arguments)
+        def record(self, data):
             for number in set(re.findall(rb"job-(\d+)", data)):
                 report("received", int(number), self.port)
+
+        def recv(self, *arguments):
+            self.record(data := super().recv(*arguments))
             return data
+
+        def recv_into(self, buffer, *arguments):  # redis-py with hiredis
+            size = super().recv_into(buffer, *arguments)
+            self.record(bytes(buffer[:size]))
+            return size
 
         def sendall(self, data):
             super().sendall(data)
