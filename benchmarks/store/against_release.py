@@ -219,4 +219,6 @@ def main() -> int:
     if not options.release:
         print("Without --release, the part `requests` is left out.", file=sys.stderr)
         options.parts = [part for part in options.parts if part != "requests"]
+    if not options.parts:
+        parser.error("there is nothing to measure: give --release, or other --parts")
     return run_parts("release", PARTS, options)

@@ -43,7 +43,7 @@ static inline uint8_t *groups_room(groups_bytes *out, size_t size) {
     return out->bytes + out->used;
 }
 
-/* Most sizes are constants, and then the copy is one instruction. */
+/* GCC may otherwise leave it a call, which slows the writing of sections. */
 static inline __attribute__((always_inline)) int
 groups_append(groups_bytes *out, const void *from, size_t size) {
     uint8_t *room = groups_room(out, size);
