@@ -97,13 +97,13 @@ cdef const uint8_t *key_text(key, size_t *size) except NULL:
 
 # --- tuples --------------------------------------------------------------------------------------
 
-cdef int append(groups_bytes *out, const void *data, size_t size) except -1:
+cdef inline int append(groups_bytes *out, const void *data, size_t size) except -1:
     if groups_append(out, data, size) < 0:
         raise MemoryError("no memory for a key")
     return 0
 
 
-cdef int append_byte(groups_bytes *out, int byte) except -1:
+cdef inline int append_byte(groups_bytes *out, int byte) except -1:
     cdef uint8_t data = <uint8_t>byte
     return append(out, &data, 1)
 
