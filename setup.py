@@ -54,6 +54,8 @@ OPTIONAL_FLAGS = [
     "-ftrack-macro-expansion=0",
     "--param=ggc-min-heapsize=400000",
 ]
+# GCC otherwise finds `Sorter.add` and `Batch.add` too long to inline, which costs 4 %.
+OPTIONAL_KERNEL_FLAGS = {"engine.kernels.frequencies": ["--param=max-inline-insns-single=300"]}
 sources = sorted(Path("ext").glob("*/*.pyx"))
 if not sources:
     sys.exit("No ext/*/*.pyx found: a build without kernels would be broken (see MANIFEST.in).")
@@ -121,12 +123,13 @@ if sys.platform == "linux":
 
 
 class BuildWithOptionalFlags(build_ext):
-    """Adds those of `OPTIONAL_FLAGS` that the compiler accepts."""
+    """Adds the optional flags that the compiler accepts."""
 
     def build_extensions(self) -> None:
         accepted = list(filter(self.accepts, OPTIONAL_FLAGS))
         for extension in self.extensions:
-            extension.extra_compile_args = [*accepted, *extension.extra_compile_args]
+            own = filter(self.accepts, OPTIONAL_KERNEL_FLAGS.get(extension.name, []))
+            extension.extra_compile_args = [*accepted, *own, *extension.extra_compile_args]
         super().build_extensions()
 
     def accepts(self, flag: str) -> bool:
