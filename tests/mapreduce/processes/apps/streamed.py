@@ -56,7 +56,8 @@ class Hooks:
         runners.LEASE_SECONDS = float(os.environ["STREAM_LEASE"])
         dispatcher.WAITS_PER_LEASE = int(10 * runners.LEASE_SECONDS)  # 0.1 s, whatever the lease
         if not self.target:
-            dispatcher.COPIES_MAX = 0  # a stalled decoder would get a copy
+            # Another worker would take over the stream from a stalled decoder.
+            dispatcher.StragglerDetector.observe = lambda *arguments: None
         if self.target == "coordinator":
             executor.COMMIT_COST_FACTOR = 0  # one run per split
 
