@@ -11,7 +11,7 @@ from io import BufferedReader
 from itertools import takewhile
 from typing import Any, NoReturn, TypedDict, cast
 
-from engine.errors import UsageError
+from engine.errors import EngineError, UsageError
 from engine.terminal import (
     command_line,
     print_data,
@@ -358,6 +358,18 @@ def print_result(flags: argparse.Namespace, result: Mapping[str, object], *lines
         print_json({**result, "error": None})
     elif any(lines):
         print_lines(*lines)
+
+
+def fail_with_result(
+    flags: argparse.Namespace, error: EngineError, result: Mapping[str, object], *lines: str
+) -> int:
+    """Print a result and raise an error; with `--json`, print both as one object and return the
+    exit code."""
+    if not flags.json:
+        print_result(flags, result, *lines)
+        raise error
+    print_json({**result, "error": str(error), "exit_code": error.exit_code, "detail": ""})
+    return error.exit_code
 
 
 Verb = Callable[[list[str]], int]

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 from engine.errors import EngineError, RefusedError, UsageError
 from engine.terminal import data_writer, print_notice, print_progress, quote
-from engine_cmd.flags import kv_parser, print_json, print_result
+from engine_cmd.flags import fail_with_result, kv_parser, print_result
 from engine_cmd.kv.client_flags import connect, count_keys, parse_flags
 from engine_cmd.kv.values import text_bytes, write_chunks
 
@@ -199,10 +199,7 @@ def _import_redis(flags: Namespace) -> int:
         print_result(flags, result, line)
         return 0
     error = RefusedError(f"The copy is incomplete: {line}, and left out what is named on stderr.")
-    if not flags.json:
-        raise error
-    print_json({**result, "error": str(error), "exit_code": error.exit_code, "detail": ""})
-    return error.exit_code
+    return fail_with_result(flags, error, result)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine.terminal import print_lines
-from engine_cmd.flags import Old, client_flags, kv_parser, print_json
+from engine_cmd.flags import Old, client_flags, fail_with_result, kv_parser, print_json
 from engine_cmd.kv.admin_flags import CLUSTER, group_flag, resolve_endpoints, whole_sharded_store
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def upgrade(argv: list[str]) -> int:
             total = sum(len(group.replicas) for group in groups.values())
             summary = f"The upgrade stopped after {len(restarted)} of {total} replicas"
             text = f"{prefix.capitalize()}{str(error).rstrip('.')}. {summary}."
-            return _fail(flags, type(error)(text), restarted)
+            return fail_with_result(flags, type(error)(text), {"replicas": restarted})
     if flags.json:
         print_json({"replicas": restarted, "error": None})
     return 0
@@ -118,12 +118,3 @@ def _report(prefix: str, text: str) -> None:
     from engine.runtime.stderr_log import log_line
 
     log_line(prefix + text)
-
-
-def _fail(flags: Namespace, error: EngineError, restarted: list[dict[str, object]]) -> int:
-    """Raise an error, or print it with the replicas that were restarted."""
-    if not flags.json:
-        raise error from None
-    code = error.exit_code
-    print_json({"replicas": restarted, "error": str(error), "exit_code": code, "detail": ""})
-    return code

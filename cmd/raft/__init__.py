@@ -13,6 +13,7 @@ from engine_cmd.flags import (
     client_flags,
     connection_flags,
     connection_options,
+    fail_with_result,
     non_negative_int,
     parse_client_flags,
     print_result,
@@ -118,9 +119,10 @@ def status(argv: list[str]) -> int:
     by_address = fetch_statuses(flags, addresses)
     replicas = [_status_json(by_address.get(address), address) for address in addresses]
     lines = [_status_line(by_address.get(address), address) for address in addresses]
-    print_result(flags, {"replicas": replicas}, *lines)
     if not by_address:
-        raise ConnectionFailed(f"0 of {len(addresses)} replicas reachable.")
+        error = ConnectionFailed(f"0 of {len(addresses)} replicas reachable.")
+        return fail_with_result(flags, error, {"replicas": replicas}, *lines)
+    print_result(flags, {"replicas": replicas}, *lines)
     return 0
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, UsageError
 from engine.terminal import print_lines
 from engine_cmd import health_flags
-from engine_cmd.flags import non_negative_int, print_json, print_result
+from engine_cmd.flags import fail_with_result, non_negative_int, print_json, print_result
 from engine_cmd.kv import redis_flags
 from engine_cmd.kv.quota import quota_flag
 from engine_cmd.shards import hosts
@@ -144,11 +144,7 @@ def cancel(argv: list[str]) -> int:
     if flags.shard is not None or not (blocked := unreachable_sources(store, others)):
         print_result(flags, result, *(lines or ["no move can be called off"]))
         return 0
-    error = ConnectionFailed(blocked)
-    print_result(flags, result | error_json([error], error.exit_code), *lines)
-    if not flags.json:
-        raise error
-    return error.exit_code
+    return fail_with_result(flags, ConnectionFailed(blocked), result, *lines)
 
 
 def remove(argv: list[str]) -> int:

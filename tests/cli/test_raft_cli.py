@@ -256,7 +256,7 @@ def test_status_reports_unreachable_replicas(
     some = ("status", "--cluster", f"{three.paths[0]},{missing}", *SHORTLY)
     ran = eventually(lambda: (ran := raft(*some)).code == 0 and ran)
     assert f"ipc://{missing}/admin: no answer\n" in ran.out
-    ran = raft(*some, "--json")
+    ran = eventually(lambda: (ran := raft(*some, "--json")).code == 0 and ran)
     assert json.loads(ran.out)["replicas"][1] == {
         "admin": f"ipc://{missing}/admin",
         "reachable": False,
@@ -264,6 +264,10 @@ def test_status_reports_unreachable_replicas(
     ran = raft("status", "--cluster", missing, *SHORTLY)
     assert ran.code == 4
     assert ran.err == "engine: 0 of 1 replicas reachable.\n"
+    ran = raft("status", "--cluster", missing, *SHORTLY, "--json")
+    result = json.loads(ran.out)
+    assert (ran.code, result["exit_code"], result["error"]) == (4, 4, "0 of 1 replicas reachable.")
+    assert not result["replicas"][0]["reachable"]
 
 
 def test_metrics(three: ThreeMembers, tmp_path: Path) -> None:

@@ -147,6 +147,7 @@ def test_group_that_is_down_with_shards_is_not_removed(
         ran = commands.run(*words)
         assert (ran.code, ran.out) == (4, "")
         assert "group 2 must answer first. Group 2 in " in ran.err
+        assert "must answer first" in json.loads(commands.run(*words, "--json").out)["error"]
     ran = commands.run("remove", "2")
     assert (ran.code in (4, 6), "shards 2-3" in ran.err) == (True, True)
     commands.json("up", "--detach")
