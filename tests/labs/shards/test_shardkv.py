@@ -389,10 +389,10 @@ def test_concurrent3(make: Make) -> None:
 BUGS = MutantTable(SIMULATION_BUGS)
 
 
-@BUGS.patch(GroupState, "read")
-def waits_for_all_shards(original: Any, self: GroupState, frame: bytes) -> Any:
+@BUGS.patch(GroupState, "read_frames")
+def waits_for_all_shards(original: Any, self: GroupState, frames: list, bytes_max: int) -> Any:
     """Answer no reads while any shard is arriving."""
-    return REFUSED if self.arriving else original(self, frame)
+    return [REFUSED] * len(frames) if self.arriving else original(self, frames, bytes_max)
 
 
 @BUGS.patch(ControllerFollower, "poll")
