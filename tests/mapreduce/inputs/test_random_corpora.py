@@ -154,7 +154,10 @@ class Corpus:
         assert result.counters == ({MISSING: missing} if missing else {})
         # By chance, each line of a quoted text may have as many delimiters as a row.
         warnings = [one for one in result.summary.warnings if "has merged lines" not in one]
-        assert len(warnings) == bool(missing)
+        has_licence = any(content.book != content.text for *_, content in self.documents)
+        strips_nothing = options.get("strip_gutenberg", False) and not has_licence
+        assert any("removed nothing" in one for one in warnings) == strips_nothing
+        assert len(warnings) == bool(missing) + strips_nothing
         assert result.summary.deaths == result.summary.attempts["failed"] == 0
         return result
 
