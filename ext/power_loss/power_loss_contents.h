@@ -93,30 +93,42 @@ static int open_name(int at, const char *path, int flags, mode_t mode) {
     return fd;
 }
 
+// The harness changes faults without the lock, and sets the field that starts one last. So that field
+// is read once, before the fault's other fields.
+static int64_t read_fault(int64_t *field) {
+    return __atomic_load_n(field, __ATOMIC_ACQUIRE);
+}
+
+// Update such a field, unless the harness has changed it since it was read.
+static void update_fault(int64_t *field, int64_t seen, int64_t value) {
+    __atomic_compare_exchange_n(field, &seen, value, 0, __ATOMIC_RELAXED, __ATOMIC_RELAXED);
+}
+
 // Return how many bytes of a write succeed, by the injected errors; 0 sets errno. The caller holds the
 // lock.
 static uint64_t allowed(uint64_t at, uint64_t total, uint64_t size) {
+    int64_t left = read_fault(&power->write_left), shorten = read_fault(&power->shorten);
     uint64_t end = at + total, begin = at > size ? at : size;
     uint64_t paid = !power->write_growth ? total : end > begin ? end - begin : 0;
-    if (power->write_left >= 0 && paid > (uint64_t)power->write_left) {
-        total -= paid - (uint64_t)power->write_left;
+    if (left >= 0 && paid > (uint64_t)left) {
+        total -= paid - (uint64_t)left;
         power->failed_writes++;
         if (total == 0) {
             errno = (int)power->write_errno;
             return 0;
         }
-        paid = (uint64_t)power->write_left;
+        paid = (uint64_t)left;
     }
-    if (power->shorten != 0 && total > 1) {
-        uint64_t x = (uint64_t)power->shorten;
+    if (shorten != 0 && total > 1) {
+        uint64_t x = (uint64_t)shorten;
         x ^= x << 13, x ^= x >> 7, x ^= x << 17;
-        power->shorten = (int64_t)x;
+        update_fault(&power->shorten, shorten, (int64_t)x);
         total = 1 + x % (total - 1);
         paid = paid < total ? paid : total;
         power->short_writes++;
     }
-    if (power->write_left >= 0)
-        power->write_left -= (int64_t)paid;
+    if (left >= 0)
+        update_fault(&power->write_left, left, left - (int64_t)paid);
     return total;
 }
 
@@ -162,10 +174,11 @@ static ssize_t write_recorded(int fd, const struct iovec *pieces, int count, int
 
 // Return whether this is stderr and writing to its log file should fail. Sets errno in that case.
 static int is_failing_log(int fd) {
-    if (power == NULL || fd != STDERR_FILENO || power->stderr_errno == 0)
+    int64_t error = power != NULL && fd == STDERR_FILENO ? read_fault(&power->stderr_errno) : 0;
+    if (error == 0)
         return 0;
     __atomic_fetch_add(&power->failed_lines, 1, __ATOMIC_RELAXED);
-    errno = (int)power->stderr_errno;
+    errno = (int)error;
     return 1;
 }
 
@@ -188,15 +201,16 @@ static int allocate(int fd, int mode, int64_t at, int64_t length) {
     int result = fstat(fd, &found);
     uint64_t size = (uint64_t)found.st_size;
     if (result == 0 && mode == 0 && at >= 0 && length > 0 && end_at > size) {
-        if (power->write_left >= 0 && power->write_errno == ENOSPC &&
-            end_at - size > (uint64_t)power->write_left) {
+        int64_t left = read_fault(&power->write_left);
+        int is_limited = left >= 0 && power->write_errno == ENOSPC;
+        if (is_limited && end_at - size > (uint64_t)left) {
             power->failed_writes++;
             unlock();
             errno = ENOSPC;
             return -1;
         }
-        if (power->write_left >= 0 && power->write_errno == ENOSPC)
-            power->write_left -= (int64_t)(end_at - size);
+        if (is_limited)
+            update_fault(&power->write_left, left, left - (int64_t)(end_at - size));
         struct power_record *record = begin_record(CUT, 0);
         record->node = found.st_ino;
         record->at = end_at, record->before = size;
@@ -236,15 +250,16 @@ static void *map(void *where, size_t size, int protection, int flags, int fd, in
 
 // Return whether this sync should fail. The caller holds the lock.
 static int fails(int folder) {
-    if (power->sync_fail == 0 || (power->sync_only == FILES && folder) ||
+    int64_t times = read_fault(&power->sync_fail), skip = read_fault(&power->sync_skip);
+    if (times == 0 || (power->sync_only == FILES && folder) ||
         (power->sync_only == FOLDERS && !folder))
         return 0;
-    if (power->sync_skip > 0) {
-        power->sync_skip--;
+    if (skip > 0) {
+        update_fault(&power->sync_skip, skip, skip - 1);
         return 0;
     }
-    if (power->sync_fail > 0)
-        power->sync_fail--;
+    if (times > 0)
+        update_fault(&power->sync_fail, times, times - 1);
     power->failed_syncs++;
     if (folder)
         power->folder_spoiled = 1;

@@ -493,6 +493,22 @@ def test_writes_fail_after_byte_limit(
     assert names(folder) == []
 
 
+def test_no_write_fails_while_a_distant_limit_is_set_and_lifted(
+    power: PowerLoss, folder: Path
+) -> None:
+    text = (
+        "fd = os.open('a', os.O_WRONLY | os.O_CREAT)\n"
+        "for _ in range(50_000):\n"
+        "    os.write(fd, b'a')\n"
+    )
+    with start(power, text) as process:
+        while process.poll() is None:
+            power.fail_writes(1 << 40)
+            power.heal()
+    assert power.injected.failed_writes == 0
+    assert (folder / "a").stat().st_size == 50_000
+
+
 def test_shortened_writes_take_part_of_the_data(power: PowerLoss, folder: Path) -> None:
     power.shorten_writes()
     text = (

@@ -261,9 +261,11 @@ class PowerLoss(Closeable):
         return value
 
     def _set(self, **fields: int) -> None:
-        """Set fields of the header, one after the other."""
-        for word, value in fields.items():
-            struct.pack_into("<q", self._memory, 8 * HEADER_FIELDS.index(word), value)
+        """Set fields of the header, one after the other, while processes read them."""
+        # `struct.pack_into` would clear a field first, and `write_left` of 0 means a full disk.
+        with memoryview(self._memory).cast("q") as words:
+            for word, value in fields.items():
+                words[HEADER_FIELDS.index(word)] = value
 
     def _write_header(self) -> None:
         folders = b"\0".join(map(os.fsencode, self.folders))
