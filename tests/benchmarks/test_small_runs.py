@@ -13,8 +13,9 @@ BENCHMARK = ROOT / "benchmarks/run.py"
 pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no benchmarks")
 
 
-def benchmark(name, folder, *arguments):
-    ran = run([sys.executable, str(BENCHMARK), name, "--folder", str(folder), *arguments])
+def benchmark(name, folder, *arguments, **options):
+    command = [sys.executable, str(BENCHMARK), name, "--folder", str(folder), *arguments]
+    ran = run(command, **options)
     if "in memory: choose another --folder" in ran.err:
         pytest.skip("benchmarks need a disk")
     return ran
@@ -90,12 +91,22 @@ def test_corpora_checks_outputs_and_reuses_inputs(tmp_path):
 
 def test_everyday_checks_every_output(tmp_path):
     import_or_skip("duckdb", "test-extras")
-    jobs = ["words", "regex", "bigrams", "cities", "filter", *ci_or_full([], ["spark"])]
+    jobs = ["words", "regex", "bigrams", "cities", "filter"]
     ran = benchmark("everyday", tmp_path, "--quick", "--jobs", ",".join(jobs))
     assert ran.code == 0, ran.err
     tables = json.loads((tmp_path / "everyday.json").read_text())["tables"]
     answers = [row["answer"] for table in tables for row in table["rows"]]
     assert answers == ["equal"] * (2 * len(jobs) + 1)
+
+
+@in_soak
+def test_everyday_checks_both_outputs_on_spark(tmp_path):
+    import_or_skip("pyspark", "spark")
+    # Like a build, starting the cluster's JVMs takes minutes of CPU time.
+    ran = benchmark("everyday", tmp_path, "--quick", "--jobs", "spark", timeout=None)
+    assert ran.code == 0, ran.err
+    (table,) = json.loads((tmp_path / "everyday.json").read_text())["tables"]
+    assert [row["answer"] for row in table["rows"]] == ["equal", "equal"]
 
 
 def test_tables_checks_every_output(tmp_path):
