@@ -291,7 +291,7 @@ def test_quick_run_measures_and_draws(bench, tmp_path):
     command += ["--texts", str(tmp_path), "--size", "1K", "--large-size", "10K", "--rounds", "0"]
     command += ["--parts", "words", "--corpora", "repeated"]
     command += ci_or_full(["--run", "wordcount", "--only", "engine,limit"], [])
-    ran = run(command)
+    ran = run(command, timeout=None)  # it builds the peers
     assert ran.code == 0, ran.err
     assert "| repeated 0.01 MB, peak RSS of the largest process relative to" in ran.out
     tables = json.loads((tmp_path / "quick/wordcount.json").read_text())["tables"]
