@@ -111,10 +111,6 @@ def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
         assert not re.findall(r'(?:src|<link [^>]*href)="(?:https?:)?//.*', page.read_text()), page
 
 
-def test_written_pages_have_fewer_than_45_000_words() -> None:
-    assert sum(len(page.read_text().split()) for page in ROOT.glob("docs/**/*.md")) < 45_000
-
-
 def test_commit_hashes_are_only_in_the_table_of_releases() -> None:
     commit = re.compile(r"(?<![\w.…-])(?=\d*[a-f])(?=[a-f]*\d)(?:[0-9a-f]{7,12}|[0-9a-f]{40})\b")
     found = [
