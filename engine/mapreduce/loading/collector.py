@@ -27,6 +27,7 @@ from engine.mapreduce.loading.introspection import (
     module_of,
     wrapped_functions,
 )
+from engine.mapreduce.loading.object_codec import Purpose
 from engine.mapreduce.loading.program_state import Variable, encode_variable
 from engine.mapreduce.loading.recipes import Recipe
 
@@ -40,8 +41,16 @@ class Collector:
     """Collects the fields of a `ProgramState`. `is_rebuilt` takes the name of any module."""
 
     def __init__(
-        self, own_module: str, is_rebuilt: Callable[[str], bool], *, for_digest: bool = False
+        self,
+        own_module: str,
+        is_rebuilt: Callable[[str], bool],
+        *,
+        for_digest: bool = False,
+        on_other_hosts: bool = False,
     ) -> None:
+        self._purpose = Purpose.OTHER_HOSTS if on_other_hosts else Purpose.THIS_HOST
+        if for_digest:
+            self._purpose = Purpose.DIGEST
         self.values: dict[str, dict[str, Variable]] = {}
         self.assignments: list[tuple[str, list[bytes]]] = []
         self.modules: dict[str, None] = {own_module: None}
@@ -59,7 +68,7 @@ class Collector:
         self.is_rebuilt, self._own_module = cache(is_rebuilt), own_module
         self._pending: deque[Any] = deque()
         self.encoder = DefinitionEncoder(
-            own_module, self._pending.append, self.is_rebuilt, for_digest=for_digest
+            own_module, self._pending.append, self.is_rebuilt, self._purpose
         )
         self._seen: dict[Any, Any] = {}
         self._unsent: list[tuple[dict[str, Variable], str]] = []

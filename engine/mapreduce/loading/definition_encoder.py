@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from enum import Enum
 from re import Pattern
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
@@ -19,14 +20,12 @@ from engine.mapreduce.loading.introspection import (
     module_of,
     wrapped_functions,
 )
-from engine.mapreduce.loading.object_codec import Encoder
+from engine.mapreduce.loading.object_codec import Encoder, Purpose
 from engine.mapreduce.loading.recipes import Recipe
 
 _EARLY = (type(None), bool, int, float, str, Pattern, BuiltinFunctionType, FunctionType, ModuleType)
 """Types of the globals that are set with their function, which decoding may call. The others follow
 when all classes are complete."""
-_DERIVED = tuple(f"__pydantic_{name}__" for name in ("core_schema", "serializer", "validator"))
-"""Attributes of a class that follow from its others, and have addresses that a digest must not."""
 _IMMUTABLE_TYPE = 1 << 8
 
 
@@ -43,7 +42,7 @@ class CannotSend(Exception):
 class DefinitionEncoder(Encoder):
     """Encodes the definitions of modules for which `is_rebuilt` holds, and those without a name.
 
-    Raises CannotSend. With `for_digest`, it describes such objects, and leaves out where code is.
+    Raises CannotSend. For a digest, it describes such objects instead, and omits line numbers.
     """
 
     def __init__(
@@ -51,13 +50,12 @@ class DefinitionEncoder(Encoder):
         own_module: str,
         on_reference: Callable[[Any], None],
         is_rebuilt: Callable[[str], bool],
-        *,
-        for_digest: bool = False,
+        purpose: Purpose,
     ) -> None:
-        super().__init__(own_module, on_reference)
+        super().__init__(own_module, on_reference, purpose)
         self.generators: list[str] = []
         """Labels of the generators of random numbers that were copied."""
-        self._is_rebuilt, self._for_digest = is_rebuilt, for_digest
+        self._is_rebuilt = is_rebuilt
         self._spaces: dict[int, dict[str, Any]] = {}
         """Dicts in place of globals that belong to no module, by their `id`."""
 
@@ -77,32 +75,36 @@ class DefinitionEncoder(Encoder):
         kind = type(value)
         if isinstance(value, Recipe):
             return value
-        if (
-            kind is FunctionType
-            and wrapped_functions(value) == [open]
-            and "IPython" in str(module_of(value))
-        ):
-            return "builtins", "open"  # IPython puts a wrapper into each notebook
+        if kind is FunctionType and _is_open_of_ipython(value):
+            return "builtins", "open"
         if kind is CodeType:
             return recipes.code_recipe(value, has_positions=not self._for_digest)
         if kind is FunctionType and not self._is_imported(value):
             self._on_reference(value)
-            return recipes.function_recipe(value, self.space_of(value), self._early_globals(value))
+            return self._function_recipe(value)
         if issubclass(kind, type) and self.is_defined_here(value):
-            self._on_reference(module := sys.modules.get(value.__module__))
+            self._on_reference(sys.modules.get(value.__module__))
             self._on_reference(value)
-            is_named = getattr(module, value.__name__, None) is value
-            is_named = is_named and self._is_rebuilt(value.__module__)
-            whole = recipes.class_recipe(value, module if is_named else None)
-            derived = _DERIVED + ("__doc__",) * hasattr(value, "__dataclass_fields__")
-            steps = [step for step in whole.steps if step.arguments[0] not in derived]
-            return whole._replace(steps=steps) if self._for_digest else whole
-        if recipe := recipes.part_recipe(value):
-            is_member = hasattr(kind, "_member_type_")
-            if self.is_defined_here(kind) if is_member else not self._is_imported(value):
-                self._on_reference(value)
-                return recipe
+            return self._class_recipe(value)
+        recipe = recipes.part_recipe(value)
+        if recipe and self._is_part_defined_here(value):
+            self._on_reference(value)
+            return recipe
         return super()._recipe(value)
+
+    def _function_recipe(self, function: FunctionType) -> Recipe | tuple[str, str]:
+        space = self.space_of(function)
+        return recipes.function_recipe(function, space, self._early_globals(function))
+
+    def _class_recipe(self, cls: type) -> Recipe | tuple[str, str]:
+        module = sys.modules.get(cls.__module__)
+        is_global = getattr(module, cls.__name__, None) is cls and self._is_rebuilt(cls.__module__)
+        return recipes.class_recipe(cls, module if is_global else None, for_digest=self._for_digest)
+
+    def _is_part_defined_here(self, value: Any) -> bool:
+        if isinstance(value, Enum):
+            return self.is_defined_here(type(value))
+        return not self._is_imported(value)
 
     def _is_imported(self, value: Any) -> bool:
         module = getattr(value, "__module__", None) or ""
@@ -146,9 +148,10 @@ class DefinitionEncoder(Encoder):
             if self._for_digest:
                 raise TypeError("it may have another state in each run")
             self.generators.append(self._label)
-        if (lock := recipes.lock_recipe(value)) and not self._library_depth():
+        lock = recipes.lock_recipe(value)
+        if lock and not self._library_depth():
             return lock
-        return recipes.object_recipe(value)
+        return self._data_recipe(value)
 
     def _on_failure(self, error: Exception) -> None:
         if self._for_digest:
@@ -156,3 +159,8 @@ class DefinitionEncoder(Encoder):
         value = self._stack[self._library_depth() or -1][1]
         self._undo(0)
         raise CannotSend(value, self._label) from error
+
+
+def _is_open_of_ipython(function: FunctionType) -> bool:
+    """Return whether this is the wrapper of `open` that IPython puts into each notebook."""
+    return wrapped_functions(function) == [open] and "IPython" in str(module_of(function))

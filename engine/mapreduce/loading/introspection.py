@@ -154,11 +154,19 @@ def definition_place(value: Any) -> str:
     ]
     if isinstance(value, io.IOBase) and getattr(value, "mode", "") in ("r", "rb"):
         places.append(os.path.basename(str(getattr(value, "name", ""))))
-    elif (sqlite := sys.modules.get("sqlite3")) and isinstance(value, sqlite.Connection):
-        with suppress(sqlite.Error):  # it is closed, or of another thread
-            path = sqlite.Cursor(value).execute("pragma database_list").fetchall()[0][2]
-            places.append(os.path.basename(os.fsdecode(path)) or str(value.total_changes))
+    elif (path := database_path(value)) is not None:
+        places.append(os.path.basename(path) or str(value.total_changes))
     return " ".join([type(value).__qualname__, *places])
+
+
+def database_path(value: Any) -> str | None:
+    """Return the file of a SQLite connection, "" if it is in memory, or None for other objects."""
+    sqlite = sys.modules.get("sqlite3")
+    if sqlite and isinstance(value, sqlite.Connection):
+        with suppress(sqlite.Error):  # it is closed, or of another thread
+            databases = sqlite.Cursor(value).execute("pragma database_list").fetchall()
+            return os.fsdecode(databases[0][2])
+    return None
 
 
 def module_of(function: FunctionType) -> ModuleType | None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from enum import Enum
 from functools import cache
 from importlib import import_module
 from io import BytesIO
@@ -32,8 +33,16 @@ from engine.mapreduce.loading.introspection import (
     is_user_module,
     unwrap_cache,
 )
-from engine.mapreduce.loading.plain_trees import ATOMS, nan_modules, pack_tree, unpack_tree
+from engine.mapreduce.loading.mapped_arrays import Regions
+from engine.mapreduce.loading.plain_trees import (
+    ATOMS,
+    nan_modules,
+    pack_tree,
+    sorted_set,
+    unpack_tree,
+)
 from engine.mapreduce.loading.recipes import Recipe, object_recipe
+from engine.mapreduce.loading.stable_recipes import stable_recipe
 
 DEPTH_MAX = 1_000_000
 """Limit for objects whose recipes make new objects without end."""
@@ -45,6 +54,16 @@ _CONTAINERS: tuple[Any, ...] = (tuple, frozenset, list, set, dict)
 _TRANSPARENT = ("builtins", "collections", "functools")
 """Modules whose objects are sent even if some of their items are not."""
 _STREAMS = ("stdout", "stderr", "__stdout__", "__stderr__")
+
+
+class Purpose(Enum):
+    """The use of encoded bytes."""
+
+    THIS_HOST = 0
+    """They are decoded by workers that can map the program's files."""
+    OTHER_HOSTS = 1
+    DIGEST = 2
+    """They are only hashed. Pipelines store such digests, so the bytes must not change."""
 
 
 class Op:
@@ -77,8 +96,13 @@ class Encoder:
     """
 
     def __init__(
-        self, own_module: str, on_reference: Callable[[Any], None] = lambda value: None
+        self,
+        own_module: str,
+        on_reference: Callable[[Any], None] = lambda value: None,
+        purpose: Purpose = Purpose.THIS_HOST,
     ) -> None:
+        self._purpose, self._for_digest = purpose, purpose is Purpose.DIGEST
+        self._regions = Regions()
         self.local_objects: LocalObjects = {}
         self._own_module, self._on_reference = own_module, on_reference
         self._memo: dict[int, tuple[int, Any]] = {}
@@ -149,7 +173,7 @@ class Encoder:
         ):
             tree = pack_tree(value, self._memo.keys())
             return bool(tree) and self._made(value, 0, Op.TREE, tree)
-        items = self._sorted(value) if kind in (set, frozenset) else value
+        items = sorted_set(value) if kind in (set, frozenset) else value
         # Python shares some equal tuples, which must not change the bytes.
         key = object() if kind is tuple and len(value) < 64 else value
         try:
@@ -160,7 +184,7 @@ class Encoder:
     def _container(self, value: Any) -> Parts:
         kind = type(value)
         items: Iterable[Any] = chain.from_iterable(value.items()) if kind is dict else value
-        items = self._sorted(value) if kind in (set, frozenset) else list(items)
+        items = sorted_set(value) if kind in (set, frozenset) else list(items)
         if kind in (tuple, frozenset):
             yield from items
             self._made(value, len(items), Op.COLLECT, _CONTAINERS.index(kind), len(items))
@@ -168,11 +192,6 @@ class Encoder:
             self._made(value, 0, Op.COLLECT, _CONTAINERS.index(kind), 0)
             yield from items
             self._write(Op.FILL, len(items))
-
-    def _sorted(self, values: Any) -> list[Any]:
-        """Return the items of a set in an order that does not depend on the hash seed."""
-        is_plain = set(map(type, values)) in ({str}, {int}, {bytes})
-        return sorted(values) if is_plain else sorted(values, key=repr)
 
     # --- other objects ---
 
@@ -214,7 +233,10 @@ class Encoder:
     def _copy(self, value: Any) -> Recipe | str:
         if (type(value) is object or is_random_generator(value)) and not self._library_depth():
             raise TypeError("each import makes its own")
-        return object_recipe(value)
+        return self._data_recipe(value)
+
+    def _data_recipe(self, value: Any) -> Recipe | str:
+        return stable_recipe(value) if self._for_digest else object_recipe(value)
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
         """Return the name of an object that is part of its library, such as `os.environ`."""

@@ -9,6 +9,8 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.mapreduce.loading.introspection import instance_attributes
+
 ATOMS = {type(None), bool, int, float, str, bytes}
 ITEMS_MIN = 1000
 DEPTH_MAX = 8
@@ -24,6 +26,30 @@ def nan_modules(items: Collection[Any]) -> list[str]:
     return [
         name for name in ("math", "numpy") if getattr(sys.modules.get(name), "nan", ...) in items
     ]
+
+
+def sorted_set(items: Collection[Any]) -> list[Any]:
+    """Return the items of a set in an order that depends on neither hash seed nor addresses."""
+    is_plain = set(map(type, items)) in ({str}, {int}, {bytes})
+    return sorted(items) if is_plain else sorted(items, key=_sort_key)
+
+
+def _sort_key(value: Any, depth: int = 3) -> str:
+    """Return the `repr` of a value, or a description of its parts if that differs between runs."""
+    text = repr(value)
+    is_set = isinstance(value, set | frozenset)
+    if type(value) in ATOMS or not (is_set or " at 0x" in text or "frozenset({" in text):
+        return text
+    name = getattr(value, "__qualname__", type(value).__qualname__)
+    if depth == 0:
+        return name
+    if is_set or isinstance(value, tuple | list):
+        parts = list(value)
+    else:
+        slots = [getattr(value, slot, None) for slot in getattr(value, "__slots__", ())]
+        parts = [*instance_attributes(value).values(), *slots]
+    keys = [_sort_key(part, depth - 1) for part in parts]
+    return f"{name}({', '.join(sorted(keys) if is_set else keys)})"
 
 
 def pack_tree(value: Any, known: KeysView[int]) -> bytes:

@@ -26,38 +26,69 @@ def get_settings() -> dict[str, Any]:
     found["digits"] = sys.get_int_max_str_digits()
     if csv := sys.modules.get("csv"):
         found["field_size"] = csv.field_size_limit()
-        found["dialects"] = {
-            name: {
-                parameter: getattr(csv.get_dialect(name), parameter)
-                for parameter in _DIALECT_PARAMETERS
-            }
-            for name in sorted(csv.list_dialects())
-        }
+        found["dialects"] = _dialects(csv)
     if decimal := sys.modules.get("decimal"):
-        found["decimal"] = decimal.getcontext().copy()
-        found["decimal"].clear_flags()  # they are results of earlier calculations
+        found["decimal"] = _decimal_context(decimal)
     if logging := sys.modules.get("logging"):
-        known = {"": logging.getLogger(), **logging.root.manager.loggerDict}
-        loggers = {name: one for name, one in sorted(known.items()) if hasattr(one, "level")}
-        found["log_levels"] = {
-            name: one.level for name, one in loggers.items() if one.level or not name
-        }
-        found["log_handlers"] = [
-            (name, target, handler.level, handler.formatter)
-            for name, logger in loggers.items()
-            for handler in logger.handlers
-            if (target := _handler_target(logging, handler))
-            and type(handler.formatter) in (type(None), logging.Formatter)
-        ]
-        found["log_ends"] = [
-            name for name, *_ in found["log_handlers"] if not loggers[name].propagate
-        ]
-        if found["log_levels"] == {"": logging.WARNING} and not found["log_handlers"]:
-            del found["log_levels"]  # which saves workers the import
+        found |= _logging_settings(logging)
     if locale := sys.modules.get("_locale"):
         found["locale"] = locale.setlocale(locale.LC_ALL)
     found["warnings"] = [one for one in warnings.filters if one[2].__module__ == "builtins"]
     return found
+
+
+def result_settings() -> dict[str, Any]:
+    """Return the settings that can change a job's results, by names for messages.
+
+    Those with their default value are left out, so that a mere import changes nothing.
+    """
+    found: dict[str, Any] = {}
+    if csv := sys.modules.get("csv"):
+        for name, parameters in _dialects(csv).items():
+            if name not in ("excel", "excel-tab", "unix"):
+                found[f"the csv dialect {name}"] = parameters
+    if decimal := sys.modules.get("decimal"):
+        context = repr(_decimal_context(decimal))
+        if context != repr(decimal.Context(prec=28, rounding=decimal.ROUND_HALF_EVEN)):
+            found["the decimal context"] = context
+    if locale := sys.modules.get("_locale"):
+        categories = locale.LC_COLLATE, locale.LC_MONETARY, locale.LC_NUMERIC, locale.LC_TIME
+        names = [locale.setlocale(category) for category in categories]
+        if set(names) != {"C"}:
+            found["the locale"] = names
+    if "TZ" in os.environ:
+        found["the time zone"] = os.environ["TZ"]
+    return found
+
+
+def _dialects(csv: Any) -> dict[str, dict[str, Any]]:
+    return {
+        name: {key: getattr(csv.get_dialect(name), key) for key in _DIALECT_PARAMETERS}
+        for name in sorted(csv.list_dialects())
+    }
+
+
+def _decimal_context(decimal: Any) -> Any:
+    context = decimal.getcontext().copy()
+    context.clear_flags()  # they are results of earlier calculations
+    return context
+
+
+def _logging_settings(logging: Any) -> dict[str, Any]:
+    """Return the levels and handlers of loggers, and the loggers that do not propagate."""
+    known = {"": logging.getLogger(), **logging.root.manager.loggerDict}
+    loggers = {name: one for name, one in sorted(known.items()) if hasattr(one, "level")}
+    levels = {name: one.level for name, one in loggers.items() if one.level or not name}
+    handlers = []
+    for name, logger in loggers.items():
+        for handler in logger.handlers:
+            target = _handler_target(logging, handler)
+            if target and type(handler.formatter) in (type(None), logging.Formatter):
+                handlers.append((name, target, handler.level, handler.formatter))
+    if levels == {"": logging.WARNING} and not handlers:
+        return {}  # which saves workers the import
+    ends = [name for name, *_ in handlers if not loggers[name].propagate]
+    return {"log_levels": levels, "log_handlers": handlers, "log_ends": ends}
 
 
 def _handler_target(logging: Any, handler: Any) -> str:
@@ -101,9 +132,8 @@ def _apply_logging(levels: dict[str, int], handlers: list[Any], ends: list[str])
     for name, level in levels.items():
         logging.getLogger(name).setLevel(level)
     # The job's file may have configured a logger itself.
-    for name, target, level, formatter in [
-        one for one in handlers if not logging.getLogger(one[0]).handlers
-    ]:
+    missing = [one for one in handlers if not logging.getLogger(one[0]).handlers]
+    for name, target, level, formatter in missing:
         if not os.path.isdir(os.path.dirname(target) or "."):  # on another host
             target = "stderr"
         handler = (

@@ -43,6 +43,8 @@ _LEFT_OUT = (
     *("__annotate_func__", "__annotations_cache__", "__annotations__", "_engine_earlier"),
 )
 """Attributes of a class that each process makes itself, or that are sent in another form."""
+_DERIVED = tuple(f"__pydantic_{name}__" for name in ("core_schema", "serializer", "validator"))
+"""Attributes of a class that follow from its others. Digests omit them, since they have `id`s."""
 
 
 class Step(Record):
@@ -256,19 +258,29 @@ def set_fields(function: FunctionType, fields: dict[str, Any]) -> None:
         setattr(function, f"__{name}__", value)
 
 
-def class_recipe(cls: type, module: Any) -> Recipe:
+def class_attributes(cls: type, *, for_digest: bool) -> dict[str, Any]:
+    """Return the attributes that make an empty class equal to this one."""
+    left_out = set(_LEFT_OUT)
+    if for_digest:
+        left_out.update(_DERIVED)
+        if hasattr(cls, "__dataclass_fields__"):
+            left_out.add("__doc__")  # it has the `repr` of each default
+    attributes = {
+        name: value
+        for name, value in vars(cls).items()
+        if name not in left_out and not isinstance(value, types.MemberDescriptorType)
+    }
+    return attributes | {"__annotations__": _annotations(cls)}
+
+
+def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
     """Return the recipe of a class; `module` is the one that has it under its name, or None."""
     own = vars(cls)
     head = {
         name: own[name] for name in ("__module__", "__slots__", "__orig_bases__") if name in own
     }
     head["__qualname__"] = cls.__qualname__
-    attributes = {
-        name: value
-        for name, value in own.items()
-        if name not in _LEFT_OUT and not isinstance(value, types.MemberDescriptorType)
-    }
-    attributes["__annotations__"] = _annotations(cls)
+    attributes = class_attributes(cls, for_digest=for_digest)
     # Methods such as `__hash__` come first, since the other attributes may be objects of the class.
     names = sorted(attributes, key=lambda name: not name.startswith("__"))
     steps = [

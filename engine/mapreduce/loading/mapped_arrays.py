@@ -1,0 +1,93 @@
+"""Finds the file behind a mapped NumPy array, and maps it again in another process."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import sys
+from contextlib import suppress
+from typing import Any
+
+from engine.record import Record
+
+
+class Region(Record):
+    """Memory that shows a part of a file, or that several processes share."""
+
+    path: str
+    """Empty if another process cannot open it: it is anonymous, or the file was deleted."""
+    offset: int
+    size: int
+    is_writable: bool
+
+    @property
+    def has_lasting_name(self) -> bool:
+        """Return whether the next run has the same path, unlike with most `SharedMemory`."""
+        return bool(self.path) and not self.path.startswith("/dev/shm/psm_")
+
+
+def is_array(value: Any) -> bool:
+    """Return whether a value is a NumPy array, without importing NumPy."""
+    return issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ()))
+
+
+def address_of(array: Any) -> int:
+    """Return the address of an array's first item."""
+    return int(array.__array_interface__["data"][0])
+
+
+def owners_of(array: Any) -> list[Any]:
+    """Return an array, the object whose memory it shows, and so on to the owner of that memory."""
+    owners = []
+    while array is not None:
+        owners.append(array)
+        array = array.obj if type(array) is memoryview else getattr(array, "base", None)
+    return owners
+
+
+class Regions:
+    """Finds the regions of arrays. Each is looked up once, since it may have many views."""
+
+    def __init__(self) -> None:
+        self._by_owner: dict[int, tuple[Region | None, Any]] = {}
+
+    def find(self, array: Any) -> tuple[Region | None, int]:
+        """Return the region of an array and its offset there, or None for private memory."""
+        *views, owner = owners_of(array)
+        is_borrowed_by_ctypes = not getattr(owner, "_b_needsfree_", True)
+        if not array.size or not (isinstance(owner, mmap.mmap) or is_borrowed_by_ctypes):
+            return None, 0
+        if id(owner) not in self._by_owner:
+            memory = sys.modules["numpy"].frombuffer(owner, "u1")
+            try:
+                region = _listed_region(memory)
+            except OSError:  # only Linux has the list
+                region = _declared_region(memory, views[-1])
+            self._by_owner[id(owner)] = region, memory
+        region, memory = self._by_owner[id(owner)]
+        return region, address_of(array) - address_of(memory)
+
+
+def _listed_region(memory: Any) -> Region | None:
+    """Return the region of an array of bytes, from the kernel's list of mappings."""
+    address = address_of(memory)
+    with open("/proc/self/maps", "rb") as lines:
+        for line in lines:
+            span, rights, offset, *_, name = os.fsdecode(line).rstrip("\n").split(maxsplit=5)
+            start, end = (int(number, 16) for number in span.split("-"))
+            if start <= address < end and rights.endswith("s"):
+                path = name if os.path.isabs(name) and os.path.isfile(name) else ""
+                return Region(path, int(offset, 16) + address - start, memory.size, "w" in rights)
+    return None
+
+
+def _declared_region(memory: Any, array: Any) -> Region | None:
+    """Return the region of an array of bytes, from the attributes of a `numpy.memmap` over it."""
+    path, offset = "", 0
+    with suppress(AttributeError):  # it is another array
+        if array.mode == "c":  # copy on write
+            return None
+        if array.filename and os.path.isfile(array.filename):
+            path = os.fspath(array.filename)
+            offset = array.offset - array.offset % mmap.ALLOCATIONGRANULARITY
+    return Region(path, offset, memory.size, memory.flags.writeable)

@@ -1,0 +1,109 @@
+"""Hashes a large container column by column, which is far faster than object by object."""
+
+from __future__ import annotations
+
+import copyreg
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+from itertools import chain, compress, count, repeat
+from operator import eq, is_, methodcaller
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+
+from engine.mapreduce.loading.introspection import is_user_module
+from engine.mapreduce.loading.plain_trees import ATOMS, sorted_set
+
+_SLICE_ITEMS = 1024
+_PRINTED_MODULES = ("datetime", "decimal", "fractions", "ipaddress", "pathlib", "uuid")
+"""Modules whose objects show their whole value in their `repr`."""
+_COPY_METHODS = ("__reduce_ex__", "__reduce__", "__new__")
+
+
+class TableDigest:
+    """Digest of a container. A column has objects at the same depth, such as all keys of rows."""
+
+    def __init__(self, table: Any) -> None:
+        self.hash = sha256()
+        self.others: list[Any] = []
+        """The classes and objects that the hash does not cover, which the caller must encode."""
+        self._pack = msgpack.Packer(default=hex, unicode_errors="surrogatepass").pack
+        self._numbers: dict[int, int] = {}
+        """Number of the first occurrence of each mutable object, by `id`."""
+        self._numbered: list[Any] = []
+        self._columns = deque([[table]])
+        while self._columns:
+            self._add_column(self._columns.popleft())
+
+    def _add_atoms(self, atoms: list[Any]) -> None:
+        for start in range(0, len(atoms), _SLICE_ITEMS):
+            self.hash.update(self._pack(atoms[start : start + _SLICE_ITEMS]))
+
+    def _add_column(self, column: list[Any]) -> None:
+        if ATOMS.issuperset(map(type, column)):
+            self._add_atoms(column)
+            return
+        kinds = list(map(type, column))
+        indexes = {kind: index for index, kind in enumerate(dict.fromkeys(kinds))}
+        self.others += indexes
+        self._add_atoms(list(map(indexes.get, kinds)))
+        for kind in indexes:
+            self._add_objects(kind, list(compress(column, map(is_, kinds, repeat(kind)))))
+
+    def _add_objects(self, kind: Any, objects: list[Any]) -> None:
+        if kind in ATOMS:
+            self._add_atoms(objects)
+        elif kind is tuple or (issubclass(kind, tuple) and _is_named_tuple(kind)):
+            self._add_items(objects, iter)
+        elif kind is list:
+            self._add_items(self._unseen(objects), iter)
+        elif kind in (set, frozenset):
+            self._add_items(self._unseen(objects), sorted_set)
+        elif kind in (dict, Counter, OrderedDict, defaultdict):
+            tables = self._unseen(objects)
+            self._add_items(tables, kind.keys, kind.values)
+            if kind is defaultdict:
+                self._columns.append([table.default_factory for table in tables])
+        elif kind.__module__ in _PRINTED_MODULES and not _has_time_zones(objects):
+            self._add_atoms(list(map(repr, objects)))
+        elif _is_plain_class(kind):
+            self._add_states(list(map(methodcaller("__getstate__"), self._unseen(objects))))
+        else:
+            self.others += self._unseen(objects)
+
+    def _add_states(self, states: list[Any]) -> None:
+        if set(map(type, states)) == {dict}:
+            self._add_items(states, dict.keys, dict.values)
+        else:
+            self._columns.append(states)
+
+    def _add_items(self, containers: list[Any], *readers: Callable[[Any], Iterable[Any]]) -> None:
+        self._add_atoms(list(map(len, containers)))
+        for read in readers:
+            self._columns.append(list(chain.from_iterable(map(read, containers))))
+
+    def _unseen(self, objects: list[Any]) -> list[Any]:
+        """Hash which of these objects have occurred before, and return the others."""
+        start = len(self._numbered)
+        self._numbered += objects
+        numbers = list(map(self._numbers.setdefault, map(id, objects), count(start)))
+        self._add_atoms(numbers)
+        return list(compress(objects, map(eq, numbers, count(start))))
+
+
+def _is_named_tuple(kind: type) -> bool:
+    return hasattr(kind, "_fields") and not kind.__dictoffset__
+
+
+def _has_time_zones(objects: list[Any]) -> bool:
+    """Return whether there is a time zone of another library, whose `repr` may have an address."""
+    kinds = {type(getattr(one, "tzinfo", None)) for one in objects}
+    return any(kind.__module__ not in ("builtins", "datetime", "zoneinfo") for kind in kinds)
+
+
+def _is_plain_class(kind: type) -> bool:
+    """Return whether this is a class of the user whose `__getstate__` returns the whole state."""
+    if not is_user_module(kind.__module__) or kind in copyreg.dispatch_table:
+        return False
+    return all(getattr(kind, name) is getattr(object, name) for name in _COPY_METHODS)

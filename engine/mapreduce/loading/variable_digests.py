@@ -1,0 +1,252 @@
+"""Digests of the variables, functions and classes that a job uses, for `resume`.
+
+They are equal in two runs of an unchanged program. Each variable is encoded on its own, and refers
+to functions and classes by name, so a change shows in the digest of the changed variable alone.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+from collections import deque
+from collections.abc import Callable
+from hashlib import sha256
+from types import FunctionType, ModuleType
+from typing import Any
+
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading import recipes
+from engine.mapreduce.loading.collector import Collector
+from engine.mapreduce.loading.definition_encoder import DefinitionEncoder
+from engine.mapreduce.loading.introspection import (
+    database_path,
+    has_unknown_state,
+    instance_attributes,
+    is_user_module,
+    module_of,
+)
+from engine.mapreduce.loading.job_sources import is_built_in
+from engine.mapreduce.loading.mapped_arrays import is_array
+from engine.mapreduce.loading.object_codec import Parts, Purpose
+from engine.mapreduce.loading.plain_trees import ITEMS_MIN
+from engine.mapreduce.loading.process_settings import result_settings
+from engine.mapreduce.loading.recipes import Recipe, Step
+from engine.mapreduce.loading.table_digest import TableDigest
+
+UNREADABLE = "?"
+"""First character of the digest of a variable whose state cannot be read completely."""
+_DIGITS = 16
+_SLICE_BYTES = 1 << 20
+_IGNORED_ATTRIBUTES = (
+    *("_engine_place", "__module__", "__doc__", "__signature__", "_value2member_map_"),
+    *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__"),
+)
+"""Attributes of a class that are caches, or describe its surroundings."""
+_STATELESS_PACKAGES = ("logging", "loguru", "threading", "_thread")
+"""Packages whose objects do not affect results."""
+
+
+def variable_digests(cls: type[Job]) -> dict[str, str]:
+    """Return the digests by the user's names, such as `LIMIT`, `settings.LEAST` or `Count.least`.
+
+    Variables with the same name have one digest together.
+    """
+    collector = _DigestCollector(cls.__module__)
+    try:
+        collector.add_class(cls, by_name=False)
+        for name, value in result_settings().items():
+            collector.add_digest(name, value)
+    except Exception:  # the program's objects may raise anything when they are inspected
+        collector.digests[cls.__name__] = UNREADABLE
+    return collector.digests
+
+
+def _is_of_program(name: str) -> bool:
+    """Return whether a module is the user's own: a file, a notebook, or one made by hand."""
+    module = sys.modules.get(name)
+    if module is None:
+        return False
+    if is_user_module(name):
+        return not is_built_in(module)
+    has_origin = getattr(module, "__spec__", None) or getattr(module, "__file__", None)
+    return name == "__main__" or not (has_origin or "." in name or name.startswith("_"))
+
+
+def _qualified(module: str, path: str, own_module: str) -> str:
+    """Return a name as the job's own module would write it."""
+    is_foreign = module not in (own_module, "__main__", "builtins", "")
+    return f"{module}.{path}" if is_foreign else path
+
+
+class _DigestCollector(Collector):
+    """Hashes each variable instead of keeping its bytes."""
+
+    encoder: _VariableEncoder
+
+    def __init__(self, own_module: str) -> None:
+        super().__init__(own_module, _is_of_program, for_digest=True)
+        self.digests: dict[str, str] = {}
+        self.encoder = _VariableEncoder(own_module, self._pending.append, self.is_rebuilt)
+
+    def add_digest(self, name: str, value: Any) -> None:
+        """Hash a variable, and the definitions, attributes and closure variables it leads to."""
+        self.encoder.variables.append((name, value))
+        while self.encoder.variables:
+            name, value = self.encoder.variables.popleft()
+            self.digests[name] = self.encoder.digest(value, self.digests.get(name, ""))
+
+    def _is_users(self, module: str) -> bool:
+        return self.is_rebuilt(module)
+
+    def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
+        if isinstance(home, dict) or self.is_rebuilt(home.__name__):
+            self._assign(home, path, value)
+
+    def _assign(self, home: Any, path: str, value: Any, *, is_optional: bool = False) -> None:
+        module = home.__name__ if isinstance(home, ModuleType) else ""
+        self.add_digest(_qualified(module, path, self._own_module), value)
+
+
+class _VariableEncoder(DefinitionEncoder):
+    """Encodes one variable at a time. The parts that have names of their own are left out."""
+
+    def __init__(
+        self,
+        own_module: str,
+        on_reference: Callable[[Any], None],
+        is_rebuilt: Callable[[str], bool],
+    ) -> None:
+        super().__init__(own_module, on_reference, is_rebuilt, Purpose.DIGEST)
+        self.variables: deque[tuple[str, Any]] = deque()
+        """Names and values of the parts that were left out, and are still to be hashed."""
+        self._named: dict[str, list[Any]] = {}
+        """The definitions and closure cells of each name."""
+        self._functions: set[FunctionType] = set()
+        self._is_in_table = False
+
+    def digest(self, value: Any, earlier: str) -> str:
+        """Return the digest of a value, combined with an earlier digest of the same name."""
+        self._memo.clear()
+        self.local_objects.clear()
+        digest = sha256(earlier.encode())
+        for chunk in self.encode(value):
+            digest.update(chunk)
+        described = (one for same in self.local_objects.values() for one in same)
+        is_unreadable = earlier.startswith(UNREADABLE) or any(map(_is_unreadable, described))
+        return (UNREADABLE if is_unreadable else "") + digest.hexdigest()[:_DIGITS]
+
+    def has_sent(self, function: FunctionType) -> bool:
+        return function in self._functions
+
+    # --- definitions ---
+
+    def _reference(self, name: str, key: Any, content: Callable[[], Any]) -> tuple[str, str]:
+        """Return the name and number of a definition or cell. The first call queues its content."""
+        same = self._named.setdefault(name, [])
+        for number, other in enumerate(same):
+            if other is key:
+                return name, str(number)
+        same.append(key)
+        self.variables.append((name, content()))
+        return name, str(len(same) - 1)
+
+    def _function_recipe(self, function: FunctionType) -> Recipe | tuple[str, str]:
+        self._functions.add(function)
+        module = module_of(function)
+        whole = recipes.function_recipe(function, module, ())
+        code = function.__code__
+        is_generated = code.co_qualname.startswith("__create_fn__")  # by `dataclasses`
+        if is_generated or (module and not self._is_rebuilt(module.__name__)):
+            return whole
+        recipe = whole._replace(steps=[self._without_cell(step) for step in whole.steps])
+        if code.co_name == "<lambda>":
+            return recipe
+        path = code.co_qualname.rpartition("<locals>.")[2]
+        name = _qualified(module.__name__ if module else "", path, self._own_module)
+        return self._reference(name, function, lambda: recipe)
+
+    def _without_cell(self, step: Step) -> Step:
+        if step.function is not recipes.set_cell or step.label == "__class__":
+            return step
+        cell, value = step.arguments
+        return step._replace(arguments=self._reference(step.label, cell, lambda: value))
+
+    def _class_recipe(self, cls: type) -> Recipe | tuple[str, str]:
+        name = _qualified(cls.__module__, cls.__name__, self._own_module)
+        return self._reference(name, cls, lambda: self._split_class(cls, name))
+
+    def _split_class(self, cls: type, name: str) -> Any:
+        """Queue the attributes of a class, and return the rest of it."""
+        for attribute, value in recipes.class_attributes(cls, for_digest=True).items():
+            if attribute not in _IGNORED_ATTRIBUTES:
+                is_special = attribute.startswith("__")
+                self.variables.append((name if is_special else f"{name}.{attribute}", value))
+        return type(cls), cls.__bases__
+
+    # --- data ---
+
+    def _write_flat(self, value: Any) -> bool:
+        return (len(value) < ITEMS_MIN or self._is_in_table) and super()._write_flat(value)
+
+    def _container(self, value: Any) -> Parts:
+        # Objects in a table may refer back to it, and must not each hash it again.
+        if len(value) < ITEMS_MIN or self._is_in_table:
+            yield from super()._container(value)
+            return
+        table = TableDigest(value)
+        self._made(value, 0, table.hash.digest())
+        self._is_in_table = True
+        try:
+            yield from table.others
+        finally:
+            self._is_in_table = False
+
+    def _singleton(self, value: Any) -> tuple[str, str] | None:
+        if type(value) is object:  # which modules have it depends on what is imported so far
+            return self._reference("object()", value, lambda: None)
+        return super()._singleton(value)
+
+    def _copy(self, value: Any) -> Recipe | str:
+        kind = type(value)
+        if kind.__module__.partition(".")[0] in _STATELESS_PACKAGES:
+            return Recipe(kind, ())
+        if kind is bytearray or (kind.__module__, kind.__name__) == ("pyarrow.lib", "Buffer"):
+            return Recipe(kind, (sha256(value).digest(),))
+        if is_array(value) and not value.dtype.hasobject:
+            return Recipe(kind, (value.dtype.descr, value.shape, self._array_content(value)))
+        return super()._copy(value)
+
+    def _array_content(self, array: Any) -> Any:
+        """Return the place of an array in its file, or else a hash of its items."""
+        attributes = {} if hasattr(array, "_mmap") else instance_attributes(array)
+        region, offset = self._regions.find(array)
+        if region is None or not region.has_lasting_name:
+            return _hash_items(array), attributes
+        place = region.path, region.offset + offset, array.strides, attributes
+        if region.is_writable:  # the job itself may write to it
+            return place
+        status = os.stat(region.path)
+        return place, status.st_size, status.st_mtime_ns
+
+
+def _hash_items(array: Any) -> bytes:
+    """Return a hash of the items of an array, of which only a slice is copied at a time."""
+    numpy, digest = sys.modules["numpy"], sha256()
+    array = numpy.asarray(array)
+    if array.dtype.names:  # the padding between fields has arbitrary bytes
+        return b"".join(_hash_items(array[name]) for name in array.dtype.names)
+    if array.nbytes <= _SLICE_BYTES:
+        return sha256(array.tobytes()).digest()
+    order = "F" if array.flags.f_contiguous else "C"
+    digest.update(order.encode())
+    items = _SLICE_BYTES // array.itemsize + 1
+    for part in numpy.nditer(array, ["external_loop", "buffered"], order=order, buffersize=items):
+        digest.update(part.tobytes())
+    return digest.digest()
+
+
+def _is_unreadable(value: Any) -> bool:
+    """Return whether an object that cannot be encoded has state that is not in a file."""
+    is_file = isinstance(value, io.IOBase) or bool(database_path(value))
+    return not is_file and has_unknown_state(value)
