@@ -47,20 +47,16 @@ _WITH_CONTEXT = {
 
 
 def check_names(cls: type[Job], where: str) -> None:
-    """Raise UsageError for a hook that cannot be called, and a method of mrjob or Hadoop."""
+    """Raise UsageError for a hook that cannot be called."""
     hooks = hooks_of(cls)
     for name, member in own_members(cls):
         if name in hooks:
             _check_hook(getattr(cls, name), name, where)
         elif name not in HOOKS and is_marked(member) and member.__name__ not in hooks:
-            if not any(getattr(cls, one) is member for one in hooks):
+            is_alias = any(getattr(cls, one) is member for one in hooks)
+            if not is_alias:
                 advice = FOREIGN_NAMES.get(name, f"the hooks are {', '.join(HOOKS)}")
                 raise UsageError(f"{where}: {name} cannot have @hook; {advice}.")
-        elif (advice := _foreign_advice(name, member)) and _is_unused(cls, name):
-            raise UsageError(
-                f"{where}: {name} is a method of mrjob or Hadoop, which engine would not call; "
-                f"{advice}."
-            )
 
 
 def _check_hook(method: object, name: str, where: str) -> None:
@@ -94,9 +90,16 @@ def _is_unused(cls: type[Job], name: str) -> bool:
 
 
 def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
-    """Yield a clause for each method that seems to lack `@hook`."""
-    for name in HOOKS:
-        if name not in hooks_of(cls) and _is_unused(cls, name):
+    """Yield a clause for each method that is never called: one that seems to lack `@hook`, or has
+    its name from mrjob or Hadoop."""
+    members = dict(reversed(own_members(cls)))
+    for name in dict.fromkeys([*HOOKS, *members]):
+        advice = _foreign_advice(name, members.get(name))
+        if not (advice or name in HOOKS) or name in hooks_of(cls) or not _is_unused(cls, name):
+            continue
+        if advice:
+            yield f"{cls.__name__}.{name} is not called, unlike in mrjob or Hadoop; {advice}"
+        else:
             yield f"{cls.__name__}.{name} is not called unless it has @hook, from engine.mapreduce"
 
 

@@ -188,11 +188,29 @@ class Lines(Job):
         ("combiner", lambda self, key, values: 0, "name it combine"),
         ("cleanup", lambda self, context: 0, "end_split"),
         ("setup", lambda self, context: 0, "@hook"),
+    ],
+)
+def test_unused_method_of_mrjob_or_hadoop_has_one_warning(name, method, advice):
+    lines, warnings = output(subclass(Lines, **{name: method}))
+    assert (lines, warnings.count(f"Own.{name} is not called")) == (["lines 1"], 1)
+    assert advice in warnings
+
+
+def test_unused_method_of_any_step_has_a_warning():
+    first = subclass(Lines, combiner=lambda *_: 0)
+    second = subclass(Job, reduce=Sum(), mapper_final=lambda self: 0)
+    lines, warnings = output(subclass(Pipeline, steps=[first, second]))
+    assert (lines, warnings.count("is not called")) == (["lines 1"], 2)
+
+
+@pytest.mark.parametrize(
+    ("name", "method", "advice"),
+    [
         ("set_up", hook(lambda self: 0), "the hooks are setup"),
         ("teardown", hook(lambda self: (yield)), "cannot yield"),
     ],
 )
-def test_method_that_would_be_ignored_is_refused(name, method, advice):
+def test_hook_that_would_be_ignored_is_refused(name, method, advice):
     with pytest.raises(UsageError, match=f"class Own: {name} .*{advice}"):
         output(subclass(Lines, **{name: method}))
 
@@ -203,7 +221,7 @@ def test_hook_of_a_pipeline_is_refused():
 
 
 def test_names_of_a_later_step_are_checked_before_the_first_runs():
-    steps = [subclass(Lines, map=lambda *_: 1 / 0), subclass(Job, mapper_final=lambda self: 0)]
+    steps = [subclass(Lines, map=lambda *_: 1 / 0), subclass(Job, mapper_final=hook(lambda _: 0))]
     with pytest.raises(UsageError, match="end_split"):
         output(subclass(Pipeline, steps=steps))
 
