@@ -61,7 +61,9 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
         subject = f"{note.path} and {others:,} more seem" if others else f"{note.path} seems"
         fields = f" (it has {note.names})" if note.names else ""
         warnings.append(f"{subject} to be {note.subject}, {note.detail}{fields}.")
-    if by_kind[NO_FIELD]:
+    if absent := _absent_field(by_kind, FIELD_FOUND):
+        warnings.append(f"no record has {absent}.")
+    elif by_kind[NO_FIELD]:
         (note,), others = _documents(by_kind[NO_FIELD], 1)
         names = " or ".join(map(repr, dict.fromkeys(note.subject.split("\n"))))
         fields = f" (that record has {note.names})" if note.names else ""
@@ -104,13 +106,22 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
         (note,), others = _documents(by_kind[NOT_SELECTED], 1)
         if 1 + others >= int(note.subject):
             raise JobFailed(note.detail)
-    for kind, what, flag in ((FIELD_FOUND, "text", "--field"), (GROUP_FOUND, "a value", "--by")):
-        for name, count in by_kind[kind].items():
-            absent = by_kind[FIELD_ABSENT].items()
-            described = [note for key, note in absent if key.endswith(f" {kind} {name}")]
-            if described and not count.amount:
-                found = _found_instead(described, flag)
-                raise JobFailed(f"No record has {what} in the field {name!r}: {found}.")
+    # A single field may rightly be absent, such as "error" in the log of a good day.
+    kinds = (FIELD_FOUND, GROUP_FOUND) if len(by_kind[FIELD_FOUND]) > 1 else (GROUP_FOUND,)
+    for kind in kinds:
+        if absent := _absent_field(by_kind, kind):
+            raise JobFailed(f"No record has {absent}.")
+
+
+def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
+    """Describe a field of `--field` or `--by` that no record has, or return ""."""
+    what, flag = ("text", "--field") if kind == FIELD_FOUND else ("a value", "--by")
+    for name, count in by_kind[kind].items():
+        absent = by_kind[FIELD_ABSENT].items()
+        described = [note for key, note in absent if key.endswith(f" {kind} {name}")]
+        if described and not count.amount:
+            return f"{what} in the field {name!r}: {_found_instead(described, flag)}"
+    return ""
 
 
 def _found_instead(notes: list[InputNote], flag: str) -> str:

@@ -29,7 +29,7 @@ from mapreduce.corpora import (
 from support import engine_command, import_or_skip
 
 from engine.errors import JobFailed, UsageError
-from engine.mapreduce import Job, Pipeline, run
+from engine.mapreduce import Job, Pipeline, count, run
 from engine.mapreduce.apps.grep import Grep
 from engine.mapreduce.apps.index import Index
 from engine.mapreduce.apps.wordcount import WordCount
@@ -243,7 +243,6 @@ def test_records_without_the_field_are_counted_and_the_first_is_named(job):
         ("jsonl", "number", "has a number in 'number' and text in "),
         ("jsonl", "list", r"has a list of objects in 'list' and text in 'list\.a', "),
         ("jsonl", "list.1.a", r"has text in 'list\.a', "),
-        ("jsonl", "text\nabsent", "the field 'absent'"),
         ("parquet", "absent", r"row 1 of .* has text in 'id', 'text', 'list\.a';"),
         ("parquet", "number", "has int64 in 'number' and text in "),
         ("parquet", "list", r"has a list of struct in 'list' and text in 'list\.a', "),
@@ -251,12 +250,22 @@ def test_records_without_the_field_are_counted_and_the_first_is_named(job):
     ],
 )
 @pytest.mark.parametrize("job", COUNTING_JOBS)
-def test_job_in_which_no_record_has_the_field_fails_and_names_others(job, suffix, field, found):
+def test_job_in_which_no_record_has_the_field_warns_and_names_others(job, suffix, field, found):
     rows = [row | {"number": 1, "list": [{"a": "two"}]} for row in ROWS]
     write("in/README", "About these files\n")
     write(f"in/a.{suffix}", table(suffix, rows))
-    with pytest.raises(JobFailed, match=f"^(?=.*No record has text in).*{found}"):
-        run_inline(job, "in", options={"field": field}, out="out")
+    summary = run_inline(job, "in", options={"field": field}, out="out").summary
+    (warning,) = summary.warnings
+    assert re.match(f"no record has text in.*{found}", warning)
+    assert summary.distinct == 0
+
+
+def test_count_and_job_with_several_fields_fail_if_no_record_has_one():
+    write("a.jsonl", json_lines(ROWS))
+    with pytest.raises(JobFailed, match="no record has text in the field 'absent'"):
+        count("a.jsonl", field="absent", on="inline")
+    with pytest.raises(JobFailed, match="No record has text in the field 'absent'"):
+        run_inline("wordcount", "a.jsonl", options={"field": "text\nabsent"}, out="out")
     assert not list(Path().glob("out/*"))
 
 
@@ -264,9 +273,10 @@ def test_job_in_which_no_record_has_the_field_fails_and_names_others(job, suffix
     ("text", "kind"),
     [("<mediawiki>\n<page><text>a</text></page>\n", "a MediaWiki dump"), ("a\n", "plain text")],
 )
-def test_field_of_a_file_without_fields_fails_with_its_kind(text, kind):
-    with pytest.raises(JobFailed, match=f"a.gz is {kind}, which has no fields; leave out --field"):
-        counts(write("a.gz", compress(text.encode(), "gz")), **FIELD)
+def test_field_of_a_file_without_fields_warns_with_its_kind(text, kind):
+    path = write("a.gz", compress(text.encode(), "gz"))
+    warnings = " ".join(run_inline("wordcount", path, options=FIELD).summary.warnings)
+    assert f"a.gz is {kind}, which has no fields; leave out --field" in warnings
 
 
 def test_field_that_only_the_last_file_has_or_that_is_empty_is_no_error():
