@@ -46,9 +46,9 @@ def command(method: Method) -> Method:
     the value is many hundred levels deep. No value may contain itself.
 
     A time keeps its zone if that is a `ZoneInfo`, a `datetime.timezone`, a zone of pytz, or
-    dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. Others are refused: `tzlocal`, your own
-    subclasses of `tzinfo`, and a `time` in a zone of pytz or dateutil whose offset depends on the
-    date.
+    dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. In others, such as `tzlocal` and your own
+    subclasses of `tzinfo`, it keeps only its offset from UTC, with a warning. A `time` in a zone of
+    pytz or dateutil whose offset depends on the date has no offset, and becomes naive.
     """
     return _mark(method, COMMAND)
 

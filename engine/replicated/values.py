@@ -33,6 +33,7 @@ Worked example: `(1, "a")` is 93 c7 00 05 01 a1 61.
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum, Flag, IntEnum
@@ -126,13 +127,16 @@ def _named_zone(moment: Any) -> list[Any]:
 
 def _foreign_zone(moment: Any) -> list[Any]:
     """Return the two items that encode a time in a third-party zone, as the module's docstring
-    describes. Raises UnsupportedValue if the zone has no name or no offset."""
+    describes. If the zone has no name or no offset, warn and return none."""
     name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
     if not name or offset is None:
-        raise UnsupportedValue(
-            f"a {type(moment).__name__} in a zone of type {type(moment.tzinfo).__name__}, which "
-            "would be lost (use zoneinfo.ZoneInfo or datetime.timezone)"
+        kept = "loses its zone" if offset is None else "keeps only its offset from UTC"
+        warnings.warn(
+            f"A {type(moment).__name__} in a zone of type {type(moment.tzinfo).__name__} {kept} "
+            "in a replicated class: use zoneinfo.ZoneInfo to keep the zone's rules.",
+            stacklevel=1,  # so it appears once, and not for each caller
         )
+        return []
     carrier = import_module("datetime").timezone(offset, ZONE_MARK + name)
     return [moment.replace(tzinfo=carrier), offset]
 

@@ -1,12 +1,12 @@
-"""Times keep the zones of pytz and dateutil, or are refused."""
+"""Times keep the zones of pytz and dateutil, or else their offsets."""
 
-from datetime import datetime, time, timedelta
+from datetime import datetime, time, timedelta, tzinfo
 
 import pytest
 from support import import_or_skip
 
 from engine.replicated.time_zones import zone_named
-from engine.replicated.values import UnsupportedValue, ValueCodec
+from engine.replicated.values import ValueCodec
 
 pytz, tz = import_or_skip("pytz", "test-extras"), import_or_skip("dateutil.tz", "test-extras")
 codec = ValueCodec(__name__)
@@ -38,18 +38,28 @@ def test_time_follows_the_rules_of_its_zone():
     assert (winter + timedelta(days=180)).utcoffset() == timedelta(hours=2)
 
 
+class India(tzinfo):
+    def utcoffset(self, moment):
+        return timedelta(minutes=330)
+
+    def __repr__(self):
+        return "India()"
+
+
 @pytest.mark.parametrize(
     "value",
     [
+        datetime(2030, 1, 1, tzinfo=India()),
         *[datetime(2030, 1, 1, tzinfo=zone) for zone in (tz.tzlocal(), tz.tzstr("EST5EDT"))],
         *[time(9, tzinfo=find("Europe/Berlin")) for find in (tz.gettz, pytz.timezone)],
     ],
     ids=repr,
 )
-def test_zone_that_would_be_lost_is_refused(value):
-    for encode in (codec.pack, codec.save):
-        with pytest.raises(UnsupportedValue, match="would be lost"):
-            encode(value)
+def test_time_in_another_zone_keeps_its_offset_with_a_warning(value):
+    for encode, decode in ((codec.pack, codec.unpack), (codec.save, codec.load)):
+        with pytest.warns(UserWarning, match="use zoneinfo"):
+            data = encode(value)
+        assert decode(data).isoformat() == value.isoformat()
 
 
 @pytest.mark.parametrize("key", ["{}", "../{}", "No/Where"])
