@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.kv.class_data import NO_SNAPSHOTS
 from engine.terminal import next_command, print_lines, print_notice, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import (
@@ -266,6 +267,7 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
         f"{quota_suffix(status)}{', disk full' if status.full else ''}"
         f"{'' if votes else ', no vote'}"
+        f"{', no snapshots (see its log)' if dict(status.figures).get(NO_SNAPSHOTS) else ''}"
     )
 
 

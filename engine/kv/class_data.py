@@ -14,6 +14,8 @@ from engine.errors import RefusedError
 
 CLASS_ENTRY = b"\x03class"
 BINDING_CHUNK, OBJECT_CHUNK = b"\x07", b"\x08"
+NO_SNAPSHOTS = "snapshots_blocked"
+"""Figure of the status that is 1 while a class has state that a snapshot would lose."""
 
 
 def not_a_store(subject: str = "This replica") -> RefusedError:

@@ -16,12 +16,12 @@ snapshots, members, keys and the supervisor are the store's.
 
 `definition.py` finds and checks a class, and `fingerprint.py` the code on which its commands
 depend; `last_digest.py` checks a replay, and `outside_state.py` what no snapshot has, with
-`reachable_state.py`. `values.py` encodes values, with `ropes.py` and `time_zones.py`, and
-`calls.py` calls and their outcomes. In a replica, `request_handler.py` runs `state_machine.py`, and
-`query_rounds.py` its queries, in `query_process.py`; `comparison.py` compares the digests of
-`trail.py` by `messages.py`, and `repair.py` replaces a state that differs. `client.py`, `aio.py`
-and `replicas.py` are for programs, `text_values.py` for the shell, and `model.py` for the
-linearizability checker.
+`reachable_state.py` and `harmless_variables.py`. `values.py` encodes values, with `ropes.py` and
+`time_zones.py`, and `calls.py` calls and their outcomes. In a replica, `request_handler.py` runs
+`state_machine.py`, and `query_rounds.py` its queries, in `query_process.py`; `comparison.py`
+compares the digests of `trail.py` by `messages.py`, and `repair.py` replaces a state that differs.
+`client.py`, `aio.py` and `replicas.py` are for programs, `text_values.py` for the shell, and
+`model.py` for the linearizability checker.
 """
 
 from __future__ import annotations

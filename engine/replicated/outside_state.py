@@ -3,6 +3,7 @@ variables, attributes of classes and of members of enums, default factories of d
 defaults, closures and attributes of functions.
 
 Objects of libraries, such as loggers, locks and the caches of `functools`, count as constants.
+Variables that `engine.replicated.harmless_variables` recognizes may change.
 
 The check looks into containers, bound methods, `functools.partial`, iterators, queues, random
 generators and buffers. It reads all variables at each snapshot, and after the first, second,
@@ -11,6 +12,7 @@ fourth, eighth… call of each command.
 
 from __future__ import annotations
 
+import linecache
 import re
 import sys
 from collections.abc import Iterable, Iterator
@@ -21,6 +23,7 @@ from typing import Any
 
 from engine.kernels.checksum import crc32c
 from engine.replicated.definition import ReplicatedClass
+from engine.replicated.harmless_variables import UserCode
 from engine.replicated.reachable_state import ReachableState, uncached_attributes
 from engine.replicated.values import ATOMS, is_own_module
 
@@ -43,22 +46,30 @@ class OutsideState:
         self._initial: dict[str, dict[str, int]] = {}
         """Checksums by module and description, as they were first seen."""
         self._is_own: dict[str, bool] = {}
+        self._sources: dict[str, str] = {}
+        """Texts of the modules, which are read early, since the user may edit their files."""
+        self._verdicts: dict[tuple[str, int], bool] = {}
         self.size = 0
         self.changes()
 
     def changes(self) -> list[str]:
         """Return descriptions of the variables that differ from their first values."""
-        changed, self.size = [], 0
+        modules, self.size = self._own_modules(), 0
+        for name in modules.keys() - self._sources.keys():
+            self._sources[name] = _source_of(modules[name])
+            self._verdicts.clear()
+        return [one for name, module in modules.items() for one in self._changes_in(name, module)]
+
+    def _own_modules(self) -> dict[str, ModuleType]:
+        found = {}
         for name, module in [*sys.modules.items()]:
             if name not in self._is_own:
                 self._is_own[name] = name != "__main__" and is_own_module(name, self._home)
             if module is not None and (self._is_own[name] or name == self._home):
-                found = self._checksums(module)
-                initial = self._initial.setdefault(name, found)
-                changed += [one for one in found if initial.get(one) != found[one]]
-        return changed
+                found[name] = module
+        return found
 
-    def _checksums(self, module: ModuleType) -> dict[str, int]:
+    def _changes_in(self, module_name: str, module: ModuleType) -> list[str]:
         found: dict[str, int] = {}
         caches = vars(module).get(CACHES, ())
         caches = {caches} if isinstance(caches, str) else {*caches}
@@ -81,7 +92,29 @@ class OutsideState:
                 key = f"{kind} {name}"
                 found[key] = crc32c(b"%d" % checksum, found.get(key, 0))
         self.size += state.size
-        return found
+        initial = self._initial.setdefault(module_name, found)
+        differing = {key for key in found if initial.get(key) != found[key]}
+        changed = [
+            f"{kind} {name}"
+            for kind, name, value in variables
+            if f"{kind} {name}" in differing
+            and not self._is_harmless(name.rpartition(".")[2], state.mutable_depth(value))
+        ]
+        return list(dict.fromkeys(changed))
+
+    def _is_harmless(self, name: str, depth: int | None) -> bool:
+        if depth is None:
+            return False
+        if (name, depth) not in self._verdicts:
+            try:
+                self._verdicts[name, depth] = UserCode(self._sources).is_harmless(name, depth)
+            except (SyntaxError, ValueError, RecursionError):  # a file is not the imported source
+                self._verdicts[name, depth] = False
+        return self._verdicts[name, depth]
+
+
+def _source_of(module: ModuleType) -> str:
+    return "".join(linecache.getlines(vars(module).get("__file__") or "", vars(module)))
 
 
 def _variables(owner: Any, kind: str, prefix: str, seen: set[int], home: str) -> Iterator[Variable]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 import sys
-from collections import ChainMap, OrderedDict, UserDict, UserList, defaultdict, deque
+from collections import ChainMap, Counter, OrderedDict, UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from enum import Enum
@@ -35,6 +35,8 @@ from engine.replicated.values import ATOMS, UnsupportedValue, attributes_of, is_
 
 READ_ONLY_BYTES_MAX = 1 << 12
 """Size from which a read-only buffer counts as a constant."""
+DEPTH_MAX = 32
+"""Limit of `mutable_depth`, which a value that contains itself reaches."""
 _SHARED_RANDOM = random.getstate.__self__  # type: ignore[attr-defined]
 """Generator behind the functions of `random`, which any library may use."""
 _PLAIN_MODULES = {
@@ -87,7 +89,7 @@ class ReachableState:
         is_cache: Callable[[str], bool],
         variables_of: Callable[[FunctionType], Members],
     ) -> None:
-        self._codec, self._cls = definition.codec, definition.cls
+        self._codec, self._cls = definition.checksum_codec, definition.cls
         self._ignored, self._is_cache, self._variables_of = ignored, is_cache, variables_of
         self._kinds: dict[type, tuple[Callable[[Any], Iterable[Any]] | None, bool]] = {}
         self.size = 0
@@ -111,6 +113,25 @@ class ReachableState:
                 row = self._constant(value)
             checksum = self._add(self._codec.pack_tree(row), checksum)
         return checksum
+
+    def mutable_depth(self, root: Any) -> int | None:
+        """Return how many levels of a value can change: 0 for a tuple of texts, 1 for a list of
+        them. Return None if it has other mutable objects than the standard containers, since
+        reading may change an iterator, a `defaultdict` or an object of the user."""
+        depth, level = 0, [root]
+        for number in range(1, DEPTH_MAX):
+            below: dict[int, Any] = {}
+            for value in level:
+                if type(value) in ATOMS or (parts := self._parts_of(value)) is None:
+                    continue
+                if type(value) in (list, set, dict, OrderedDict, Counter, deque, bytearray):
+                    depth = number
+                elif not _is_frozen(value):
+                    return None
+                below |= {id(part): part for part in parts}
+            if not (level := [*below.values()]):
+                return depth
+        return None
 
     def _add(self, data: Any, checksum: int) -> int:
         self.size += len(data)
@@ -177,6 +198,13 @@ def uncached_attributes(value: Any) -> list[tuple[str, Any]]:
     """Return the attributes of an object, without the values of `cached_property`."""
     kind, members = type(value), attributes_of(value).items()
     return [one for one in members if type(getattr(kind, one[0], None)) is not cached_property]
+
+
+def _is_frozen(value: Any) -> bool:
+    if parameters := getattr(type(value), "__dataclass_params__", None):
+        return bool(parameters.frozen)
+    is_container = isinstance(value, tuple | frozenset | MappingProxyType)
+    return is_container and not hasattr(value, "__dict__")
 
 
 def _reader_of(kind: type) -> Callable[[Any], Iterable[Any]] | None:

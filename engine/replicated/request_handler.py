@@ -10,7 +10,7 @@ from typing import Any
 
 from engine.bounded_input import read_limited
 from engine.errors import EngineError, RefusedError, unreadable_file
-from engine.kv.class_data import CLASS_ENTRY
+from engine.kv.class_data import CLASS_ENTRY, NO_SNAPSHOTS
 from engine.kv.class_folder import CLASS_FILE, has_class_file
 from engine.kv.messages import StateDigest, TakeSnapshot
 from engine.kv.server.request_handler import Frames, KvRequestHandler
@@ -183,8 +183,13 @@ class ClassRequestHandler(QueryRequestHandler):
     def apply_entry(self, index: int, entry: Entry) -> list[bytes]:
         machine, before = self.state_machine, self.state_machine.revision
         started_at = self.replica.environment.now() if self._queries.has_copy else 0
+        known_problem = machine.outside_problem
         with self._output:
             answers = super().apply_entry(index, entry)
+        if machine.outside_problem != known_problem:
+            self._snapshot_problem = machine.outside_problem
+            if machine.outside_problem:
+                self._snapshot_log.log(f"the log grows, since {machine.outside_problem}")
         if started_at and entry.body.startswith(EMPTY_ENTRY):
             self._queries.mark_outdated()  # the copy must not write the binding to the folder
         elif started_at and entry.kind == COMMAND:
@@ -240,7 +245,8 @@ class ClassRequestHandler(QueryRequestHandler):
 
     def figures(self) -> dict[str, int]:
         halted = int(bool(self.state_machine.halt_reason))
-        return super().figures() | {HALTED: halted, REPAIRS: self._repairs}
+        blocked = int(bool(self._snapshot_problem))
+        return super().figures() | {HALTED: halted, REPAIRS: self._repairs, NO_SNAPSHOTS: blocked}
 
     # --- digests ----------------------------------------------------------------------------------
 

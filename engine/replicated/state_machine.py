@@ -98,8 +98,9 @@ class ClassStateMachine(KvStateMachine):
         self.trail: deque[Row] = deque(maxlen=ROWS_MAX)
         """Rows of the latest commands, up to `revision`."""
         self.outside: OutsideState | None = None
-        """Set if state outside of the object is refused."""
-        self._has_reported_outside = False
+        """Set if state outside of the object prevents snapshots."""
+        self.outside_problem = ""
+        """Why it does so, as of the last check."""
         self._frame_bytes = 0
         self.run_query: Callable[[str, bytes], Outcome] = lambda *call: self.run_checked_query(
             *call
@@ -206,14 +207,13 @@ class ClassStateMachine(KvStateMachine):
             digest = self._digest_with(results[0])
         is_due = is_singled_out or (is_last and checks.debt <= 0)
         after = self._check_object() if is_due else UNCHECKED
-        problem = ""
         if is_due and was_checked and not self._is_checked:
-            digest, problem = crc32c(_FAILED, self.digest), self._attribute_problem()
-        elif is_singled_out and not self._has_reported_outside:
-            self._has_reported_outside = bool(problem := self._outside_problem())
-        if problem:
-            text = f"{self.definition.name}.{method} was carried out, but now {problem}."
-            outcome = failure(self.definition, text)
+            digest = crc32c(_FAILED, self.digest)
+            if problem := self._attribute_problem():
+                text = f"{self.definition.name}.{method} was carried out, but now {problem}."
+                outcome = failure(self.definition, text)
+        elif is_singled_out:
+            self.outside_problem = self._outside_problem()
         self._record(method, before, digest, after)
         return outcome
 
@@ -336,8 +336,9 @@ class ClassStateMachine(KvStateMachine):
 
     def _class_chunks(self) -> Iterator[bytes]:
         # A backup is the only way out of a halt.
-        if not self.halt_reason and (problem := self._outside_problem()):
-            raise SnapshotPostponed(problem)
+        self.outside_problem = "" if self.halt_reason else self._outside_problem()
+        if self.outside_problem:
+            raise SnapshotPostponed(self.outside_problem)
         try:
             data = self.definition.codec.save(attributes_of(self.instance))
         except UnsupportedValue:

@@ -282,3 +282,24 @@ class WithRandomDefault:
     @command
     def issue(self):
         self.ticket = Ticket()
+
+
+_articles = None
+
+
+def articles():
+    global _articles
+    if _articles is None:
+        _articles = {"a", "an", "the"}
+    return _articles
+
+
+class WithLazyConstant:
+    def __init__(self):
+        self.words = 0
+
+    @command
+    def add(self, word: str):
+        if word not in articles():
+            self.words += 1
+        return self.words

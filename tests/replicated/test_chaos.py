@@ -53,8 +53,10 @@ def test_planted_fault_is_found_and_explained(tmp_path, name, method, cause):
     faults = plan(tmp_path, "snapshot:all", "kill:leader", "quiet", "quiet")
     code, report = chaos(tmp_path, name, *faults, env={**os.environ, "PYTHONHASHSEED": "0"})
     assert (code, report["verdict"]) == (1, "failed")
-    found = rf"(has halted|was repaired): {method} \(command |{method} was carried out, but"
-    assert re.search(found, report["violations"][0])
+    found = rf"(has halted|was repaired): {method} \(command "
+    assert re.search(
+        "its replays differ" if name == "WithGlobal" else found, report["violations"][0]
+    )
     assert report["cause"].startswith(method)
     assert cause in report["cause"]
     assert (Path(report["dir"]) / "history.jsonl").exists()

@@ -132,15 +132,26 @@ def test_replica_that_differs_from_the_majority_is_repaired(tmp_path, role):
         assert ledger.deposit("bob") == (2, 0, b"")
 
 
-def test_class_attribute_is_refused_and_survives_a_restart(tmp_path):
+def test_class_attribute_is_reported_and_survives_a_restart(tmp_path):
     cls, data = examples.WithClassAttribute, tmp_path / "data"
     with Replicas(cls, data, 1), connect(cls, data, timeout=WATCHDOG) as client:
-        with pytest.raises(MethodFailed, match=r"class attribute WithClassAttribute\.items"):
-            client.put("a", 1)
+        client.put("a", 1)
+        eventually(lambda: "WithClassAttribute.items has changed" in (data / "1.log").read_text())
+        eventually(lambda: "no snapshots" in engine("kv", "status", "--cluster", data).out)
         with pytest.raises(RefusedError, match=r"WithClassAttribute\.items has changed"):
             backup.save(resolve_cluster(str(data)), str(tmp_path / "backup"), timeout=WATCHDOG)
     with Replicas(cls, data), connect(cls, data, timeout=WATCHDOG) as client:
         assert client.get("a") == 1
+
+
+def test_class_with_a_lazy_constant_is_backed_up_and_restored(tmp_path):
+    cls, data, saved = examples.WithLazyConstant, tmp_path / "data", str(tmp_path / "backup")
+    with Replicas(cls, data, 1), connect(cls, data, timeout=WATCHDOG) as client:
+        assert [client.add(word) for word in ("cat", "the")] == [1, 1]
+        backup.save(resolve_cluster(str(data)), saved, timeout=WATCHDOG)
+    backup.restore(saved, str(restored := tmp_path / "restored"), 1)
+    with Replicas(cls, restored), connect(cls, restored, timeout=WATCHDOG) as client:
+        assert [client.add(word) for word in ("the", "dog")] == [1, 2]
 
 
 def test_shared_objects_are_arguments_results_and_state(tmp_path):

@@ -233,9 +233,9 @@ def app_that_runs(statement, tmp_path, ending=""):
     [
         ("self.votes['a'] = 1", "the class attribute App.votes"),
         ("self.lazy['a'] += 1", "the class attribute App.lazy"),
-        ("App.value += 1", "the class attribute App.value"),
+        ("App.value += 1; return self.value", "the class attribute App.value"),
         ("App.added = 1", "the class attribute App.added"),
-        ("total += 1", "the global variable total"),
+        ("total += 1; return total", "the global variable total"),
         ("LIMITS['a'].append(2)", "the global variable LIMITS"),
         ("memory.append(lock)", "the global variable memory"),
         ("next(ids)", "the global variable ids"),
@@ -244,14 +244,13 @@ def app_that_runs(statement, tmp_path, ending=""):
         ("in_closure(1)", "the closure variable counting.<locals>.add.seen"),
         ("counting.calls = 1", "the function attribute counting.calls"),
         ("Ticket()", "the default factory of Ticket.id"),
-        ("Color.RED.uses += 1", "the attribute Color.RED.uses"),
+        ("Color.RED.uses += 1; return Color.RED.uses", "the attribute Color.RED.uses"),
     ],
 )
 def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, statement, text):
     replica = app_that_runs(statement, tmp_path)
-    with pytest.raises(MethodFailed, match=f"App.run was carried out, but now {text} has changed"):
-        replica.call("run")
     replica.call("run")
+    assert replica.machine.outside_problem.startswith(f"{text} has changed")
     with pytest.raises(SnapshotPostponed, match=text):
         replica.machine.snapshot_chunks()
 
@@ -288,17 +287,15 @@ def test_state_outside_of_self_is_reported_and_keeps_snapshots_away(tmp_path, st
 def test_state_in_iterators_buffers_and_callables_is_reported(tmp_path, value, change):
     replica = app_that_runs(change, tmp_path, f"x = {value}")
     replica.machine.snapshot_chunks()
-    with pytest.raises(MethodFailed, match=r"variable x has changed.* an int for a counter"):
-        replica.call("run")
-    with pytest.raises(SnapshotPostponed):
+    replica.call("run")
+    with pytest.raises(SnapshotPostponed, match=r"variable x has changed.* an int for a counter"):
         replica.machine.snapshot_chunks()
 
 
 def test_looking_at_an_iterator_consumes_nothing(tmp_path):
     ending = "x = numbers(), itertools.cycle('ab'), iter([1, 2]), zip('ab')"
     replica = app_that_runs("self.items += map(next, x)", tmp_path, ending)
-    with pytest.raises(MethodFailed):
-        replica.call("run")
+    replica.call("run")
     replica.call("run")
     assert replica.machine.instance.items == [0, "a", 1, ("a",), 1, "b", 2, ("b",)]
 
@@ -342,8 +339,8 @@ def test_snapshots_return_when_the_state_outside_of_self_is_removed(tmp_path):
     replica = app_that_runs(
         "self.votes.clear() if self.votes else self.votes.update(a=1)", tmp_path
     )
-    with pytest.raises(MethodFailed):
-        replica.call("run")
+    replica.call("run")
+    assert replica.machine.outside_problem
     replica.call("run")
     replica.restart()
 
