@@ -27,7 +27,7 @@ from engine.kv.client.store import Store
 from engine.kv.format_level import CURRENT_LEVEL, FORMAT_LEVEL
 
 KEYS = {f"key {number}".encode(): f"value {number}".encode() for number in range(100)}
-REPORTED_VERSIONS = {"0.2": "0.1.0", "0.3": "0.3.0"}
+REPORTED_VERSIONS = {"0.2": "0.1.0", "0.3": "0.3.0", "0.4": "0.4.0"}
 HASH = {f"field {number}".encode(): b"value" for number in range(100)}
 CLASS = """
 from engine.replicated import command, query
@@ -138,7 +138,7 @@ def upgrade(installation, store_folder, replicas, release="0.2"):
     assert versions == [(REPORTED_VERSIONS[release], __version__)] * replicas
 
 
-@pytest.mark.parametrize("release", ["0.2", "0.3"])
+@pytest.mark.parametrize("release", REPORTED_VERSIONS)
 def test_plain_store_and_its_backup(installation, release, tmp_path):
     with cluster(tmp_path) as group:
         lease = fill(group.dir, release)
@@ -167,7 +167,7 @@ def test_host_folders(installation, tmp_path):
         assert_whole("prod/client", lease)
 
 
-@pytest.mark.parametrize("release", ["0.3"])
+@pytest.mark.parametrize("release", ["0.3", "0.4"])
 def test_class_and_its_backup(installation, tmp_path):
     """The class has a snapshot, which the backup has caused, and a log after it."""
     (tmp_path / "tally.py").write_text(CLASS)
