@@ -63,7 +63,9 @@ def _add_module_names(module: ModuleType, home: str) -> None:
     def find(name: str) -> Any:
         if name in names:
             new = names[name] if ":" in names[name] else f"{home}:{names[name]}"
-            warn_renamed(f"{module.__name__}.{name}", new)
+            is_exported = name in vars(module).get("__all__", ())
+            if not is_exported or name in sys._getframe(1).f_code.co_names:  # not for `import *`
+                warn_renamed(f"{module.__name__}.{name}", new)
             return _load(new)
         if name == "__all__":  # for `import *`
             return [*[one for one in vars(sys.modules[home]) if one[0] != "_"], *names]

@@ -93,9 +93,12 @@ _CALL = (
 
 RENAMED = {
     # the store
+    "engine.kv.aio": "ConnectionFailed=engine.errors:ConnectionFailed Event=engine.kv.client:Event "
+    "Found=KeyValue Plan=PreparedRequest calls=operations",
     "engine.kv.aio:AsyncLease.__init__": "number=lease_id",
     "engine.kv.calls": "Found=KeyValue Maybe=VersionUnknown Plan=PreparedRequest "
-    "lease_alive=lease_keep_alive lease_left=lease_time_to_live",
+    "lease_alive=lease_keep_alive lease_left=lease_time_to_live "
+    "EngineError=engine.errors:EngineError NotFoundError=engine.errors:NotFoundError",
     "engine.kv.client": "Found=KeyValue Maybe=VersionUnknown Watching=WatchStream",
     "engine.kv.client.operations:PreparedRequest": "how=mode meaning=decode once=deduplicate",
     "engine.kv.client.store:Lease": "until=expires_at",
@@ -103,7 +106,11 @@ RENAMED = {
     "TXN_MOST=TXN_OPS_MAX UNEQUAL=NOT_EQUAL after=next_key lease_alive=lease_keep_alive "
     "slot_of=engine.kernels.request_frames:slot_of",
     "engine.kv.commands:new_session": "chance=random_bytes",
-    "engine.kv.locks.fenced": "ALIVE_SHARE=RENEW_BELOW_SHARE",
+    "engine.kv.locks.fenced": "ALIVE_SHARE=RENEW_BELOW_SHARE Found=KeyValue "
+    "ConnectionFailed=engine.errors:ConnectionFailed NotFoundError=engine.errors:NotFoundError "
+    "OutcomeUnknown=engine.errors:OutcomeUnknown RefusedError=engine.errors:RefusedError "
+    "Lease=engine.kv.client:Lease Page=engine.kv.client:Page Text=engine.kv.commands:Text "
+    "commands=engine.kv:commands operations=engine.kv.client:operations",
     "engine.verify.linearizable": "Judged=KeyResult RIGHT=LINEARIZABLE by_key=group_by_key "
     "Undecided=SearchLimitReached WRONG=NOT_LINEARIZABLE overall=overall_verdict "
     "stuck=blocked_operations unlinearizable=find_nonlinearizable_key",

@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 from public_api.generate import Release, read_working_tree
 from raft_group import RaftGroup
+from releases.builds import RELEASES, commit_of
 from support import CommandResult, engine, eventually, run
 
 from engine.corpora import npm
@@ -94,6 +95,19 @@ def test_declared_names_exist_with_their_parameters(manual: Release) -> None:
     entries = manual.entries()
     assert {"engine.testing:TemporaryStore.heal()", "engine.kv.client:Store.close()"} <= {*entries}
     assert python("check.py", *entries) == (0, "", "")
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_documented_modules_keep_the_names_that_the_lists_lack(version: str) -> None:
+    """The lists have only what a manual named. A module without `__all__` offered more."""
+    ran = python("module_names.py", commit_of(version))
+    assert (ran.code, ran.out) == (0, ""), ran.out + ran.err
+
+
+def test_old_name_warns_only_a_program_that_names_it() -> None:
+    strict = [sys.executable, "-W", "error::DeprecationWarning", "-c"]
+    assert run([*strict, "from engine.kv.client import *"]) == (0, "", "")
+    assert "Found is called" in run([*strict, "from engine.kv.client import Found"]).err
 
 
 def undeclared_imports(manual: Release, text: str) -> list[str]:

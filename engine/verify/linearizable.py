@@ -244,3 +244,5 @@ def _step_by_position(
 
 
 keep_old_names(__name__)
+# `import *` of release 0.1 had these names too.
+__all__ += ["RIGHT", "WRONG", "Judged", "Undecided", "overall", "stuck", "unlinearizable"]  # noqa: F822

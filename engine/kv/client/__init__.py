@@ -62,3 +62,5 @@ def __getattr__(name: str) -> Any:
 
 
 keep_old_names(__name__)
+# `import *` of release 0.1 had these names too.
+__all__ += ["Found", "Maybe"]

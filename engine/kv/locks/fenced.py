@@ -212,3 +212,5 @@ class Election(FencedLock):
 
 
 keep_old_names(__name__)
+# `import *` of release 0.1 had these names too.
+__all__ += ["ALIVE_SHARE"]  # noqa: F822

@@ -15,6 +15,7 @@ from __future__ import annotations
 from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import (
     COUNT_OPTIONS,
+    NGRAM_MAX,
     RULE_OPTIONS,
     TEXT_OPTIONS,
     WORD_OPTIONS,
@@ -281,3 +282,9 @@ def set_stop_words(job: Job, found: Iterable[str]) -> None:
     """Give a job the stop words that its planner has read, so that workers need no file."""
     if isinstance(job, WordJob):
         job._engine_left_out = frozenset(found)
+
+
+# `import *` of release 0.3 had these names too.
+__all__ += [
+    "NGRAM_MAX", "RULES", "Find", "check_option", "set_stop_words", "stop_words_of", "words",
+]  # fmt: skip

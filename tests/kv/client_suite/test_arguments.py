@@ -49,6 +49,11 @@ OF_REPLICAS = [
     "revision_to_read", "unpack_answers", "unpack_entry",
 ]  # fmt: skip
 """Functions of `commands` that encode and decode the protocol, and take no argument of a user."""
+HELPERS = [
+    "as_bytes", "as_optional_bytes", "get_or_kind", "grant_for_put", "in_shard_of", "leases_after",
+    "old_lock_keys", "or_none", "put_with_own_lease", "watch_start", "watched_range",
+]  # fmt: skip
+"""Functions that `operations` exports only because earlier releases did."""
 
 
 class Integer(int):
@@ -95,7 +100,7 @@ def parameters_of(path: str, function: Callable[..., Any]) -> dict[str, Any]:
 def calls_of(title: str, owner: object) -> Iterator[tuple[str, Any, str, dict[str, Any]]]:
     """Yield each public function of an object, each of its parameters, and valid arguments."""
     for name in getattr(owner, "__all__", None) or dir(owner):
-        if name[0] == "_" or name in OF_REPLICAS:
+        if name[0] == "_" or name in OF_REPLICAS or (owner is operations and name in HELPERS):
             continue
         if inspect.isfunction(inspect.getattr_static(owner, name, None)):  # not an old name
             function = getattr(owner, name)
