@@ -45,7 +45,16 @@ def code_blocks(page: str, heading: str) -> list[str]:
 
 def blocks_of(page: Path) -> list[tuple[str, str]]:
     """Return the language and the text of each code block."""
-    return re.findall(r"^```(\w*)\n(.*?)^```$", page.read_text(), re.MULTILINE | re.DOTALL)
+    return blocks_in(page.read_text())
+
+
+def blocks_in(text: str) -> list[tuple[str, str]]:
+    return re.findall(r"^```(\w*)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+
+def commands_in(session: str) -> list[tuple[str, str]]:
+    """Return each command of a block, with the output that is shown after it."""
+    return re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", session, re.MULTILINE)
 
 
 def printed(command: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
@@ -70,6 +79,6 @@ def run_page(page: Path, capsys: pytest.CaptureFixture[str], left_out: Container
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "path", list(sys.path))  # the job's folder is added to it
         for text in sessions:
-            for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
+            for command, shown in commands_in(text):
                 lines = printed(command, capsys)
                 assert all_match(lines, shown.splitlines()), (command, lines)
