@@ -82,7 +82,8 @@ def _lazily_set(steps: list[dis.Instruction]) -> Iterator[str]:
     read, container = set(), ""
     for step in steps:
         if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR"):
-            read.add(container := step.argval)
+            container = step.argval
+            read.add(container)
         elif step.opname in ("STORE_GLOBAL", "STORE_ATTR") and step.argval in read:
             yield step.argval
         elif step.opname == "STORE_SUBSCR":

@@ -156,7 +156,7 @@ class DefinitionEncoder(Encoder):
     def _on_failure(self, error: Exception) -> None:
         if self._for_digest:
             return super()._on_failure(error)
-        value = self._stack[self._library_depth() or -1][1]
+        value = self._stack[self._library_depth() or -1].value
         self._undo(0)
         raise CannotSend(value, self._label) from error
 

@@ -1,13 +1,15 @@
-"""Recipes for the state that a function of `functools` keeps outside of any variable."""
+"""Recipes for the state that `functools` and `abc` keep outside of any variable."""
 
 from __future__ import annotations
 
+import abc
 import functools
 from collections.abc import Iterator
 from operator import methodcaller
 from types import FunctionType
 from typing import Any
 
+from engine.kernels.shuffle_values import all_classes
 from engine.mapreduce.loading.introspection import CACHED_FUNCTION, is_user_module
 from engine.mapreduce.loading.recipes import Recipe
 
@@ -18,10 +20,8 @@ def hidden_state(value: Any) -> Iterator[Recipe]:
     """Yield the calls that give a worker's function the state of this one."""
     if type(value) is FunctionType and value.__code__ is _DISPATCHER.__code__:
         for kind, function in vars(value)["registry"].items():
-            if (
-                is_user_module(module := getattr(function, "__module__", ""))
-                and module != value.__module__
-            ):
+            module = getattr(function, "__module__", "")
+            if is_user_module(module) and module != value.__module__:
                 yield Recipe(methodcaller("register", kind, function), (value,))
     elif type(value) is CACHED_FUNCTION and _has_one_result(value):
         # Such as `get_settings()`, whose result the program may have changed.
@@ -30,15 +30,23 @@ def hidden_state(value: Any) -> Iterator[Recipe]:
             yield Recipe(fill_cache, (value, result))
 
 
+def virtual_subclasses() -> Iterator[tuple[type, type]]:
+    """Yield each abstract class of this process with each class that is registered with it."""
+    for base in all_classes():
+        if issubclass(type(base), abc.ABCMeta) and "_abc_impl" in vars(base):
+            registry, *_ = vars(abc)["_get_dump"](base)
+            classes = (reference() for reference in registry)
+            yield from ((base, cls) for cls in classes if cls is not None)
+
+
 def _has_one_result(cached: Any) -> bool:
     function = cached.__wrapped__
     if type(function) is not FunctionType or not is_user_module(function.__module__):
         return False
     from inspect import signature
 
-    return cached.cache_info().currsize == 1 and not (
-        function.__closure__ or signature(function).parameters
-    )
+    has_inputs = function.__closure__ or signature(function).parameters
+    return cached.cache_info().currsize == 1 and not has_inputs
 
 
 def fill_cache(cached: Any, result: Any) -> None:

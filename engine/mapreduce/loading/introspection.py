@@ -18,6 +18,8 @@ MISSING = object()
 """Returned if there is no such attribute."""
 CACHED_FUNCTION = type(functools.cache(len))
 _CONTAINERS = (dict, list, set, frozenset, tuple, deque)
+DEFAULTS = ("__defaults__", "__kwdefaults__")
+_GENERATORS = {"Random": "random", "Generator": "numpy.random", "RandomState": "numpy.random"}
 _NAMESPACES = (("argparse", "Namespace"), ("types", "SimpleNamespace"))
 
 
@@ -72,8 +74,7 @@ def is_namespace(value: Any) -> bool:
 
 
 def has_sendable_attributes(value: Any) -> bool:
-    """Return whether the attributes of an object can be sent one by one if it cannot be sent
-    itself.
+    """Return whether the attributes of an object can be sent one by one in its place.
 
     They must be its whole content, which is not the case for a subclass of `dict` with items, or a
     class with slots.
@@ -92,7 +93,10 @@ def get_attribute(owner: Any, name: str) -> Any:
         owner = owner.__func__
     if isinstance(owner, FunctionType) and name in closure_cells(owner):
         return closure_cells(owner)[name].cell_contents
-    return (owner if type(owner) is dict else getattr(owner, "__dict__", {})).get(name, MISSING)
+    if isinstance(owner, FunctionType) and name in DEFAULTS:
+        return getattr(owner, name)
+    attributes = owner if type(owner) is dict else getattr(owner, "__dict__", {})
+    return attributes.get(name, MISSING)
 
 
 def set_attribute(owner: Any, name: str, value: Any) -> None:
@@ -118,8 +122,8 @@ def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
 
 def is_random_generator(value: Any) -> bool:
     """Return whether an object is the state of Python's or NumPy's random numbers."""
-    kinds = (("random", "Random"), ("numpy.random", "Generator"), ("numpy.random", "RandomState"))
-    return any(type(value) is getattr(sys.modules.get(one), name, None) for one, name in kinds)
+    name = type(value).__name__
+    return name in _GENERATORS and type(value) is find_by_name(_GENERATORS[name], name)
 
 
 def has_unknown_state(value: Any) -> bool:

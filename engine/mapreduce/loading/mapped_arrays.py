@@ -1,4 +1,4 @@
-"""Finds the file behind a mapped NumPy array, and maps it again in another process."""
+"""Finds the file behind a mapped NumPy array."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Region(Record):
     @property
     def has_lasting_name(self) -> bool:
         """Return whether the next run has the same path, unlike with most `SharedMemory`."""
-        return bool(self.path) and not self.path.startswith("/dev/shm/psm_")
+        return bool(self.path) and not os.path.basename(self.path).startswith("psm_")
 
 
 def is_array(value: Any) -> bool:
@@ -76,7 +76,8 @@ def _listed_region(memory: Any) -> Region | None:
             span, rights, offset, *_, name = os.fsdecode(line).rstrip("\n").split(maxsplit=5)
             start, end = (int(number, 16) for number in span.split("-"))
             if start <= address < end and rights.endswith("s"):
-                path = name if os.path.isabs(name) and os.path.isfile(name) else ""
+                has_file = os.path.isabs(name) and os.path.isfile(name)
+                path = name if has_file and address % mmap.ALLOCATIONGRANULARITY == 0 else ""
                 return Region(path, int(offset, 16) + address - start, memory.size, "w" in rights)
     return None
 

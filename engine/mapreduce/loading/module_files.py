@@ -41,19 +41,18 @@ def module_sources(modules: Iterable[str]) -> set[str]:
     while names := names - seen:
         seen |= names
         for name in sorted(names):
-            if name.partition(".")[0] in EXCLUDED_PACKAGES or not (found := _find(name)):
-                continue
-            files.add(path := found.origin or "")
-            names |= {
-                found.parent or name,
-                *imported_names(_read_file(path), found.parent or ""),
-            }
+            if spec := _find(name):
+                path, package = spec.origin or "", spec.parent or ""
+                files.add(path)
+                names |= {package or name, *imported_names(_read_file(path), package)}
     return files
 
 
 def _find(name: str) -> ModuleSpec | None:
     """Return the import spec of a user's module, or None, without importing its packages."""
     top, *inner = name.split(".")
+    if top in EXCLUDED_PACKAGES:
+        return None
     for path in (os.path.join(one, *inner) for one in locations(top) if is_user_file(one)):
         for file in (path, f"{path}.py", os.path.join(path, "__init__.py")):
             if file.endswith(_MODULE_SUFFIXES) and os.path.isfile(file):

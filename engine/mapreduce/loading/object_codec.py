@@ -5,6 +5,8 @@ and any other item is pushed. Equal objects have equal bytes in every process, s
 compare their values by bytes. Decoding follows `recipes`, and so calls constructors: the bytes must
 be as trustworthy as the user's source files.
 
+The identity that the bytes do not show is restored by `shared_objects`.
+
 `Encoder` gives functions and classes by name, for a worker that imports their module.
 """
 
@@ -22,6 +24,8 @@ from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
+from engine.mapreduce.loading.array_recipes import Buffer, MemoryNotShared, sent_recipe
+from engine.mapreduce.loading.array_views import is_copied_on_write
 from engine.mapreduce.loading.introspection import (
     MISSING,
     definition_place,
@@ -33,16 +37,18 @@ from engine.mapreduce.loading.introspection import (
     is_user_module,
     unwrap_cache,
 )
-from engine.mapreduce.loading.mapped_arrays import Regions
+from engine.mapreduce.loading.mapped_arrays import Regions, is_array
 from engine.mapreduce.loading.plain_trees import (
     ATOMS,
+    is_plain,
     nan_modules,
     pack_tree,
     sorted_set,
     unpack_tree,
 )
-from engine.mapreduce.loading.recipes import Recipe, object_recipe
-from engine.mapreduce.loading.stable_recipes import stable_recipe
+from engine.mapreduce.loading.recipes import Recipe
+from engine.mapreduce.loading.shared_objects import Linker, ObjectList
+from engine.record import Record
 
 DEPTH_MAX = 1_000_000
 """Limit for objects whose recipes make new objects without end."""
@@ -53,6 +59,10 @@ Parts = Iterator[Any]
 _CONTAINERS: tuple[Any, ...] = (tuple, frozenset, list, set, dict)
 _TRANSPARENT = ("builtins", "collections", "functools")
 """Modules whose objects are sent even if some of their items are not."""
+_LARGE_BYTES = 1 << 16
+_SHORT_TUPLE = 64
+_FRAME_DEPTH_MAX = 16
+"""Limit of the number of objects between a frame of pandas and one of its arrays."""
 _STREAMS = ("stdout", "stderr", "__stdout__", "__stderr__")
 
 
@@ -86,7 +96,17 @@ class Op:
     LOCAL = 7
     """Makes the worker's own object with a place and an index, for one that cannot be sent."""
     TREE = 8
-    """Makes the container of `pack_tree`. Later values get copies of its inner containers."""
+    """Makes the container of `pack_tree`."""
+
+
+class _Unfinished(Record):
+    """An object whose parts are being written, with the sizes of the output at its start."""
+
+    parts: Parts
+    value: Any
+    chunks: int
+    memo: int
+    objects: int
 
 
 class Encoder:
@@ -104,12 +124,14 @@ class Encoder:
         self._purpose, self._for_digest = purpose, purpose is Purpose.DIGEST
         self._regions = Regions()
         self.local_objects: LocalObjects = {}
+        self.objects = ObjectList()
+        self.unshared_memory: list[type] = []
+        """The types of the `local_objects` that stand for shared memory."""
         self._own_module, self._on_reference = own_module, on_reference
         self._memo: dict[int, tuple[int, Any]] = {}
         """Index and object by `id`. The reference keeps the `id` from being used again."""
-        self._chunks: list[bytes] = []
-        self._stack: list[tuple[Parts, Any, int, int]] = []
-        """The unfinished objects, each with the sizes of `_chunks` and `_memo` at its start."""
+        self._chunks: list[Any] = []
+        self._stack: list[_Unfinished] = []
         self._label = ""
         self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
         self._globals_of = cache(_globals_of)
@@ -118,10 +140,11 @@ class Encoder:
     def encode(self, value: Any) -> list[bytes]:
         """Return the bytes of a value in pieces, since they may be gigabytes."""
         self._chunks, self._label = [], ""
-        stack = self._stack = [(iter([value]), None, 0, len(self._memo))]
+        stack = self._stack
+        self._push(iter([value]), None)
         while stack:
             try:
-                for part in stack[-1][0]:
+                for part in stack[-1].parts:
                     if self._begin(part):
                         break
                 else:
@@ -134,26 +157,45 @@ class Encoder:
         """Start to encode a value. Returns True if it was pushed on the stack because its contents
         must still be encoded, and False if it is completely written."""
         kind = type(value)
-        if kind is bytes and len(value) >> 16:  # a buffer, which is not copied
-            self._chunks += b"\xc6" + len(value).to_bytes(4), value
-        elif kind is float and value != value and (modules := nan_modules([value])):
-            self._made(value, 0, Op.NAME, modules[0], "nan")
-        elif kind in ATOMS and (kind is not int or value.bit_length() < 64):
-            self._chunks.append(self._pack(value))
+        if kind in ATOMS and (kind is not int or value.bit_length() < 64):
+            self._write_atom(value)
         elif id(value) in self._memo:
             self._write(Op.GET, 0, self._memo[id(value)][0])
-        elif kind not in _CONTAINERS or not self._write_flat(value):
-            if len(self._stack) > DEPTH_MAX:
-                raise RecursionError
-            parts = self._container(value) if kind in _CONTAINERS else self._object(value)
-            self._stack.append((parts, value, len(self._chunks), len(self._memo)))
+        elif kind is Buffer:
+            self._write_buffer(value.view)
+            self.objects.items.append(None)
+        elif kind not in _CONTAINERS:
+            self._push(self._object(value), value)
+            return True
+        elif not self._write_flat(value):
+            self._push(self._container(value), value)
             return True
         return False
+
+    def _push(self, parts: Parts, value: Any) -> None:
+        if len(self._stack) > DEPTH_MAX:
+            raise RecursionError
+        sizes = len(self._chunks), len(self._memo), len(self.objects.items)
+        self._stack.append(_Unfinished(parts, value, *sizes))
 
     def _write(self, *operation: Any) -> None:
         self._chunks.append(self._pack(operation))
 
-    def _made(self, value: Any, pushed: int, *operation: Any) -> bool:
+    def _write_atom(self, value: Any) -> None:
+        if value != value and nan_modules([value]):
+            self._made(value, 0, Op.NAME, nan_modules([value])[0], "nan")
+            return
+        if type(value) is bytes and len(value) >= _LARGE_BYTES:
+            self._write_buffer(value)
+        else:
+            self._chunks.append(self._pack(value))
+        self.objects.items.append(value)
+
+    def _write_buffer(self, data: bytes | memoryview) -> None:
+        """Write msgpack's `bin 32` without copying the data."""
+        self._chunks += b"\xc6" + len(data).to_bytes(4), data
+
+    def _made(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
         """Write the operation that creates an object, and return True. If a reference cycle has
         already created it, write a reference to it instead, and return False."""
         if id(value) in self._memo:
@@ -161,25 +203,38 @@ class Encoder:
             return False
         self._write(*operation)
         self._memo[id(value)] = len(self._memo), value
+        self.objects.items.append(value if may_share else None)
         return True
 
     # --- containers ---
 
     def _write_flat(self, value: Any) -> bool:
+        """Write a container with one call of msgpack; return False if that is impossible."""
         kind = type(value)
-        parts = [*value, *value.values()] if kind is dict else value
-        if not ATOMS.issuperset(kinds := {*map(type, parts)}) or (
-            float in kinds and nan_modules(parts)
-        ):
-            tree = pack_tree(value, self._memo.keys())
-            return bool(tree) and self._made(value, 0, Op.TREE, tree)
-        items = sorted_set(value) if kind in (set, frozenset) else value
-        # Python shares some equal tuples, which must not change the bytes.
-        key = object() if kind is tuple and len(value) < 64 else value
+        atoms = [*value, *value.values()] if kind is dict else value
+        if not is_plain(atoms, ATOMS):
+            return self._write_tree(value)
+        if kind in (set, frozenset):
+            atoms = sorted_set(value)
         try:
-            return self._made(key, 0, Op.FLAT, _CONTAINERS.index(kind), items)
+            self._write(Op.FLAT, _CONTAINERS.index(kind), value if kind is dict else atoms)
         except OverflowError:
             return False
+        # Python shares some equal tuples, which must not change the bytes.
+        key = object() if kind is tuple and len(value) < _SHORT_TUPLE else value
+        self._memo[id(key)] = len(self._memo), key
+        self.objects.add_cells(atoms)
+        self.objects.items.append(value)
+        return True
+
+    def _write_tree(self, value: Any) -> bool:
+        tree = pack_tree(value, self._memo.keys())
+        if tree is None:
+            return False
+        data, levels = tree
+        for level in levels:
+            self.objects.add_cells(level)
+        return self._made(value, 0, Op.TREE, data)
 
     def _container(self, value: Any) -> Parts:
         kind = type(value)
@@ -198,15 +253,12 @@ class Encoder:
     def _object(self, value: Any) -> Parts:
         recipe = self._recipe(value)
         if not isinstance(recipe, Recipe):
-            module, path = recipe
-            inner = unwrap_cache(value)
-            is_own = type(inner) is FunctionType and is_user_module(module)
-            place = definition_place(inner) if is_own else ""
-            self._made(value, 0, Op.NAME, "" if module == self._own_module else module, path, place)
+            self._write_name(value, *recipe)
             return
         yield recipe.make
         yield from recipe.arguments
-        if self._made(value, len(recipe.arguments) + 1, Op.CALL, len(recipe.arguments)):
+        count = len(recipe.arguments)
+        if self._made(value, count + 1, Op.CALL, count, may_share=self._may_share(value)):
             outer = self._label
             for step in recipe.steps:
                 self._label = step.label or outer
@@ -215,6 +267,18 @@ class Encoder:
                 self._write(Op.STEP, len(step.arguments))
             self._label = outer
 
+    def _write_name(self, value: Any, module: str, path: str) -> None:
+        inner = unwrap_cache(value)
+        is_own = type(inner) is FunctionType and is_user_module(module)
+        place = definition_place(inner) if is_own else ""
+        module = "" if module == self._own_module else module
+        self._made(value, 0, Op.NAME, module, path, place, may_share=False)
+
+    def _may_share(self, value: Any) -> bool:
+        if not is_array(value):
+            return True
+        return not is_copied_on_write(one.value for one in self._stack[-_FRAME_DEPTH_MAX:])
+
     def _recipe(self, value: Any) -> Recipe | tuple[str, str]:
         """Return the recipe of an object, or its module and its name there."""
         kind = type(value)
@@ -222,9 +286,10 @@ class Encoder:
             return self._name(value, "", value.__name__)
         if issubclass(kind, FunctionType | type):
             return self._name(value, value.__qualname__)
-        for name in _STREAMS if hasattr(kind, "write") else ():
-            if value is getattr(sys, name):
-                return "sys", name
+        if hasattr(kind, "write"):
+            for name in _STREAMS:
+                if value is getattr(sys, name):
+                    return "sys", name
         if name_in_module := self._singleton(value):
             return name_in_module
         recipe = self._copy(value)
@@ -236,14 +301,19 @@ class Encoder:
         return self._data_recipe(value)
 
     def _data_recipe(self, value: Any) -> Recipe | str:
-        return stable_recipe(value) if self._for_digest else object_recipe(value)
+        if self._for_digest:
+            from engine.mapreduce.loading.stable_recipes import stable_recipe
+
+            return stable_recipe(value, self._regions)
+        return sent_recipe(value, self._regions, can_map=self._purpose is Purpose.THIS_HOST)
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
         """Return the name of an object that is part of its library, such as `os.environ`."""
+        if not self._is_library_type(type(value)):
+            return None
         module = type(value).__module__
-        if self._is_library_type(type(value)) and (name := self._globals_of(module).get(id(value))):
-            return module, name
-        return None
+        name = self._globals_of(module).get(id(value))
+        return (module, name) if name else None
 
     def _name(self, value: Any, path: str, module: str = "") -> tuple[str, str]:
         self._on_reference(value)
@@ -268,7 +338,7 @@ class Encoder:
 
     def _library_depth(self) -> int:
         """Return the stack index of the outermost instance of a library's class, or 0."""
-        for depth, (_, value, _, _) in enumerate(self._stack[:-1]):
+        for depth, (_, value, *_) in enumerate(self._stack[:-1]):
             is_object = not isinstance(value, type) and not is_namespace(value)
             if is_object and self._is_library_type(type(value)):
                 return depth
@@ -276,8 +346,9 @@ class Encoder:
 
     def _undo(self, depth: int) -> Any:
         """Discard the output for the unfinished object at this stack index; return the object."""
-        _, value, chunks, memo = self._stack[depth]
+        _, value, chunks, memo, objects = self._stack[depth]
         del self._stack[depth:], self._chunks[chunks:]
+        self.objects.truncate(objects)
         while len(self._memo) > memo:
             self._memo.popitem()
         return value
@@ -286,11 +357,15 @@ class Encoder:
         """Replace an object that cannot be encoded by a reference to the worker's own instance. If
         it is inside a library's object, replace that whole object, unless the failure was in a
         function or class of the user."""
-        failed = self._stack[-1][1]
+        failed = self._stack[-1].value
+        if isinstance(error, MemoryNotShared):
+            self.unshared_memory.append(type(failed))
         is_code = isinstance(failed, FunctionType | type) and is_user_module(failed.__module__)
-        value = self._undo((not is_code and self._library_depth()) or len(self._stack) - 1)
-        same = self.local_objects.setdefault(place := definition_place(value), [])
-        self._made(value, 0, Op.LOCAL, place, len(same))
+        library_depth = 0 if is_code else self._library_depth()
+        value = self._undo(library_depth or len(self._stack) - 1)
+        place = definition_place(value)
+        same = self.local_objects.setdefault(place, [])
+        self._made(value, 0, Op.LOCAL, place, len(same), may_share=type(value) is object)
         same.append(value)
 
 
@@ -308,7 +383,13 @@ class Decoder:
     `local_objects` has this process's own objects in place of those that could not be sent.
     """
 
-    def __init__(self, job: ModuleType, local_objects: LocalObjects | None = None) -> None:
+    def __init__(
+        self,
+        job: ModuleType,
+        local_objects: LocalObjects | None = None,
+        linker: Linker | None = None,
+    ) -> None:
+        self._linker = linker or Linker()
         self._job, self._local_objects = job, local_objects or {}
         self._memo: list[Any] = []
         self._stack: list[Any] = []
@@ -320,7 +401,7 @@ class Decoder:
             if type(item) is list:
                 self._run(*item)
             else:
-                self._stack.append(item)
+                self._stack.append(self._linker.link(item))
         return self._stack.pop()
 
     def _pop(self, count: int) -> list[Any]:
@@ -333,20 +414,22 @@ class Decoder:
             self._stack[len(self._stack) - operands[0] :] = [self._memo[operands[1]]]
         elif operation == Op.STEP:
             function, *arguments = self._pop(operands[0] + 1)
-            function(self._stack[-1], *arguments)
+            if id(self._stack[-1]) not in self._linker.complete:
+                function(self._stack[-1], *arguments)
         elif operation == Op.FILL:
-            items, made = self._pop(operands[0]), self._stack[-1]
-            add = made.extend if type(made) is list else made.update
-            add(zip(items[::2], items[1::2], strict=True) if type(made) is dict else items)
+            items = self._pop(operands[0])
+            if id(self._stack[-1]) not in self._linker.complete:
+                _fill(self._stack[-1], items)
         else:
-            self._stack.append(made := self._make(operation, *operands))
+            made = self._linker.link(self._make(operation, *operands))
+            self._stack.append(made)
             self._memo.append(made)
 
     def _make(self, operation: int, first: Any, second: Any = None, place: str = "") -> Any:
         if operation == Op.FLAT:
-            return second if type(second) is _CONTAINERS[first] else _CONTAINERS[first](second)
+            return self._make_flat(_CONTAINERS[first], second)
         if operation == Op.TREE:
-            return unpack_tree(first)
+            return unpack_tree(first, self._linker.link_all)
         if operation == Op.COLLECT:
             return _CONTAINERS[first](self._pop(second))
         if operation == Op.CALL:
@@ -358,6 +441,15 @@ class Decoder:
             raise LocalObjectMissing(first)
         return self._local_objects[first][second]
 
+    def _make_flat(self, kind: type, content: Any) -> Any:
+        if kind is not dict:
+            self._linker.link_all(content)
+            return content if kind is list else kind(content)
+        atoms = [*content, *content.values()]
+        if not self._linker.link_all(atoms):
+            return content
+        return dict(zip(atoms[: len(content)], atoms[len(content) :], strict=True))
+
     def _find(self, module: str, path: str, place: str) -> Any:
         found: Any = import_module(module) if module else self._job
         for name in filter(None, path.split(".")):
@@ -366,3 +458,12 @@ class Decoder:
         if place and definition_place(unwrap_cache(found)) != place:
             raise LookupError(f"{path} is different when the file is imported")
         return found
+
+
+def _fill(container: Any, items: list[Any]) -> None:
+    if type(container) is dict:
+        container.update(zip(items[::2], items[1::2], strict=True))
+    elif type(container) is set:
+        container.update(items)
+    else:
+        container.extend(items)

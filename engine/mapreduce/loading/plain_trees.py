@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, KeysView
-from itertools import chain
+from collections.abc import Callable, Collection, KeysView
+from itertools import chain, islice
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
@@ -30,8 +30,8 @@ def nan_modules(items: Collection[Any]) -> list[str]:
 
 def sorted_set(items: Collection[Any]) -> list[Any]:
     """Return the items of a set in an order that depends on neither hash seed nor addresses."""
-    is_plain = set(map(type, items)) in ({str}, {int}, {bytes})
-    return sorted(items) if is_plain else sorted(items, key=_sort_key)
+    is_ordered = set(map(type, items)) in ({str}, {int}, {bytes})
+    return sorted(items) if is_ordered else sorted(items, key=_sort_key)
 
 
 def _sort_key(value: Any, depth: int = 3) -> str:
@@ -52,37 +52,89 @@ def _sort_key(value: Any, depth: int = 3) -> str:
     return f"{name}({', '.join(sorted(keys) if is_set else keys)})"
 
 
-def pack_tree(value: Any, known: KeysView[int]) -> bytes:
-    """Return the bytes of a large container, or b"" if it has other objects than plain ones, or a
-    container twice, or one with a `known` id."""
-    level, seen = [value], set[int]()
-    for _ in range(DEPTH_MAX if len(value) >= ITEMS_MIN else 0):
-        if not _KINDS.issuperset(kinds := {*map(type, level)}) or (
-            float in kinds and nan_modules(level)
-        ):
-            break
-        if not (level := [one for one in level if type(one) not in ATOMS]):
+def is_plain(items: Collection[Any], allowed: set[Any]) -> bool:
+    """Return whether all items have one of these types, and none is the `nan` of a library."""
+    kinds = set(map(type, items))
+    return allowed.issuperset(kinds) and not (float in kinds and nan_modules(items))
+
+
+def pack_tree(value: Any, known: KeysView[int]) -> tuple[bytes, list[list[Any]]] | None:
+    """Return the bytes of a large container, and the objects in it by level, the deepest first.
+
+    Returns None unless it is a tree of plain objects, none of which has a `known` id.
+    """
+    if len(value) < ITEMS_MIN:
+        return None
+    levels, seen = [[value]], set[int]()
+    while len(levels) <= DEPTH_MAX and is_plain(levels[-1], _KINDS):
+        containers = _containers_in(levels[-1])
+        if not containers:
             try:
-                options = {"strict_types": True, "unicode_errors": "surrogatepass"}
-                return bytes(msgpack.packb(value, default=lambda one: [_TUPLE, *one], **options))
+                return _pack(value), levels[:0:-1]
             except TypeError:  # an int beyond 64 bits
-                break
-        ids = [id(one) for one in level if type(one) is not tuple or len(one) > SHARED_TUPLE_MAX]
+                return None
+        ids = [id(c) for c in containers if type(c) is not tuple or len(c) > SHARED_TUPLE_MAX]
         expected = len(seen) + len(ids)
         seen.update(ids)
         if len(seen) < expected or not known.isdisjoint(ids):
-            break
-        values = (one.values() for one in level if type(one) is dict)
-        level = list(chain.from_iterable(chain(level, values)))
-    return b""
+            return None
+        levels.append(_values_of(containers) + _keys_of(containers))
+    return None
 
 
-def unpack_tree(data: bytes) -> Any:
-    """Return the container that `pack_tree` has encoded."""
-    return msgpack.unpackb(
+def _pack(value: Any) -> bytes:
+    options = {"strict_types": True, "unicode_errors": "surrogatepass"}
+    return bytes(msgpack.packb(value, default=lambda items: [_TUPLE, *items], **options))
+
+
+def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
+    """Return the container that `pack_tree` has encoded. See `Linker.link_all`."""
+    value = msgpack.unpackb(
         data,
         list_hook=lambda items: tuple(items[1:]) if items and items[0] is _TUPLE else items,
         ext_hook=lambda code, data: _TUPLE,
         strict_map_key=False,
         unicode_errors="surrogatepass",
     )
+    top = [value]
+    _link_contents(top, link_all)
+    return top[0]
+
+
+def _link_contents(level: list[Any], link_all: Callable[[list[Any]], bool]) -> bool:
+    """Link the objects below a level; return whether its containers had to be replaced."""
+    containers = _containers_in(level)
+    if not containers:
+        return False
+    keys = _keys_of(containers)
+    below = _values_of(containers) + keys
+    has_new_containers = _link_contents(below, link_all)
+    if not link_all(below) and not has_new_containers:
+        return False
+    pairs = zip(keys, below[len(below) - len(keys) :], strict=True)
+    new_keys = {id(old): new for old, new in pairs if old is not new}
+    values = iter(below)
+    for index, old in enumerate(level):
+        if type(old) is dict:
+            own_keys = map(new_keys.get, map(id, old), old) if new_keys else old
+            level[index] = dict(zip(own_keys, values))  # noqa: B905
+        elif type(old) not in ATOMS:
+            level[index] = type(old)(islice(values, len(old)))
+    return True
+
+
+def _containers_in(level: list[Any]) -> list[Any]:
+    return [one for one in level if type(one) not in ATOMS]
+
+
+def _values_of(containers: list[Any]) -> list[Any]:
+    parts = (one.values() if type(one) is dict else one for one in containers)
+    return list(chain.from_iterable(parts))
+
+
+def _keys_of(containers: list[Any]) -> list[Any]:
+    """Return the keys of the dicts. A column name counts once, since msgpack makes it once."""
+    dicts = [one for one in containers if type(one) is dict]
+    keys = list(chain.from_iterable(dicts))
+    are_column_names = len(dicts) > 1 and set(map(type, keys)) == {str}
+    return list(dict.fromkeys(keys)) if are_column_names else keys

@@ -61,6 +61,11 @@ def result_settings() -> dict[str, Any]:
     return found
 
 
+def program_arguments() -> list[str]:
+    """Return the arguments of this program, without those that only choose whether it resumes."""
+    return [one for one in sys.argv[1:] if one not in ("--resume", "--force")]
+
+
 def _dialects(csv: Any) -> dict[str, dict[str, Any]]:
     return {
         name: {key: getattr(csv.get_dialect(name), key) for key in _DIALECT_PARAMETERS}

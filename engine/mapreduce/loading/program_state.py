@@ -32,18 +32,23 @@ from engine.mapreduce.loading.introspection import (
     is_namespace,
     set_attribute,
 )
+from engine.mapreduce.loading.mapped_arrays import Regions, is_array
 from engine.mapreduce.loading.object_codec import (
     Decoder,
     Encoder,
     LocalObjectMissing,
     LocalObjects,
+    Purpose,
 )
 from engine.mapreduce.loading.process_settings import apply_settings
+from engine.mapreduce.loading.shared_objects import Linker, SharedObjects, Sharing
 from engine.mapreduce.request import NotForWorkers
 from engine.record import Record
 
 SENT_BYTES_MAX = 64 << 20
 """A larger value of an imported module is not sent; the worker must create an equal one."""
+SHARING = "objects that its variables share"
+"""Name of the first item of `ProgramState.assignments`, and key of the links of the others."""
 _classes: list[type] = []
 """Keeps dataclasses alive that only the pairs of an input refer to."""
 
@@ -68,23 +73,40 @@ class Variable(Record):
     is_lazy: bool = False
     """True if it cannot be sent, and the job's code creates it when it needs it."""
 
+    @property
+    def has_content(self) -> bool:
+        """Return whether a worker can compare its own value with this one."""
+        return bool(self.data or self.digest)
+
+    def equals(self, other: Variable) -> bool:
+        """Return whether two variables have equal values."""
+        return (self.kind, self.data, self.digest) == (other.kind, other.data, other.digest)
+
 
 def encode_variable(
-    value: Any, own_module: str, on_reference: Callable[[Any], None] = lambda value: None
-) -> tuple[Variable, LocalObjects]:
-    """Return a value as a `Variable`, and the objects in it that cannot be sent."""
-    encoder = Encoder(own_module, on_reference)
-    chunks, found = encoder.encode(value), Variable(type(value).__qualname__, b"")
+    value: Any,
+    own_module: str,
+    on_reference: Callable[[Any], None] = lambda value: None,
+    purpose: Purpose = Purpose.THIS_HOST,
+) -> tuple[Variable, Encoder]:
+    """Return a value as a `Variable`, and the encoder, which lists the objects in it."""
+    encoder = Encoder(own_module, on_reference, purpose)
+    chunks, kind = encoder.encode(value), type(value).__qualname__
     if encoder.local_objects and has_sendable_attributes(value):
-        return found, encoder.local_objects
+        return Variable(kind, b""), encoder
     if sum(map(len, chunks)) <= SENT_BYTES_MAX:
-        return found._replace(data=b"".join(chunks)), encoder.local_objects
+        return Variable(kind, b"".join(chunks)), encoder
     from hashlib import blake2b
 
     digest = blake2b(digest_size=16)
     for chunk in chunks:
         digest.update(chunk)
-    return found._replace(digest=digest.digest()), encoder.local_objects
+    return Variable(kind, b"", digest.digest()), encoder
+
+
+def variable_key(module: str, path: str) -> str:
+    """Return the key of an imported module's variable in `Sharing.links`."""
+    return f"{module}:{path}"
 
 
 class ProgramState(Record):
@@ -100,7 +122,7 @@ class ProgramState(Record):
     """The modules that are rebuilt, with their `__file__` and `__package__`."""
     assignments: Sequence[tuple[str, bytes]] = ()
     """Names for messages, and (module or dict, dotted name, value) from one `DefinitionEncoder`.
-    The module of the job's class itself is None."""
+    The module of the job's class itself is None. The `Purpose` and the `Sharing` come first."""
     runs_file: bool = False
     """True if the job's file is imported for its effects on libraries, although it is rebuilt."""
     imports: Sequence[str] = ()
@@ -126,11 +148,44 @@ class ProgramState(Record):
         if self.settings:
             with _setting("the settings of its program"):
                 apply_settings(Decoder(job).decode(self.settings))
-        for module, values in self.values.items():
+        purpose, sharing = Purpose.THIS_HOST, Sharing()
+        if self.assignments:
+            with _setting(SHARING):
+                purpose, sharing = Decoder(job).decode(self.assignments[0][1])
+        shared = SharedObjects(sharing)
+        _ImportedVariables(job, purpose, shared).set_all(self.values)
+        return self._assign_all(Decoder(job, linker=Linker(shared, SHARING)))
+
+    def _assign_all(self, decoder: Decoder) -> type[Job] | None:
+        cls = None
+        for label, data in self.assignments[1:]:
+            with _setting(label):
+                owner, path, value = decoder.decode(data)
+                if isinstance(value, type):
+                    _classes.append(value)
+                if owner is None:
+                    cls = value
+                else:
+                    set_attribute(*_find_owner(owner, path), value)
+        return cls
+
+
+class _ImportedVariables:
+    """Gives the variables of a worker's imported modules the values of its program."""
+
+    def __init__(self, job: ModuleType, purpose: Purpose, shared: SharedObjects) -> None:
+        self._job, self._purpose, self._shared = job, purpose, shared
+        self._different: dict[str, LocalObjects] = {}
+        """The variables whose own value differs, with its objects that cannot be sent."""
+
+    def set_all(self, values: dict[str, dict[str, Variable]]) -> None:
+        """Set the variables that differ. Raises NotForWorkers."""
+        # The values that stay come first, so that the others can refer to their objects.
+        changed = {module: self._changed(module, variables) for module, variables in values.items()}
+        for module, variables in changed.items():
             left_out: tuple[str, ...] = ()
-            for path, fields in values.items():
-                variable = Variable(*fields)
-                if path.startswith(left_out) or _set_variable(job, module, path, variable):
+            for path, variable in variables.items():
+                if path.startswith(left_out) or self._set(module, path, variable):
                     continue
                 if variable.digest:
                     raise NotForWorkers(
@@ -141,39 +196,64 @@ class ProgramState(Record):
                 if not variable.is_lazy:
                     raise not_sendable(path, variable.kind)
                 left_out += (f"{path}.",)
-        decoder, cls = Decoder(job), None
-        for label, data in self.assignments:
-            with _setting(label):
-                owner, path, value = decoder.decode(data)
-                _classes.extend([value] if isinstance(value, type) else ())
-                if owner is None:
-                    cls = value
-                else:
-                    set_attribute(*_find_owner(owner, path), value)
-        return cls
+
+    def _changed(self, module: str, variables: dict[str, Variable]) -> dict[str, Variable]:
+        """Return the variables that differ, and the attributes of those."""
+        changed, prefixes = {}, tuple[str, ...]()
+        for path, fields in variables.items():
+            variable = Variable(*fields)
+            with _setting(path):
+                if path.startswith(prefixes) or not self._keep(module, path, variable):
+                    changed[path] = variable
+                    prefixes += (f"{path}.",)
+        return changed
+
+    def _owner(self, module: str, path: str) -> tuple[Any, str]:
+        return _find_owner(import_module(module) if module else self._job, path)
+
+    def _keep(self, module: str, path: str, variable: Variable) -> bool:
+        """Keep the worker's own value if it is like the program's; return whether it is."""
+        key, value = variable_key(module, path), get_attribute(*self._owner(module, path))
+        if value is MISSING:
+            return False
+        if not variable.has_content and variable.kind == type(value).__qualname__:
+            self._shared.adopt(key, [value])
+            return True
+        if is_namespace(value) and variable.equals(encode_variable(type(value)(), "")[0]):
+            return True  # the attributes that the job uses follow
+        own, encoder = encode_variable(value, self._job.__name__, purpose=self._purpose)
+        is_equal = variable.equals(own)
+        if is_equal and (self._shared.adopt(key, encoder.objects.items) or not variable.data):
+            if self._purpose is Purpose.OTHER_HOSTS:
+                _forbid_writes(encoder.objects.items)
+            return True
+        self._different[key] = encoder.local_objects
+        return False
+
+    def _set(self, module: str, path: str, variable: Variable) -> bool:
+        """Give a variable the program's value; return False if that is impossible."""
+        key = variable_key(module, path)
+        with _setting(path):
+            if key not in self._different and self._keep(module, path, variable):
+                return True
+            if not variable.data:
+                return False
+            decoder = Decoder(self._job, self._different.get(key), Linker(self._shared, key))
+            try:
+                with self._shared.undone_on_error():
+                    value = decoder.decode(variable.data)
+            except LocalObjectMissing:
+                return False
+            set_attribute(*self._owner(module, path), value)
+        return True
 
 
-def _set_variable(job: ModuleType, module: str, path: str, variable: Variable) -> bool:
-    """Give a variable of an imported module the program's value; return whether it has that."""
-    with _setting(path):
-        owner, name = _find_owner(import_module(module) if module else job, path)
-        local_objects: LocalObjects = {}
-        if (here := get_attribute(owner, name)) is not MISSING:
-            if variable[:3] == (type(here).__qualname__, b"", b""):
-                return True
-            own, local_objects = encode_variable(here, job.__name__)
-            is_same = [own[:3]]
-            if is_namespace(here):
-                is_same.append(encode_variable(type(here)(), "")[0][:3])
-            if variable[:3] in is_same:
-                return True
-        if not variable.data:
-            return False
-        try:
-            set_attribute(owner, name, Decoder(job, local_objects).decode(variable.data))
-        except LocalObjectMissing:
-            return False
-    return True
+def _forbid_writes(objects: list[Any]) -> None:
+    """Make the mapped arrays read-only: on this host, their file may not be the program's."""
+    regions = Regions()
+    for array in filter(is_array, objects):
+        if regions.find(array)[0]:
+            array.flags.writeable = False
 
 
 def _find_owner(found: Any, path: str) -> tuple[Any, str]:

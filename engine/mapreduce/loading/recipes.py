@@ -1,8 +1,9 @@
 """Recipes: the calls with which another process makes an equal object.
 
-An object says that itself with `__reduce_ex__`, as it does for `copy.deepcopy`. The frames and
-arrays of NumPy, pandas, Arrow and Polars give their buffers that way. This module adds the types of
-Python that say nothing, and makes functions and classes from their parts.
+Most objects provide theirs through `__reduce_ex__`, as they do for `copy.deepcopy`. This module
+adds the types of Python that lack it, and makes functions and classes from their parts.
+
+Stored digests contain the names of the functions that recipes call, so these must not change.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import _thread
 import builtins
 import copyreg
 import functools
+import gc
 import linecache
 import os
 import struct
@@ -20,6 +22,7 @@ import typing
 import weakref
 from abc import ABCMeta
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from enum import Enum
 from types import CellType, CodeType, FunctionType
 from typing import Any
@@ -68,6 +71,12 @@ class Recipe(Record):
 
 _OF_SESSIONS = ("SparkSession", "DataFrame", "Broadcast", "Accumulator")
 """Classes of PySpark whose copies work only in its own workers."""
+_DICT_VIEWS: dict[type, Callable[[Any], Any]] = {
+    types.MappingProxyType: types.MappingProxyType,
+    type({}.keys()): dict.keys,
+    type({}.values()): dict.values,
+    type({}.items()): dict.items,
+}
 
 
 def object_recipe(value: Any) -> Recipe | str:
@@ -89,6 +98,36 @@ def object_recipe(value: Any) -> Recipe | str:
         flat = [one for pair in pairs or () for one in pair]
         steps.append(Step(add_items, (list(items or ()), flat)))
     return Recipe(make, tuple(arguments), steps)
+
+
+def sharing_recipe(value: Any) -> Recipe | str:
+    """Return a recipe in which a view of a dict, or an object, keeps that dict and not a copy."""
+    kind = type(value)
+    if kind in _DICT_VIEWS:
+        (viewed,) = gc.get_referents(value)
+        if type(viewed) is dict and "__module__" not in viewed:  # unlike that of a class
+            return Recipe(_DICT_VIEWS[kind], (viewed,))
+    recipe = object_recipe(value)
+    if isinstance(recipe, str) or hasattr(kind, "__setstate__"):
+        return recipe
+    steps = [
+        Step(set_dict, step.arguments) if _sets_own_dict(step, value) else step
+        for step in recipe.steps
+    ]
+    return Recipe(recipe.make, recipe.arguments, steps)
+
+
+def _sets_own_dict(step: Step, value: Any) -> bool:
+    state = step.arguments[0]
+    return step.function is set_state and type(state) is dict and state is vars(value)
+
+
+def set_dict(made: Any, attributes: dict[str, Any]) -> None:
+    """Let an object use this dict for its attributes, unless its constructor has set some."""
+    if not vars(made):
+        with suppress(AttributeError, TypeError):  # some compiled classes do not allow it
+            object.__setattr__(made, "__dict__", attributes)
+    vars(made).update(attributes)
 
 
 def _has_resource(kind: type) -> bool:
@@ -207,7 +246,9 @@ def code_recipe(code: CodeType, *, has_positions: bool) -> Recipe:
 
 
 def add_lines(code: CodeType, own: list[str]) -> None:
-    if not os.path.isfile(name := code.co_filename):
+    """Give tracebacks the lines of code that has no file here, such as a notebook's cell."""
+    name = code.co_filename
+    if not os.path.isfile(name):
         lines = linecache.cache.setdefault(name, (0, None, [], name))[2]  # type: ignore[misc]
         first = code.co_firstlineno - 1
         lines += ["\n"] * (first + len(own) - len(lines))
@@ -292,12 +333,8 @@ def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
 def make_class(meta: Any, name: str, bases: tuple[type, ...], head: Any, module: Any) -> type:
     """Return an empty class. The work of its metaclass and of `__init_subclass__` is not repeated,
     since its attributes have their results."""
-    hooks = {
-        base: hook
-        for direct in bases
-        for base in direct.__mro__
-        if isinstance(hook := vars(base).get("__init_subclass__"), classmethod)
-    }
+    found = {base: vars(base).get("__init_subclass__") for one in bases for base in one.__mro__}
+    hooks = {base: hook for base, hook in found.items() if isinstance(hook, classmethod)}
     for base in hooks:
         type.__setattr__(base, "__init_subclass__", classmethod(lambda cls: None))
     try:

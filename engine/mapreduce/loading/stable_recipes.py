@@ -2,27 +2,55 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from hashlib import sha256
 from typing import Any
 from weakref import WeakSet
 
+from engine.mapreduce.loading.mapped_arrays import Regions, is_array
 from engine.mapreduce.loading.recipes import Recipe, Step, object_recipe, set_state
 
 _VOLATILE_ATTRIBUTES = {
-    "sklearn": ("_stop_words_id",),
+    "sklearn": ("_stop_words_id", "cv_results_", "refit_time_"),
     "pydantic": ("cls_ref",),
     "joblib": ("timestamp", "_func_code_id"),
 }
 """Attributes of the objects of each package that hold an address or a time."""
 
 
-def stable_recipe(value: Any) -> Recipe | str:
+def _vocabulary_parts(vocabulary: Any) -> tuple[Any, ...]:
+    flags = sorted((word.orth_, word.flags) for word in vocabulary)
+    return flags, vocabulary.lex_attr_getters, vocabulary.vectors, vocabulary.lookups
+
+
+def _automaton_parts(automaton: Any) -> tuple[Any, ...]:
+    return automaton.kind, list(automaton.items())
+
+
+_PARTS: dict[tuple[str, str], Callable[[Any], tuple[Any, ...]]] = {
+    ("spacy.vocab", "Vocab"): _vocabulary_parts,
+    ("ahocorasick", "Automaton"): _automaton_parts,
+    ("multiprocessing.shared_memory", "SharedMemory"): lambda one: (sha256(one.buf).digest(),),
+    ("loguru._logger", "Logger"): lambda logger: (),
+}
+"""The state of classes whose own recipes differ between runs."""
+
+
+def stable_recipe(value: Any, regions: Regions) -> Recipe | str:
     """Return a recipe that describes an object, but cannot make it. Raises any exception."""
+    kind = type(value)
+    if parts := _PARTS.get((kind.__module__, kind.__name__)):
+        return Recipe(kind, parts(value))
+    if is_array(value):
+        region, offset = regions.find(value)
+        if region and region.is_writable and region.has_lasting_name:  # the job may write to it
+            return Recipe(kind, (region, offset, value.dtype, value.shape, value.strides))
     recipe = object_recipe(value)
     if isinstance(recipe, str):
         return recipe
-    if issubclass(type(value), set | frozenset | WeakSet):
+    if issubclass(kind, set | frozenset | WeakSet):
         return recipe._replace(arguments=(set(value),))
-    for base in type(value).__mro__:
+    for base in kind.__mro__:
         if names := _VOLATILE_ATTRIBUTES.get(base.__module__.partition(".")[0]):
             return recipe._replace(steps=[_step_without(step, names) for step in recipe.steps])
     return recipe

@@ -15,6 +15,7 @@ from hashlib import sha256
 from types import FunctionType, ModuleType
 from typing import Any
 
+from engine.kernels.checksum import crc32c
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading import recipes
 from engine.mapreduce.loading.collector import Collector
@@ -29,8 +30,8 @@ from engine.mapreduce.loading.introspection import (
 from engine.mapreduce.loading.job_sources import is_built_in
 from engine.mapreduce.loading.mapped_arrays import is_array
 from engine.mapreduce.loading.object_codec import Parts, Purpose
-from engine.mapreduce.loading.plain_trees import ITEMS_MIN
-from engine.mapreduce.loading.process_settings import result_settings
+from engine.mapreduce.loading.plain_trees import ATOMS, ITEMS_MIN
+from engine.mapreduce.loading.process_settings import program_arguments, result_settings
 from engine.mapreduce.loading.recipes import Recipe, Step
 from engine.mapreduce.loading.table_digest import TableDigest
 
@@ -39,11 +40,11 @@ UNREADABLE = "?"
 _DIGITS = 16
 _SLICE_BYTES = 1 << 20
 _IGNORED_ATTRIBUTES = (
-    *("_engine_place", "__module__", "__doc__", "__signature__", "_value2member_map_"),
+    *("_engine_place", "__module__", "__signature__", "_value2member_map_"),
     *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__"),
 )
 """Attributes of a class that are caches, or describe its surroundings."""
-_STATELESS_PACKAGES = ("logging", "loguru", "threading", "_thread")
+_STATELESS_PACKAGES = ("logging", "threading", "_thread")
 """Packages whose objects do not affect results."""
 
 
@@ -99,6 +100,19 @@ class _DigestCollector(Collector):
     def _is_users(self, module: str) -> bool:
         return self.is_rebuilt(module)
 
+    def _needs_registration(self, base: type, cls: type) -> bool:
+        return self._is_own_registration(base, cls)
+
+    def _add_attribute(self, module: ModuleType, name: str, *rest: str) -> None:
+        super()._add_attribute(module, name, *rest)
+        value = vars(module)[name]
+        if value is sys.argv:
+            value = repr(program_arguments())
+        # A program may set a constant of a library, such as `string.punctuation`.
+        is_constant = type(value) in ATOMS and not self._is_users(module.__name__)
+        if is_constant and self._is_new(module, name):
+            self._assign(module, name, value)
+
     def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
         if isinstance(home, dict) or self.is_rebuilt(home.__name__):
             self._assign(home, path, value)
@@ -120,14 +134,15 @@ class _VariableEncoder(DefinitionEncoder):
         super().__init__(own_module, on_reference, is_rebuilt, Purpose.DIGEST)
         self.variables: deque[tuple[str, Any]] = deque()
         """Names and values of the parts that were left out, and are still to be hashed."""
-        self._named: dict[str, list[Any]] = {}
-        """The definitions and closure cells of each name."""
+        self._named: dict[str, dict[int, tuple[int, Any]]] = {}
+        """The definitions and closure cells of each name, with their numbers, by `id`."""
         self._functions: set[FunctionType] = set()
         self._is_in_table = False
 
     def digest(self, value: Any, earlier: str) -> str:
         """Return the digest of a value, combined with an earlier digest of the same name."""
         self._memo.clear()
+        self.objects.truncate(0)
         self.local_objects.clear()
         digest = sha256(earlier.encode())
         for chunk in self.encode(value):
@@ -143,21 +158,18 @@ class _VariableEncoder(DefinitionEncoder):
 
     def _reference(self, name: str, key: Any, content: Callable[[], Any]) -> tuple[str, str]:
         """Return the name and number of a definition or cell. The first call queues its content."""
-        same = self._named.setdefault(name, [])
-        for number, other in enumerate(same):
-            if other is key:
-                return name, str(number)
-        same.append(key)
-        self.variables.append((name, content()))
-        return name, str(len(same) - 1)
+        same = self._named.setdefault(name, {})
+        if id(key) not in same:
+            same[id(key)] = len(same), key
+            self.variables.append((name, content()))
+        return name, str(same[id(key)][0])
 
     def _function_recipe(self, function: FunctionType) -> Recipe | tuple[str, str]:
         self._functions.add(function)
         module = module_of(function)
         whole = recipes.function_recipe(function, module, ())
         code = function.__code__
-        is_generated = code.co_qualname.startswith("__create_fn__")  # by `dataclasses`
-        if is_generated or (module and not self._is_rebuilt(module.__name__)):
+        if not self._is_written_by_user(function):
             return whole
         recipe = whole._replace(steps=[self._without_cell(step) for step in whole.steps])
         if code.co_name == "<lambda>":
@@ -165,6 +177,15 @@ class _VariableEncoder(DefinitionEncoder):
         path = code.co_qualname.rpartition("<locals>.")[2]
         name = _qualified(module.__name__ if module else "", path, self._own_module)
         return self._reference(name, function, lambda: recipe)
+
+    def _is_written_by_user(self, function: FunctionType) -> bool:
+        """Return whether a function is the user's, and not made by a library or a template."""
+        if function.__code__.co_qualname.startswith("__create_fn__"):  # of `dataclasses`
+            return False
+        module = module_of(function)
+        if module is None:  # it counts if `exec` has made the job too
+            return not self._is_rebuilt(self._own_module)
+        return self._is_rebuilt(module.__name__)
 
     def _without_cell(self, step: Step) -> Step:
         if step.function is not recipes.set_cell or step.label == "__class__":
@@ -209,6 +230,8 @@ class _VariableEncoder(DefinitionEncoder):
 
     def _copy(self, value: Any) -> Recipe | str:
         kind = type(value)
+        if (kind.__module__, kind.__name__) == ("_thread", "_local"):
+            return Recipe(kind, (vars(value),))
         if kind.__module__.partition(".")[0] in _STATELESS_PACKAGES:
             return Recipe(kind, ())
         if kind is bytearray or (kind.__module__, kind.__name__) == ("pyarrow.lib", "Buffer"):
@@ -242,7 +265,7 @@ def _hash_items(array: Any) -> bytes:
     digest.update(order.encode())
     items = _SLICE_BYTES // array.itemsize + 1
     for part in numpy.nditer(array, ["external_loop", "buffered"], order=order, buffersize=items):
-        digest.update(part.tobytes())
+        digest.update(crc32c(part.tobytes()).to_bytes(4))  # far faster than SHA-256
     return digest.digest()
 
 
