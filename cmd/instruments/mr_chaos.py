@@ -13,7 +13,7 @@ from engine_cmd.flags import Parser, int_between, non_negative_int, print_json
 from engine_cmd.instruments.chaos import patience_flag
 from engine_cmd.instruments.verdicts import EXIT_CODES, run_check
 from engine_cmd.layout import blank_line, table_lines
-from engine_cmd.mr.flags import job_arguments, make_request
+from engine_cmd.mr.flags import fix_hash_seed, job_arguments, make_request
 
 DESCRIPTION = """\
 Run a job undisturbed, then with kills and pauses of its workers and its coordinator in every phase,
@@ -55,6 +55,7 @@ def _parser() -> Parser:
 
 def _run(argv: list[str]) -> int:
     flags = _parser().parse_args(argv)
+    fix_hash_seed(flags)  # so that coordinators can be forked
     import secrets
 
     from engine.runtime.termination import Hangup, Termination

@@ -12,7 +12,13 @@ import sys
 from engine.errors import UsageError
 from engine.static_typing import TYPE_CHECKING
 from engine.terminal import print_notice
-from engine_cmd.mr.flags import job_arguments, make_request, non_negative_int, run_arguments
+from engine_cmd.mr.flags import (
+    fix_hash_seed,
+    job_arguments,
+    make_request,
+    non_negative_int,
+    run_arguments,
+)
 from engine_cmd.plain_flags import PlainParser
 
 if TYPE_CHECKING:
@@ -143,8 +149,7 @@ def worker(argv: list[str]) -> int:
     parser.option("--token", "FILE", "the coordinator's token file (tcp only)", default=SUPPRESS)
     parser.flag("--json", "errors as one JSON object")
     flags = parser.parse_args(argv)
-    from engine.mapreduce.planner import HASH_SEED
-    from engine.runtime.interpreter import with_hash_seed
+    from engine.runtime.interpreter import HASH_SEED, with_hash_seed
 
     with_hash_seed(HASH_SEED)  # so that `hash` gives the same results in all workers
     from engine.mapreduce.execution.worker import join
@@ -179,6 +184,7 @@ def apps(argv: list[str]) -> int:
 
 def _run_job(flags: Namespace) -> int:
     """Run a job and print its result. Without `--out`, its output is deleted afterwards."""
+    fix_hash_seed(flags)
     _point_to_count(flags)
     if flags.out is not None:
         return _run_to_output(flags, keeps_output=True)

@@ -5,6 +5,7 @@ They are declared in a `Parser` or in a `PlainParser`, so `argparse` is imported
 
 from __future__ import annotations
 
+import os
 import sys
 
 from engine.static_typing import TYPE_CHECKING
@@ -260,6 +261,26 @@ def _name_and_value(text: str) -> tuple[str, str]:
 def _option_text(value: object) -> str:
     """Return the value of a flag as that of an option; those of a repeated flag are lines."""
     return "yes" if value is True else "\n".join(value) if isinstance(value, list) else str(value)
+
+
+def fix_hash_seed(flags: Namespace) -> None:
+    """Restart the program `engine` with a fixed hash seed before it imports a user's job.
+
+    Workers are copies of this process, and must hash strings alike in every run. A program that
+    only calls this command is not restarted, since it would repeat its own work.
+    """
+    from engine.mapreduce.apps import BUILT_IN
+
+    if flags.app in BUILT_IN or getattr(flags, "job", None):
+        return
+    program = sys.modules["__main__"]
+    module = getattr(program.__spec__, "name", "")
+    script = os.path.basename(getattr(program, "__file__", ""))
+    is_engine = script == "engine" or module in ("engine.__main__", "engine_cmd.main")
+    if is_engine and sys.argv[1:2] == ["mr"]:
+        from engine.runtime.interpreter import HASH_SEED, with_hash_seed
+
+        with_hash_seed(HASH_SEED)
 
 
 def make_request(flags: Namespace) -> Request:

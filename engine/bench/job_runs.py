@@ -22,7 +22,7 @@ from engine.bench.stopwatch import (
 )
 from engine.errors import EngineError, JobFailed, UsageError
 from engine.mapreduce.execution import probes
-from engine.mapreduce.execution.worker import PROBE_VARIABLE
+from engine.mapreduce.execution.worker_start import PROBE_VARIABLE
 from engine.mapreduce.outputs.output_committer import listed_outputs, read_manifest
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 from engine.mapreduce.units import format_duration, plural

@@ -1,6 +1,6 @@
 """`run`: runs a job inside a program, a notebook or a test, and returns its result as objects.
 
-Workers get the job's class and everything it refers to through `loading.program_state`.
+`handover` decides how workers get the job's class and everything that it refers to.
 """
 
 from __future__ import annotations
@@ -260,24 +260,22 @@ def _run_to_temporary_folder(request: Request, lists: list[list[Any]]) -> Result
         request = request._replace(scratch=None)
     else:
         folder = make_temporary_output(request.scratch)
+    request = request._replace(out=folder, output_format="pairs", can_resume=False)
     try:
-        return Result(
-            _run_with(request._replace(out=folder, output_format="pairs"), lists, can_resume=False),
-            folder,
-        )
+        return Result(_run_with(request, lists), folder)
     except BaseException:
         with suppress(EngineError):
             _remove_folder(folder, os.getpid())
         raise
 
 
-def _run_with(request: Request, lists: list[list[Any]], can_resume: bool = True) -> Summary:
+def _run_with(request: Request, lists: list[list[Any]]) -> Summary:
     """Run a request with the results of `_inputs_of` as its inputs."""
     names = tuple(one for some in lists for one in some)
     if Records in map(type, names):
         from engine.mapreduce.memory_inputs import saved_inputs
 
-        with saved_inputs(request, lists, can_resume) as saved:
+        with saved_inputs(request, lists, request.can_resume) as saved:
             return _run_with(request._replace(has_memory_inputs=True), saved)
     by_argument = tuple(map(tuple, lists)) if len(lists) > 1 else ()
     try:

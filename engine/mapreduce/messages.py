@@ -150,6 +150,9 @@ class Failed(Record):
     """A traceback, or ""."""
 
 
+NOT_CREATED = "not created"
+"""Reason of a `Failed` from a worker that could not create the job. Its `detail` is the cause of a
+`NotForWorkers`."""
 TEARDOWN = "teardown"
 """Reason of the `Failed` that answers a `TearDown`."""
 

@@ -116,7 +116,8 @@ class _PipelineRun:
             index += len(place.loop_steps) or 1
         summary = _combine_summaries(self._summaries)
         self._complete_manifest(summary)
-        return summary._replace(warnings=(*dict.fromkeys(summary.warnings), *self._warnings))
+        warnings = dict.fromkeys((*summary.warnings, *self._records.warnings))
+        return summary._replace(warnings=(*warnings, *self._warnings))
 
     # --- loops ---
 
@@ -157,10 +158,7 @@ class _PipelineRun:
         if manifest and not is_valid:
             manifest = None
             if not self._has_run:
-                print_notice(
-                    f"the code, options or inputs of {cls.__name__} may have changed, so the "
-                    "pipeline runs again from that step."
-                )
+                self._say_why_again(cls)
         if manifest is None and step.resume and not self._has_run:
             self._check_pairs()
         self._has_run |= manifest is None
@@ -182,6 +180,15 @@ class _PipelineRun:
             self._flow = self._runs[-1]
         self._files[out] = [f"{out}/{file['name']}" for file in manifest["files"]]
         self._delete_unused()
+
+    def _say_why_again(self, step: type[Job]) -> None:
+        if reason := self._records.reason:
+            print_notice(f"the pipeline runs again from {step.__name__}, since {reason}.")
+        else:
+            print_notice(
+                f"the code, options or inputs of {step.__name__} may have changed, so the "
+                "pipeline runs again from that step."
+            )
 
     def _step_request(self, index: int) -> Request:
         request, cls, place = self._request, self._steps[index], self._places[index]

@@ -1,28 +1,27 @@
 """Plans a job: loads it, records its inputs and cuts the splits, or compares all that with its
-journal.
-
-A resumed job must be the same job as before, or its output would be a mixture. So the journal has
-everything on which the output depends: the job's name and options, and under `extra` the version,
-the rule for words, the names of inputs, the values that its program has set, and checksums of the
-job's source files, of the identity of its inputs, and of their splits.
-"""
+journal (`fingerprint`)."""
 
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import takewhile
 
-import msgpack  # type: ignore[import-untyped]
-
-from engine.errors import RefusedError
 from engine.json_text import json_text
-from engine.kernels.checksum import crc32c
 from engine.mapreduce.apps import BUILT_IN
-from engine.mapreduce.apps.text_job import doubtful_options, text_option
-from engine.mapreduce.apps.wordcount import stop_words_of
+from engine.mapreduce.apps.text_job import text_option
+from engine.mapreduce.fingerprint import (
+    KEPT,
+    check_fingerprint,
+    check_same_request,
+    checksum,
+    compare_work,
+    inputs_checksum,
+    job_fingerprint,
+    stop_words_text,
+)
+from engine.mapreduce.handover import Handover, keep_here, own_hash_seed
 from engine.mapreduce.inputs.blocks import reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_list import DisplayNames, InputList
@@ -32,17 +31,14 @@ from engine.mapreduce.job import (
     depends_on_splits,
     is_join,
     is_map_only,
-    shipped_paths,
     split_bytes_of,
-    takes_batches,
 )
 from engine.mapreduce.loading.job_loader import (
-    JOB_PREFIX,
     absolute_job_name,
     create_job,
     find_job_class,
 )
-from engine.mapreduce.manifest import describe_output, letters_table
+from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
 from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
@@ -54,12 +50,7 @@ from engine.static_typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from engine.mapreduce.inputs.input_files import InputFile
     from engine.mapreduce.job import Job
-    from engine.mapreduce.loading.program_state import ProgramState
 
-HASH_SEED = 0
-"""PYTHONHASHSEED of all workers that run Python jobs, so that `hash` gives the same results."""
-HASH_UNUSED = "unused"
-"""Replaces the seed in the journal if the job does not call `hash`."""
 _TWO_PASSES = "two passes"
 """Entry in the journal of a job that has started over because of an irregular archive."""
 FIXED_WORKERS = 16
@@ -75,13 +66,14 @@ class Plan(Record):
     planned: JobPlanned
     recovered: RecoveredJob
     memory: int
-    program_state: ProgramState | None
-    """Values that the job's program has set, for workers that import the job again."""
+    handover: Handover
     splits: Sequence[tuple[Any, ...]]
     """The fields of each `Split`."""
     options: tuple[tuple[str, str], ...]
     """Options of the job, with the context of its selection, and those that keep the rules of the
     version that started it."""
+    warnings: tuple[str, ...] = ()
+    """Reasons why the work of a resumed job may not fit to the rest."""
 
     @property
     def output_format(self) -> OutputFormat:
@@ -134,12 +126,12 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         0,
         request.skip_bad,
         request.isa,
-        output.state_path if plan.program_state is not None else "",
+        output.state_path if plan.handover.state is not None else "",
         plan.ranges,
         (plan.output_format.name, plan.output_format.compression),
         encoding=dict(planned.extra).get("encoding", ""),
         several_inputs=len(plan.inputs) > 1,
-        stop_words=_stop_words_text(plan.job),
+        stop_words=stop_words_text(plan.job),
         join_sides=dict(planned.extra).get("sides", ""),
         earlier=getattr(plan.job._engine_earlier, "text", ""),
     )
@@ -162,7 +154,9 @@ class PlanReader:
         request, config = draft.request, make_job_config(draft, output)
         if request.on != "inline":
             with suppress(NotForWorkers):  # the workers will report that
-                return sample_ranges(config, places, request.record_timeout)
+                return sample_ranges(
+                    config, places, request.record_timeout, draft.handover.supervisor
+                )
         return sample_inline(config, places, draft.job)
 
 
@@ -171,18 +165,18 @@ def make_plan(
     output: OutputDirectory,
     resume: bool,
     workers: int,
+    handover: Handover | None = None,
     *,
-    seeded: bool = False,
-    state: ProgramState | None = None,
     kept: tuple[tuple[str, str], ...] = (),
     reader: PlanReader | None = None,
 ) -> Plan:
     """Load the job, record its inputs and cut the splits; compare all that with the journal.
 
-    `seeded`: the job runs in processes whose hash seed is `HASH_SEED`. `kept`: entries of the
-    journal of a job that starts over, on which its output depends.
+    Without a `handover`, the job runs in this process. `kept`: entries of the journal of a job that
+    starts over, on which its output depends.
     """
     app, reader = absolute_job_name(request.app), reader or PlanReader()
+    handover = handover or keep_here(request)
     selection = selection_for(request)
     inputs = find_inputs(request.inputs, selection)
     check_outside_output(inputs, output.path, request.out)
@@ -203,11 +197,11 @@ def make_plan(
     planned_workers = workers
     if depends_on_splits(job):
         planned_workers = max(FIXED_WORKERS, request.reducers)
-    extra = dict(_job_fingerprint(job, request, seeded, state))
-    extra["queries"] = _checksum(ascii(inputs.queries).encode())
+    extra = job_fingerprint(job, request, handover, output_format_of(request, job))
+    extra["queries"] = checksum(ascii(inputs.queries).encode())
     extra |= {_TWO_PASSES: "yes"} if selection.has_two_passes else {}
     if records:
-        _check_fingerprint(app, job, journaled, extra)
+        check_fingerprint(app, job, journaled, extra)
     elif resume:
         output.reset_job()
     if inputs.has_streams:
@@ -218,7 +212,7 @@ def make_plan(
         inputs = spool_streams(inputs, job, folder, planned=bool(records), resume=request.resume)
     documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
     documents.check_packages(inputs)
-    extra["inputs"] = _inputs_checksum(inputs)
+    extra["inputs"] = inputs_checksum(inputs)
     extra["workers"] = journaled.get("workers", str(planned_workers))
     reading = documents.reading
     if (reading.parquet_columns or reading.partition_columns) and not reading.batches:
@@ -230,28 +224,26 @@ def make_plan(
     names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
     memory = request.memory or default_memory(workers)
     planned = JobPlanned(0, app, request.options, request.reducers, "", (), tuple(extra.items()))
-    draft = Plan(request, job, inputs, planned, RecoveredJob(()), memory, state, (), options)
+    draft = Plan(request, job, inputs, planned, RecoveredJob(()), memory, handover, (), options)
     splits: Sequence[tuple[Any, ...]] | None
     if is_released:
         is_same = released_journals.has_same_inputs(records[0], inputs, documents)
-        _check_same_job(request, records[0], is_same)
+        check_same_request(request, records[0], is_same)
         splits = released_journals.ranges_of(records[0], inputs, documents, names.name_of)
     else:
         if records:
-            _check_same_job(request, records[0], journaled["inputs"] == extra["inputs"])
+            check_same_request(request, records[0], journaled["inputs"] == extra["inputs"])
         cutter = reader.cutter(draft, documents)
         cut = Splits(inputs, split_bytes_of(job), int(extra["workers"]), cutter, names.name_of)
-        extra["splits"] = _checksum(cut.shape().encode())
+        extra["splits"] = checksum(cut.shape().encode())
         splits = cut if journaled.get("splits", extra["splits"]) == extra["splits"] else None
-    if splits is None or (records and _must_start_over(job, journaled, extra)):
+    comparison = compare_work(job, records, extra)
+    if splits is None or not comparison.is_usable:
         output.reset_job()
-        kept = tuple(item for item in journaled.items() if item[0] in _KEPT and splits is None)
+        kept = tuple(item for item in journaled.items() if item[0] in KEPT and splits is None)
         request = request._replace(job=cls, selection=selection)
-        return make_plan(
-            request, output, False, workers, seeded=seeded, state=state, kept=kept, reader=reader
-        )
-    if state is not None:
-        state.write(output.state_path)
+        return make_plan(request, output, False, workers, handover, kept=kept, reader=reader)
+    _save_for_workers(draft, output)
     if records:
         planned = records[0]
     else:
@@ -263,7 +255,34 @@ def make_plan(
         scratch = _scratch_path(request, output, number)
         planned = planned._replace(job=number, scratch=scratch, extra=tuple(extra.items()))
     recovered = RecoveredJob(records[1:], resumed=bool(records))
-    return draft._replace(planned=planned, recovered=recovered, splits=splits)
+    return draft._replace(
+        planned=planned, recovered=recovered, splits=splits, warnings=comparison.warnings
+    )
+
+
+def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
+    """Return the plan with which this process continues a job that its workers cannot run."""
+    records = output.read_journal()
+    extra = dict(plan.planned.extra)
+    if "seed" in extra:
+        extra["seed"] = own_hash_seed()
+    comparison = compare_work(plan.job, records, extra)
+    plan = plan._replace(handover=Handover(own_hash_seed()), warnings=comparison.warnings)
+    if comparison.is_usable:
+        return plan._replace(recovered=RecoveredJob(records[1:], resumed=True))
+    output.reset_job()
+    planned = plan.planned._replace(extra=tuple(extra.items()))
+    return plan._replace(planned=planned, recovered=RecoveredJob())
+
+
+def _save_for_workers(draft: Plan, output: OutputDirectory) -> None:
+    """Write the files from which workers create a user's job."""
+    if draft.handover.state is not None:
+        draft.handover.state.write(output.state_path)
+    if draft.request.app not in BUILT_IN and draft.request.on != "inline":
+        from engine.mapreduce.loading.written_files import save_written_files
+
+        save_written_files(output.job_path)
 
 
 def _plan_ranges(
@@ -322,159 +341,6 @@ def _plan_sides(job: Any, request: Request, inputs: InputList, documents: Docume
     sides = find_sides(type(job).__name__, job.left_input, given, inputs, members_of)
     set_sides(job, text := json_text(list(sides)))
     return text
-
-
-def _stop_words_text(job: Job) -> str:
-    return " ".join(sorted(stop_words_of(job)))
-
-
-# --- comparison with the journal -----------------------------------------------------------------
-
-_KEPT = ("given", "ranges")
-"""Entries of the journal that a job keeps when it starts over only because of its splits."""
-
-
-def _checksum(data: bytes) -> str:
-    return f"{crc32c(data):08x}"
-
-
-def _inputs_checksum(inputs: InputList) -> str:
-    """Return the number and a checksum of the inputs' paths and identities."""
-    crc = 0
-    for page in inputs.pages():
-        rows = [entry[:2] for entry in page]
-        crc = crc32c(msgpack.packb(rows, unicode_errors="surrogatepass"), crc)
-    return f"{len(inputs)} {inputs.bytes} {crc:08x}"
-
-
-def _check_same_job(request: Request, planned: JobPlanned, has_same_inputs: bool) -> None:
-    """Refuse to resume with another job, or with other options, partitions or inputs."""
-    what = ""
-    if planned.app != absolute_job_name(request.app):
-        what = f"it ran {planned.app}"
-    elif sorted(planned.options) != sorted(request.options):
-        what = f"its options were {dict(planned.options)}"
-    elif planned.partitions != request.reducers:
-        what = f"it had --reducers {planned.partitions}"
-    elif not has_same_inputs:
-        what = "its inputs were different, or have changed since"
-    if what:
-        raise RefusedError(
-            f"{os.path.abspath(request.out)} cannot be resumed by this command: {what}. "
-            "Give the same command, or start over with --force."
-        )
-
-
-_CHANGE_REASONS = {
-    "modules": ": a module that it imports has changed",
-    "encoding": ": its --encoding was different",
-    "output": ": its --format or --compress was different",
-    "manifest": ": its --manifest was different",
-    "files": ": one of its shipped files has changed",
-    "stop words": ": its --stop-words were different",
-}
-
-
-def _job_fingerprint(
-    job: Job, request: Request, seeded: bool, program_state: ProgramState | None
-) -> tuple[tuple[str, str], ...]:
-    """Return the further properties that must be equal when the job is resumed."""
-    from engine import __version__
-
-    extra = [("engine", __version__), ("letters", letters_table(job))]
-    if request.app not in BUILT_IN:
-        from engine.mapreduce.loading.job_sources import source_checksums
-
-        extra += source_checksums(sys.modules[type(job).__module__])
-    if program_state is not None:
-        from engine.mapreduce.loading.program_state import encode_state
-
-        extra.append(("state", _checksum(encode_state(program_state))))
-    if not job.native:
-        extra.append(("hash", _hash_seed(job, request, seeded, program_state)))
-    if job.shipped_files:
-        from engine.mapreduce.loading.job_sources import shipped_checksum
-
-        extra.append(("files", shipped_checksum(shipped_paths(type(job)).values())))
-    if stop_words := _stop_words_text(job):
-        extra.append(("stop words", _checksum(stop_words.encode())))
-    extra.append(("output", " ".join(output_format_of(request, job))))
-    extra.append(("manifest", request.manifest))
-    encoding = request.encoding
-    if encoding:
-        from engine.mapreduce.inputs.decoding.text_encodings import check_encoding
-
-        encoding = check_encoding(encoding)
-    return (*extra, ("encoding", encoding))
-
-
-def _check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[str, str]) -> None:
-    """Refuse a job that has changed. A journal of an earlier version has fewer entries to compare.
-
-    The version itself may differ: file formats have versions of their own, and a built-in job is
-    defined by its options and its rule for words.
-    """
-    from engine.mapreduce.loading.job_sources import is_built_in
-
-    journaled = {"output": " ".join(OutputFormat())} | journaled
-    ignored = {"engine", "hash", "state", "inputs", "workers", "splits", "sides", *_KEPT}
-    if app in BUILT_IN or is_built_in(sys.modules[type(job).__module__]):
-        ignored |= {"source", "modules"}
-    for name in sorted(journaled.keys() - ignored):
-        if journaled[name] != now.get(name):
-            reason = _CHANGE_REASONS.get(name, "")
-            what = f"{app} has changed since the job began{reason}"
-            if name == "queries":
-                what = "The URL of an input had another query when the job began"
-            raise RefusedError(f"{what}; start over with --force.")
-
-
-def _must_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -> bool:
-    """Return whether committed runs may differ from those that the job would write now."""
-    is_read_differently = text_option(job, "field") or text_option(job, "strip_gutenberg")
-    is_read_differently = is_read_differently or takes_batches(job)
-    may_have_header = getattr(vars(job).get("_engine_csv"), "may_have_header", False)
-    is_of_0_3 = journaled.get("engine", "").startswith("0.3.")
-    if is_of_0_3 and (is_read_differently or may_have_header or doubtful_options(job)):
-        return True
-    if job.native:
-        return False
-    if journaled.get("sides") != now.get("sides"):
-        return True
-    if "state" in journaled and journaled["state"] != now.get("state", journaled["state"]):
-        return True  # such as a flag of the program, or its start time
-    if journaled.get("hash") == now["hash"] == HASH_UNUSED:
-        return False
-    if "hash" in journaled:
-        return journaled["hash"] != now["hash"] or now["hash"] == "random"
-    from engine.mapreduce.loading.job_sources import uses_hash
-
-    return uses_hash(sys.modules[type(job).__module__])  # e89d710 did not fix the seed
-
-
-def _hash_seed(job: Job, request: Request, seeded: bool, program_state: ProgramState | None) -> str:
-    """Return the hash seed on which the results of a Python job depend.
-
-    "random" also covers a job whose program may set other values the next time, since these values
-    are only recorded for jobs on workers.
-    """
-    if request.app in BUILT_IN:
-        return HASH_UNUSED
-    if program_state is None and _is_program_class(request):
-        return "random"
-    from engine.mapreduce.loading.job_sources import uses_hash
-
-    if not uses_hash(sys.modules[type(job).__module__]):
-        return HASH_UNUSED
-    return str(HASH_SEED) if seeded else "random"
-
-
-def _is_program_class(request: Request) -> bool:
-    """Return whether a program runs a class of its own that workers could not find by name."""
-    cls = request.job
-    if cls is None or cls.__module__.startswith(JOB_PREFIX):
-        return False
-    return cls.__module__ == "__main__" or request.app != f"{cls.__module__}:{cls.__qualname__}"
 
 
 # --- resources -----------------------------------------------------------------------------------

@@ -76,7 +76,7 @@ class Request(Record):
     spark_settings: tuple[tuple[str, str], ...] = ()
     """Configuration of the Spark session."""
     fork: bool = False
-    """The caller is a program, whose zygote forks the workers and stays for its further jobs."""
+    """The caller is `run` or `count`, whose workers get their tasks through pairs of sockets."""
     step: tuple[int, int] = (1, 1)
     """Number of this step of a pipeline, and the number of its steps."""
     monitor: Any = None
@@ -93,6 +93,8 @@ class Request(Record):
     """The `Selection` in `options`, which `client.run` completes."""
     has_memory_inputs: bool = False
     """Some of the inputs are the folders of `memory_inputs`."""
+    can_resume: bool = True
+    """False if the output is temporary."""
 
     @property
     def is_on_spark(self) -> bool:

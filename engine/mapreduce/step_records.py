@@ -4,6 +4,7 @@
 
     .steps/definition    the name of the pipeline; up to release 0.3, its code and inputs
     .steps/N.digest      of the Nth job: its digest, a random word, and a checksum of all sources
+    .steps/N.program     JSON of the hash seed and the digests of the variables of that job
     .steps/failed        exists if the pipeline has ended with an error
 
 A digest covers the record of the job before, so a job that is run again outdates all later ones.
@@ -11,11 +12,20 @@ A digest covers the record of the job before, so a job that is run again outdate
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from hashlib import sha256
 
 from engine.errors import RefusedError
+from engine.mapreduce.fingerprint import (
+    HASH_SEED_REASON,
+    HASH_SEED_WARNING,
+    calls_hash,
+    changed_variables,
+    unknown_variables,
+)
+from engine.mapreduce.handover import FIXED_SEED, digest_variables, own_hash_seed
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.remote.url_names import is_http
@@ -41,6 +51,12 @@ class StepRecords:
         self._folder, self._name = folder, ascii(absolute_job_name(request.app)).encode()
         # Before the first step, which may change values when it runs in this process.
         self._digests = [step_digest(pipeline, step, dict(request.options)) for step in steps]
+        self._variables = [digest_variables(request, step) or {} for step in steps]
+        self._request, self._steps = request, steps
+        self.reason = ""
+        """The reason why `begin` has deleted the files of a job, as a clause; "" if unknown."""
+        self.warnings: list[str] = []
+        """Reasons why the jobs that `begin` has kept may not fit to the others."""
         sources = source_checksums(sys.modules[pipeline.__module__])
         self._sources = _digest(sources, sorted(request.options))
         self._chain: dict[int, object] = {0: (request.reducers, request.encoding)}
@@ -69,16 +85,44 @@ class StepRecords:
         record = self._folder.read(name).split()
         # The journal of an unfinished job holds only for the same files and options.
         is_valid = record[:1] == [digest] and (is_finished or record[2:] == [self._sources])
+        if record and is_finished:
+            is_valid = self._compare_program(number, step, has_same_digest=is_valid)
         if not is_valid:
             if not (is_valid := self.is_released and not record):
                 self.discard(number)
             record = [digest, os.urandom(8).hex().encode(), self._sources]
             self._folder.write(name, b" ".join(record))
+        if self._request.can_resume and not (is_valid and is_finished):
+            program = json.dumps([self._hash_seed(step), self._variables[step]])
+            self._folder.write(f"{number}.program", program.encode())
         self._chain[number] = record
         if self.is_released and not (is_finished and is_valid):
             self._folder.write(DEFINITION, self._name)
             self.is_released = False
         return is_valid
+
+    def _compare_program(self, number: int, step: int, *, has_same_digest: bool) -> bool:
+        """Return whether a finished job can be used; set `reason`, or add to `warnings`."""
+        recorded = self._folder.read(f"{number}.program")  # release 0.4 wrote none
+        seed, variables = json.loads(recorded) if recorded else (FIXED_SEED, self._variables[step])
+        if not has_same_digest:
+            self.reason = changed_variables(variables, self._variables[step])
+            return False
+        if seed != self._hash_seed(step):
+            if calls_hash(self._steps[step]):
+                self.reason = HASH_SEED_REASON
+                return False
+            self.warnings.append(HASH_SEED_WARNING)
+        self.warnings += unknown_variables(variables)
+        return True
+
+    def _hash_seed(self, step: int) -> str:
+        """Return the hash seed that the workers of a step are expected to have; see `handover`."""
+        request, seed = self._request, own_hash_seed()
+        if request.is_on_spark or seed == FIXED_SEED:
+            return FIXED_SEED
+        has_workers_of_command = not request.fork and request.on != "inline"
+        return FIXED_SEED if has_workers_of_command and calls_hash(self._steps[step]) else seed
 
     def discard(self, number: int) -> None:
         """Delete the record of a job, and then its files."""

@@ -19,6 +19,8 @@ from engine.errors import RefusedError, UsageError
 from engine.runtime.system import has_pidfd, pidfd_open
 from engine.static_typing import Any
 
+HASH_SEED = 0
+"""Hash seed of the workers that are new processes, and of commands that run a user's job."""
 SEED = "PYTHONHASHSEED"
 SEEDED = "_ENGINE_HASH_SEED"
 """Private variable of an interpreter that this module started: the requested seed."""

@@ -15,7 +15,7 @@ from mapreduce.input_jobs import leave_killed_job
 from engine.errors import JobFailed, RefusedError
 from engine.kernels.checksum import crc32c
 from engine.kernels.words import LETTERS
-from engine.mapreduce import messages
+from engine.mapreduce import handover, messages
 from engine.mapreduce.apps import index
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.inputs.input_files import InputFile, file_identity
@@ -122,6 +122,7 @@ def test_inline_job_that_uses_hash_starts_over(folder, monkeypatch):
     """The killed process had another hash seed, so its runs would not match later ones."""
     (folder / "job.py").write_text(HASHING)
     leave_killed_job(request("job.py"))
+    monkeypatch.setattr(handover, "own_hash_seed", lambda: "another")
     assert starts_over(monkeypatch, request("job.py"))
     assert output(folder) == "n 1\n"
 
@@ -132,21 +133,13 @@ def test_inline_job_without_hash_is_resumed(folder, monkeypatch, app):
     assert not starts_over(monkeypatch, request(app))
 
 
-def test_inline_job_of_a_program_starts_over(folder, monkeypatch):
-    """The program may have set other values, which are only compared for jobs on workers."""
-    job = find_job_class("job:Count")
-    job_request = request(job_name_of(job), job=job)
-    leave_killed_job(job_request)
-    assert starts_over(monkeypatch, job_request)
-    sys.modules.pop("job")
-
-
-def test_job_on_workers_starts_over_when_program_values_changed(folder, monkeypatch):
+@pytest.mark.parametrize("on", ["inline", "local"])
+def test_job_starts_over_when_program_values_changed(folder, monkeypatch, on):
     """This includes values that change by themselves, such as the program's start time."""
     text = JOB.replace("class", "import time\nSTARTED = time.time()\nclass")
     (folder / "job.py").write_text(text.replace("resume_helper.N", "int(STARTED > 0)"))
     job = find_job_class("job:Count")
-    job_request = request(job_name_of(job), job=job, on="local", workers=1)
+    job_request = request(job_name_of(job), job=job, on=on, workers=1)
     leave_killed_job(job_request)
     assert not starts_over(monkeypatch, job_request)
     leave_killed_job(job_request._replace(force=True))
@@ -259,6 +252,7 @@ def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder):
     (folder / "in" / "b.gz").write_bytes(gzip.compress(b"one\ntwo\n"))
     (folder / "job.py").write_text(HASHING)
     leave_killed_job(request("job.py"))
+    monkeypatch.setattr(handover, "own_hash_seed", lambda: "another")
     run(request("job.py", resume=True))
     assert output(folder) == "n 3\n"
 

@@ -177,11 +177,17 @@ MAY_USE_LINUX = (
     "engine/testing/chaos/power_loss/",
     "engine/testing/crash/",
     "engine/testing/kill_tests/server_chaos/",
-    "engine/runtime/workers/zygote",  # runs only if `has_pidfd`
+    # These use Linux only if `has_pidfd`.
+    *(
+        f"engine/runtime/workers/{name}"
+        for name in ("descriptors", "memory_map", "threads", "zygote")
+    ),
+    "engine/mapreduce/loading/mapped_arrays.py",  # has a fallback for other systems
     "engine/storage/files.py",  # chooses the call that syncs
     "engine/bench/stopwatch_process.py",  # imports nothing of engine
     # They only recognize such paths among a user's arguments.
     "cmd/plain_flags.py",
+    "engine/mapreduce/loading/import_guard.py",
     "engine/bench/job_inputs.py",
 )
 

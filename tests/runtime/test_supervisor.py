@@ -234,7 +234,7 @@ def test_fifty_replacements_leak_nothing(program: Program, method: str) -> None:
     reports, _ = program.run(
         f"""
         supervisor = Supervisor(targets.work, "", ("pause",), {method})
-        zygote = supervisor._starters[0].pid
+        zygote = supervisor._starter.pid
         held = lambda pid: len(os.listdir(f"/proc/{{pid}}/fd"))
         supervisor.start(range(2))
         born(supervisor, 2)
@@ -351,7 +351,7 @@ def test_zygote_death_ends_its_workers_and_switches_to_spawn(program: Program, m
         supervisor.start(range(2))
         born(supervisor, 2)
         pids = list(pids_of(supervisor).values())
-        os.kill(supervisor._starters[0].pid, signal.SIGKILL)
+        os.kill(supervisor._starter.pid, signal.SIGKILL)
         supervisor.spawn(2)
         report(ended(supervisor, 3), supervisor.method)
         supervisor.spawn(3)
@@ -519,7 +519,7 @@ def test_hash_seed_applies_to_all_workers_and_keeps_environ(
         supervisor.spawn(2)  # a replacement
         report(before, ended(supervisor, 1), supervisor.method)
         if supervisor.method == "fork":
-            os.kill(supervisor._starters[0].pid, signal.SIGKILL)
+            os.kill(supervisor._starter.pid, signal.SIGKILL)
             while supervisor.method == "fork":
                 wait(supervisor)
         supervisor.spawn(3)
@@ -679,7 +679,7 @@ def test_close_does_not_wait_for_a_zygote_that_still_imports(program: Program) -
         """
         supervisor = Supervisor(targets.work, "", ("exit",), hash_seed=0, modules=("endless",))
         supervisor.start(range(600))
-        pid = supervisor._starters[0].pid
+        pid = supervisor._starter.pid
         supervisor.close()
         report(pid)
         """

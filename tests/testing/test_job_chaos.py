@@ -5,6 +5,7 @@ import json
 import re
 import signal
 from itertools import product
+from pathlib import Path
 
 import psutil
 import pytest
@@ -35,17 +36,6 @@ NO_FAULTS = FEWER_RUNS + (
     "runner.JobChaos._inject_faults = lambda *arguments: None\n"
 )
 """Leaves the finding to the experiments, and saves the time of the faults."""
-FORKED_WORKERS = ci_or_full(
-    "import sys\n"
-    "from engine.mapreduce import client\n"
-    "from engine.runtime import interpreter\n"
-    "def run(request, run=client.run):\n"
-    "    interpreter._seed = None if sys.flags.hash_randomization else 0\n"
-    "    return run(request)\n"
-    "client.run = run\n",
-    "",
-)
-"""Lets experiments fork their workers, which then have the job's module with the real clock."""
 
 
 def only_experiments(*prefixes):
@@ -55,7 +45,7 @@ def only_experiments(*prefixes):
         f"    return (one for one in all(*words, **named) if one.name.startswith({prefixes}))\n"
         "experiments.experiments = some\n"
     )
-    return NO_FAULTS + FORKED_WORKERS + ci_or_full(selection, "")
+    return NO_FAULTS + ci_or_full(selection, "")
 
 
 @pytest.fixture
@@ -66,6 +56,7 @@ def texts(tmp_path, monkeypatch):
     for name, text in TEXTS.items():
         (tmp_path / "texts" / name).write_text(text)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "tmp"))
+    monkeypatch.setenv("PYTHONHASHSEED", "0")  # only forked coordinators have a plant
     monkeypatch.chdir(tmp_path)
     yield tmp_path / "texts"
     assert not list((tmp_path / "tmp").iterdir())
@@ -109,8 +100,7 @@ def test_correct_job_passes_with_faults_at_all_points(texts):
 
 
 def test_state_may_last_for_a_split_with_hooks_but_no_longer(texts):
-    plant = FEWER_RUNS + FORKED_WORKERS
-    check_passed(chaos(f"{hook_jobs.__file__}:Splits", texts, "--seed", 3, plant=plant))
+    check_passed(chaos(f"{hook_jobs.__file__}:Splits", texts, "--seed", 3, plant=FEWER_RUNS))
     report = chaos(
         f"{hook_jobs.__file__}:NeverResets", texts, code=1, plant=only_experiments("new-")
     )
@@ -147,7 +137,7 @@ COUNTING_COMBINER = "--set=combine=cat; echo reporter:counter:calls,1 >&2"
     ids=lambda arguments: arguments[0],
 )
 def test_jobs_of_each_kind_pass(texts, arguments):
-    check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS + FORKED_WORKERS))
+    check_passed(chaos(*arguments, "--seed", 3, plant=FEWER_RUNS))
 
 
 @pytest.mark.parametrize(
@@ -157,8 +147,7 @@ def test_aggregations_batches_and_jobs_without_reduce_pass(texts, name):
     import_or_skip("pyarrow", "parquet")
     orders.write_orders(texts.parent)
     inputs = ["orders.csv", "cities.csv"] if name == "Report" else ["orders.csv"]
-    plant = FEWER_RUNS + FORKED_WORKERS
-    check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=plant))
+    check_passed(chaos(f"{orders.JOBS}:{name}", *inputs, "--seed", 3, plant=FEWER_RUNS))
 
 
 @pytest.mark.parametrize(("steps", "is_equal"), [(300, None), (3000, True)])
@@ -278,14 +267,14 @@ def test_first_key_of_a_parquet_output_is_named(texts):
 
 
 def test_command_that_numbers_its_lines_is_found(texts):
-    report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS + FORKED_WORKERS)
+    report = chaos("stream", texts, "--set", "map=cat -n", code=1, plant=NO_FAULTS)
     assert report["cause"]["name"] == "state"
     assert "no line numbers" in report["cause"]["advice"]
 
 
 def test_combine_command_that_changes_the_result_is_found(texts):
     words = ("stream", texts, "--set", "combine=head -1")
-    assert chaos(*words, code=1, plant=NO_FAULTS + FORKED_WORKERS)["cause"]["name"] == "combine"
+    assert chaos(*words, code=1, plant=NO_FAULTS)["cause"]["name"] == "combine"
 
 
 def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):
@@ -293,6 +282,72 @@ def test_kills_alone_find_an_effect_outside_the_job(texts, tmp_path):
     report = chaos("Claims", texts, "--set", "folder=claims", "--no-experiments", code=1)
     assert report["difference"]["runs"] == ["undisturbed", report["runs"][-1]["name"]]
     assert report["cause"]["name"] == "unknown"
+
+
+# --- the top level of a job's file ---------------------------------------------------------------
+
+JOB_FILE = """\
+import os, random, time
+from engine.mapreduce import Job
+{top_level}
+class Values(Job):
+    def map(self, document, line):
+        yield line, {value}
+    def reduce(self, line, values):
+        yield line, list(values)
+"""
+STARTS = {
+    "copies": "log = None",
+    "new processes": "log = open('job.log', 'a')",
+    "inline": "log = open('job.log', 'w')",
+}
+"""Top levels that decide where a job runs if its `map` uses `log`."""
+
+
+def write_job(top_level, value):
+    Path("job.py").write_text(JOB_FILE.format(top_level=top_level, value=value))
+    return "job.py"
+
+
+def test_workers_are_copies_with_the_hash_seed_of_mr_run(texts, monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", "random")
+    job = write_job("importer = os.getpid()", "(importer != os.getpid(), hash(line))")
+    assert engine("mr", "run", job, texts, "--reducers", 1, "--out", "out").code == 0
+    check_passed(chaos(job, texts, "--no-experiments", "--reducers", 1, "--dir", "run"))
+    output = Path("run/undisturbed/out/mr-out-0").read_text()
+    assert output == Path("out/mr-out-0").read_text()
+    assert output.lower().count("true") == 5
+
+
+@pytest.mark.parametrize("start", STARTS)
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [("time.strftime('%Y')", "clock"), ("random.random()", "random"), ("hash('a')", "set-order")],
+)
+def test_varying_value_of_the_import_is_found(texts, start, value, cause):
+    job = write_job(f"{STARTS[start]}; VALUE = {value}", "(VALUE, print(line, file=log))")
+    report = chaos(job, texts, code=1, plant=NO_FAULTS)
+    assert report["cause"]["name"] == cause
+    assert bool(report["undecided"]) == (start == "inline")
+
+
+@pytest.mark.parametrize("start", ["copies", "new processes"])
+def test_harmless_effects_of_the_import_pass(texts, start):
+    top_level = f"{STARTS[start]}; os.makedirs('side', exist_ok=True); began = time.time()"
+    job = write_job(top_level, "print(began, hash(line), random.random(), file=log)")
+    check_passed(chaos(job, texts, plant=FEWER_RUNS))
+
+
+def test_job_that_falls_back_to_one_process_is_no_pass(texts):
+    job = write_job(STARTS["inline"], "print(line, file=log)")
+    report = chaos(job, texts, code=5, plant=FEWER_RUNS)
+    assert re.search("ran in one process.*job.py, line 3", report["error"])
+    assert all(one["equal"] for one in report["runs"] + report["experiments"])
+
+
+def test_job_that_starts_only_once_gets_no_verdict(texts):
+    error = chaos(write_job("os.mkdir('side')", "1"), texts, code=70)["error"]
+    assert re.search("does not start a second time.*line 3", error)
 
 
 # --- side files ----------------------------------------------------------------------------------

@@ -103,7 +103,8 @@ class CoordinatorEnvironment(JobEnvironment):
         if self.supervisor is not None and self._processes_changed:
             self._exited = self.supervisor.events()
             self._update_polled_fds(self.supervisor)
-        events += self.listener.poll(frames, size)
+        for event in self.listener.poll(frames, size):
+            events.append(self._check_created(event))
         events += self._progress_events(bool(self._exited))
         return events + self._exited
 
@@ -135,6 +136,7 @@ class CoordinatorEnvironment(JobEnvironment):
         """Start a worker process."""
         assert self.supervisor is not None, "a job without supervised workers spawned one"
         self.supervisor.spawn(node)
+        self._update_polled_fds(self.supervisor)  # it may have a new zygote
         self._assign_slot(node)
 
     def kill(self, node: int) -> None:

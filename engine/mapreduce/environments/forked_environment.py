@@ -1,5 +1,5 @@
-"""Environment that runs a job in supervised processes of the program's zygote: one for a small job,
-and one per core for `engine.mapreduce.run`.
+"""Environment that runs a job in supervised processes: one for a small job, and one
+per core for `engine.mapreduce.run`.
 
 A child starts in milliseconds, and creates the job itself (`execution.forked_worker`). Messages go
 through a pair of sockets, without ZeroMQ. As with other workers, a record that crashes, hangs or
@@ -14,33 +14,29 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 
-from engine.errors import JobFailed
 from engine.mapreduce import messages, progress
-from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.environments.job_environment import (
     PAGE_SAMPLE_NS,
     JobEnvironment,
     poll_timeout,
 )
 from engine.mapreduce.execution.forked_worker import (
-    HEADER,
-    NOT_CREATED,
     PIPE_CLOSED,
-    frame,
+    from_packet,
     run_tasks,
+    to_packet,
 )
+from engine.mapreduce.handover import Handover
 from engine.mapreduce.inputs.remote.program_settings import fsspec_variables
-from engine.mapreduce.loading.written_files import written_files
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
-from engine.mapreduce.request import NotForWorkers
 from engine.runtime.interpreter import has_exited, import_name
+from engine.runtime.packets import PacketChannel
 from engine.runtime.system import peak_memory_of, unnamed_file
 from engine.runtime.workers.child_streams import ChildStreams
 from engine.runtime.workers.fresh_process import FreshProcess
 from engine.sansio import Event, Link, Nanos, ProcessExited, ProgressChanged, Received, Send
 from engine.storage.journal import Journal
-from engine.wire.codec import decode
 
 EXIT_TIMEOUT_MS = 5_000
 """A child without tasks is killed if it does not exit within this time."""
@@ -53,55 +49,28 @@ _PIPE_CLOSED_TEXT = (
 class _Child:
     """A child process, as the parent sees it."""
 
-    def __init__(self, node: int, streams: tuple[int, int], *, may_copy: bool) -> None:
+    def __init__(self, node: int, streams: tuple[int, int], handover: Handover) -> None:
         self.link = Link("worker", node)
-        self.channel, theirs = socket.socketpair()
-        self.channel.setblocking(False)  # or a suspended child would stop the parent
+        ours, theirs = socket.socketpair()
+        self.channel = PacketChannel(ours)  # a suspended child must not stop the parent
         with theirs, unnamed_file("page") as file:
             file.truncate(mmap.PAGESIZE)
             self.page = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")
             self.fork = FreshProcess(
                 import_name(run_tasks),
                 (theirs.fileno(), file.fileno()),
-                tuple(written_files()),
+                (node, handover.threads),
                 title=f"engine: worker {node}",
                 streams=streams,
                 variables=fsspec_variables(),
-                may_copy=may_copy,
+                supervisor=handover.supervisor,
             )
-        self.unsent, self.buffer = bytearray(), bytearray()
         self.position: tuple[int, ...] = ()
-
-    def receive(self) -> list[object]:
-        """Return the messages that have arrived; never blocks."""
-        try:
-            while data := self.channel.recv(1 << 16):
-                self.buffer += data
-        except (BlockingIOError, ConnectionResetError):
-            pass
-        found = []
-        while len(self.buffer) >= HEADER.size:
-            size, kind = HEADER.unpack_from(self.buffer)
-            if len(self.buffer) < HEADER.size + size:
-                break
-            found.append(decode(kind, bytes(self.buffer[HEADER.size : HEADER.size + size])))
-            del self.buffer[: HEADER.size + size]
-        return found
-
-    def send_unsent(self) -> None:
-        """Write as much of the queued messages as the pipe takes."""
-        try:
-            while self.unsent:
-                del self.unsent[: self.channel.send(self.unsent)]
-        except BlockingIOError:
-            pass
-        except ConnectionError:
-            self.unsent.clear()  # its exit code follows
 
     def close_tasks(self) -> None:
         """Send nothing more, so that the child exits after its tasks."""
         with suppress(OSError):
-            self.channel.shutdown(socket.SHUT_WR)
+            self.channel.socket.shutdown(socket.SHUT_WR)
 
 
 class ForkedEnvironment(JobEnvironment):
@@ -111,19 +80,17 @@ class ForkedEnvironment(JobEnvironment):
         super().__init__(plan, journal, output)
         self._children: dict[int, _Child] = {}
         self._streams = ChildStreams()
-        self._has_begun = False
 
     def poll(self, frames: int, size: int) -> list[Event]:
         """Return messages, then progress, then exits: the last messages of a child still count."""
         due = self._is_sample_due(False)
         for process in list(self._children.values()):
-            process.send_unsent()
+            process.channel.flush()
             ended = has_exited(process.fork.sentinel)
-            received = [Received(process.link, message) for message in process.receive()]
+            received = process.channel.receive()
             self._streams.relay()
-            for event in received:
-                self._check_start(event.message)
-            self._events.extend(received)
+            for message in map(from_packet, received):
+                self._events.append(self._check_created(Received(process.link, message)))
             if due or ended or received:
                 self._sample(process)
             if ended:
@@ -132,13 +99,6 @@ class ForkedEnvironment(JobEnvironment):
                     self._events.append(Received(process.link, failed))
                 self._events.append(ProcessExited(process.link.node, self._reap(process)))
         return self._take_events()
-
-    def _check_start(self, message: object) -> None:
-        """Raise NotForWorkers if a child could not create the job, and nothing is committed."""
-        if isinstance(message, messages.Failed) and message.reason == NOT_CREATED:
-            error = NotForWorkers(message.text)
-            raise JobFailed(str(error)) if self._has_begun else error
-        self._has_begun |= not isinstance(message, messages.Scanned)
 
     def _sample(self, process: _Child) -> None:
         position = tuple(process.page[: progress.PAGE_WORDS])
@@ -150,7 +110,7 @@ class ForkedEnvironment(JobEnvironment):
         self._bytes_of_exited += process.page[progress.BYTES]
         del self._children[process.link.node]
         code = process.fork.reap()
-        process.channel.close()
+        process.channel.socket.close()
         return code
 
     def bytes_read(self) -> int:
@@ -162,8 +122,7 @@ class ForkedEnvironment(JobEnvironment):
         """Send messages to children; a message to a dead one is lost."""
         for link, message in sends:
             if process := self._children.get(link.node):
-                process.unsent += frame(message)
-                process.send_unsent()
+                process.channel.send(to_packet(message))
 
     def wait(self, deadline: Nanos | None) -> None:
         """Wait until a child sends or exits, or `deadline` passes; at most one page interval.
@@ -175,7 +134,8 @@ class ForkedEnvironment(JobEnvironment):
             return
         poll = select.poll()
         for process in self._children.values():
-            poll.register(process.channel, select.POLLIN | select.POLLOUT * bool(process.unsent))
+            writable = select.POLLOUT if process.channel.has_unsent else 0
+            poll.register(process.channel.socket, select.POLLIN | writable)
             poll.register(process.fork.sentinel, select.POLLIN)
         for reader in self._streams.readers:
             poll.register(reader, select.POLLIN)
@@ -183,8 +143,7 @@ class ForkedEnvironment(JobEnvironment):
 
     def spawn(self, node: int) -> None:
         """Fork a child, which waits for tasks."""
-        may_copy = self.plan.request.app in BUILT_IN
-        process = self._children[node] = _Child(node, self._streams.descriptors, may_copy=may_copy)
+        process = self._children[node] = _Child(node, self._streams.descriptors, self.plan.handover)
         self._events.append(Received(process.link, messages.Join(process.fork.pid)))
 
     def kill(self, node: int) -> None:

@@ -16,8 +16,19 @@ from engine.errors import JobFailed
 from engine.mapreduce import messages
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan, build_manifest
+from engine.mapreduce.request import NotForWorkers
 from engine.mapreduce.scheduling.scheduler_types import Urgency
-from engine.sansio import Environment, Event, Job, JobFinished, Nanos, Ready, Synced, Write
+from engine.sansio import (
+    Environment,
+    Event,
+    Job,
+    JobFinished,
+    Nanos,
+    Ready,
+    Received,
+    Synced,
+    Write,
+)
 from engine.sansio_server import Server
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.files import is_disk_full, remove_tree, unlink_if_exists
@@ -78,6 +89,17 @@ class JobEnvironment(Environment):
             self._sync_at = monotonic_ns() + SYNC_INTERVAL_NS
             self._synced_ticket = self._ticket
             self._events.append(Synced(self._ticket))
+
+    def _check_created(self, event: Event) -> Event:
+        """Return a worker's event for the scheduler. Raises NotForWorkers if the worker could not
+        create the job, unless workers may join: then the job fails."""
+        if not isinstance(event, Received) or not isinstance(event.message, messages.Failed):
+            return event
+        if event.message.reason != messages.NOT_CREATED:
+            return event
+        if self.plan.request.listen is None:
+            raise NotForWorkers(event.message.detail)
+        return event._replace(message=event.message._replace(reason="user", detail=""))
 
     def _take_events(self) -> list[Event]:
         events = []

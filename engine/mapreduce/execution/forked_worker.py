@@ -3,94 +3,60 @@
 from __future__ import annotations
 
 import errno
-import gc
 import mmap
 import os
-import struct
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from engine.errors import EngineError
 from engine.mapreduce import messages, progress
 from engine.mapreduce.apps import stream  # noqa: F401  # once in the zygote, like the next line
 from engine.mapreduce.execution import ordered_executor  # noqa: F401
-from engine.mapreduce.execution.task_runner import (
-    TaskRunner,
-    make_executor,
-    start_heartbeat,
-    tune_gc,
-)
-from engine.mapreduce.job import Job
-from engine.mapreduce.loading.job_loader import load_job
-from engine.mapreduce.loading.written_files import protected
-from engine.mapreduce.request import NotForWorkers
+from engine.mapreduce.execution.task_runner import TaskRunner
+from engine.mapreduce.execution.worker_start import start_worker
+from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.termination import flush_streams
-from engine.storage.files import write_all
 from engine.wire.codec import decode, encode
 
 PIPE_CLOSED = progress.PAGE_WORDS
 """Word after the progress page: 1 if the job has closed the socket of the child."""
-NOT_CREATED = "not created"
-"""Reason of a `Failed` whose text is the cause of a `NotForWorkers`."""
-HEADER = struct.Struct("<IB")
-"""Header of a message between parent and child: size of its body, kind."""
 
 
-def frame(message: object) -> bytes:
-    """Return a message with its header."""
+def to_packet(message: object) -> bytes:
+    """Return the packet of a message: one byte with its kind, and its body."""
     kind, body = encode(message)
-    return HEADER.pack(len(body), kind) + body
+    return kind.to_bytes() + body
 
 
-def create_again(config: messages.JobConfig, written: tuple[str, ...]) -> Job:
-    """Return the job that the coordinator has created before. Raises NotForWorkers."""
-    try:
-        with protected(written):
-            return load_job(config.app, config.options, config.state_path, config.earlier)
-    except NotForWorkers:
-        raise
-    except EngineError as error:
-        raise NotForWorkers(
-            f"cannot be created a second time, in a worker ({str(error).removesuffix('.')}); move "
-            "that to its setup, or under the guard of the script"
-        ) from error
+def from_packet(packet: bytes) -> object:
+    """Return the message in a packet."""
+    return decode(packet[0], packet[1:])
 
 
-def run_tasks(channel: int, page_file: int, *written: str) -> None:
-    """Run tasks until the socket ends; `written` has the coordinator's `written_files`."""
+def run_tasks(channel: int, page_file: int, node: int, threads: int) -> None:
+    """Run tasks until the socket ends."""
     page = memoryview(mmap.mmap(page_file, 0)).cast("Q")
-    start_heartbeat(page)
-    os.set_blocking(channel, True)
-    received = os.fdopen(channel, "rb", closefd=False)
 
     def receive() -> object:
         with _exit_if_pipe_closed(page):
-            head = received.read(HEADER.size)
-            if len(head) < HEADER.size:
-                return messages.Stop("over")
-            size, kind = HEADER.unpack(head)
-            return decode(kind, received.read(size))
+            packet = receive_packet(connection)
+        return from_packet(packet) if packet else messages.Stop("over")
 
     def send(report: messages.Report) -> None:
         flush_streams()  # after the last report the child may be killed
         with _exit_if_pipe_closed(page):
-            write_all(channel, frame(report))
+            send_packet(connection, to_packet(report))
 
-    first = receive()
-    if not isinstance(first, messages.JobConfig):
-        return
-    page[progress.PHASE] = progress.MAPPING  # imports may take long, and this has a heartbeat
-    gc.disable()
-    try:
-        executor = make_executor(first, page[: progress.PAGE_WORDS], create_again(first, written))
-    except NotForWorkers as error:
-        send(messages.Failed(0, NOT_CREATED, error.cause, 0, ""))
-    except EngineError as error:
-        send(messages.Failed(0, "user", str(error), 0, ""))
-    else:
-        page[progress.PHASE] = progress.IDLE
-        tune_gc()
-        TaskRunner(executor, send).run(receive)
+    with socket.socket(fileno=channel) as connection:
+        connection.setblocking(True)  # also after `socket.setdefaulttimeout`
+        config = receive()
+        if not isinstance(config, messages.JobConfig):
+            return
+        started = start_worker(config, page[: progress.PAGE_WORDS], node, threads)
+        if isinstance(started, messages.Failed):
+            send(started)
+        else:
+            TaskRunner(started, send).run(receive)
 
 
 @contextmanager
@@ -99,5 +65,5 @@ def _exit_if_pipe_closed(page: memoryview) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        page[PIPE_CLOSED] = error.errno == errno.EBADF
+        page[PIPE_CLOSED] = error.errno in (errno.EBADF, errno.ENOTSOCK)
         os._exit(1)

@@ -5,30 +5,15 @@ The worker process receives tasks from a socket, the inline environment from a q
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
-from engine.mapreduce import messages, progress
+from engine.mapreduce import messages
 from engine.mapreduce.apps.text_job import TextJob
 from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
 from engine.mapreduce.outputs.output_formats import OutputFormat
-
-HEARTBEAT_MS = 200
-HEARTBEAT_PHASES = sum(
-    1 << phase
-    for phase in (
-        progress.MAPPING,
-        progress.COMMITTING,
-        progress.REDUCING,
-        *progress.TIMED_METHODS,
-        *progress.HOOK_PHASES,
-    )
-)
-"""Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
-is not among them, since it updates the page itself; if it does not, the disk hangs."""
 
 
 class TaskRunner:
@@ -87,25 +72,6 @@ class TaskRunner:
             self.send(committed)
 
 
-def start_heartbeat(page: memoryview) -> None:
-    """Start the thread that updates the heartbeat of this worker's progress page."""
-    from engine.kernels import process
-
-    counter, phase = progress.HEARTBEAT, progress.PHASE
-    process.start_heartbeat(page, counter, phase, HEARTBEAT_PHASES, HEARTBEAT_MS)
-
-
-def tune_gc() -> None:
-    """Collect garbage rarely: the table has millions of objects without cycles.
-
-    Only the job's own code may create cycles. Objects that exist already are never scanned again,
-    so a forked worker neither copies their memory nor runs their finalizers.
-    """
-    gc.freeze()
-    gc.set_threshold(50_000, 10, 50)
-    gc.enable()
-
-
 def configure_job(job: Job, config: messages.JobConfig) -> None:
     """Give a job what the planner has read or decided for it."""
     if config.stop_words:
@@ -123,7 +89,7 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
     if job is None:
         from engine.mapreduce.loading.job_loader import load_job
 
-        job = load_job(config.app, config.options, config.state_path, config.earlier)
+        job = load_job(config.app, config.options)
     configure_job(job, config)
     if job.native:
         return _native_executor_class(config.app, job)(config, job, page)

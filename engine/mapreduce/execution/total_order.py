@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import select
+import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import redirect_stderr, redirect_stdout, suppress
@@ -18,11 +20,10 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import EngineError, JobFailed
 from engine.kernels.shuffle import encode_key
-from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
-from engine.mapreduce.execution.forked_worker import create_again
 from engine.mapreduce.execution.hook_runner import HookRunner
 from engine.mapreduce.execution.task_runner import configure_job
+from engine.mapreduce.execution.worker_start import cause_of, start_job
 from engine.mapreduce.inputs.blocks import Block, reading_of
 from engine.mapreduce.inputs.documents import DocumentReader
 from engine.mapreduce.inputs.input_files import InputFile
@@ -33,14 +34,14 @@ from engine.mapreduce.inputs.splits import SPLITS_PER_WORKER, split_size
 from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
 from engine.mapreduce.loading.job_loader import create_job
-from engine.mapreduce.loading.written_files import written_files
 from engine.mapreduce.messages import JobConfig
 from engine.mapreduce.request import NotForWorkers
 from engine.mapreduce.scheduling.failure_tracker import was_killed
 from engine.record import Record
 from engine.runtime.interpreter import import_name
+from engine.runtime.packets import receive_packet, send_packet
 from engine.runtime.workers.fresh_process import FreshProcess
-from engine.storage.files import write_all
+from engine.runtime.workers.supervisor import Supervisor
 from engine.wire.codec import decode, encode
 
 PLACES = 100
@@ -75,17 +76,24 @@ class Places(Record):
 
 
 def sample_ranges(
-    config: JobConfig, places: list[Places], timeout: float | None
+    config: JobConfig,
+    places: list[Places],
+    timeout: float | None,
+    supervisor: Supervisor | None = None,
+    folder: str = "",
 ) -> tuple[bytes, ...]:
     """Return the first encoded key of each partition but the first; fewer if the sample is empty.
 
-    The record `timeout` is the limit for one place. Raises NotForWorkers.
+    The record `timeout` is the limit for one place. `supervisor` is that of the job's workers, and
+    `folder` is for `start_job`. Raises NotForWorkers.
     """
     total = sum(len(some.numbers) for some in places)
     sample: Sample = []
     kills = done = 0
     while done < total:
-        found, killed = _sample_in_child(config, places, done, timeout)
+        found, killed = _sample_in_child(
+            (encode(config), places, done, folder), total - done, timeout, supervisor
+        )
         if found is None:
             return ()  # the workers will report why the job does not start
         sample += [(key, weight) for keys in found for key, weight in keys]
@@ -239,63 +247,68 @@ def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
 
 
 def _sample_in_child(
-    config: JobConfig, places: list[Places], done: int, timeout: float | None
+    arguments: tuple[Any, ...], count: int, timeout: float | None, supervisor: Supervisor | None
 ) -> tuple[list[Sample] | None, bool]:
-    """Return the samples that a process has sent, and whether it was killed from outside.
+    """Return up to `count` samples of a process, and whether that was killed from outside.
 
     In place of samples there is None if the job has failed before its first record.
     """
-    reader, writer = os.pipe()
-    with open(os.devnull, "wb") as null:  # the output of `map` appears when its task runs
+    channel, theirs = socket.socketpair()
+    channel.setblocking(True)
+    with theirs, open(os.devnull, "wb") as null:  # the output of `map` appears when its task runs
         child = FreshProcess(
             import_name(_send_samples),
-            (writer,),
-            (encode(config), places, done, *written_files()),
+            (theirs.fileno(),),
+            arguments,
             title="engine: sampler",
             streams=(null.fileno(), null.fileno()),
             variables=fsspec_variables(),
-            may_copy=config.app in BUILT_IN,
+            supervisor=supervisor,
         )
-    os.close(writer)
-    unpacker = msgpack.Unpacker(unicode_errors="surrogatepass")
     found: list[Sample] = []
-    left = sum(len(some.numbers) for some in places) - done
     has_begun = ended = False
     try:
         poll = select.poll()
-        poll.register(reader, select.POLLIN)
-        poll.register(child.sentinel, select.POLLIN)  # a pool of the job may keep the pipe open
+        poll.register(channel, select.POLLIN)
+        poll.register(child.sentinel, select.POLLIN)  # a pool of the job may keep the socket open
         limit = None if timeout is None else min(timeout * 1000, (1 << 31) - 1)
-        while not ended and (
-            ready := poll.poll(limit if has_begun and len(found) < left else None)
-        ):
-            unpacker.feed(data := os.read(reader, 1 << 20) if reader in dict(ready) else b"")
-            for keys in unpacker:
-                if isinstance(keys, str):
-                    raise NotForWorkers(keys)
-                found += [] if keys is None else [keys]
-            has_begun, ended = has_begun or bool(data), not data
+        while ready := dict(poll.poll(limit if has_begun and len(found) < count else None)):
+            packet = receive_packet(channel) if channel.fileno() in ready else b""
+            if not packet:
+                ended = True
+                break
+            has_begun = True
+            keys = msgpack.unpackb(packet, unicode_errors="surrogatepass")
+            if isinstance(keys, str):
+                raise NotForWorkers(keys)
+            if keys is not None:
+                found.append(keys)
     finally:
-        os.close(reader)
         if not ended:
             child.kill()
+        channel.close()
         killed = was_killed(child.reap()) and ended
     return found if has_begun or killed else None, killed
 
 
 def _send_samples(
-    writer: int, message: tuple[int, bytes], fields: Any, done: int, *written: str
+    channel: int, message: tuple[int, bytes], fields: Any, done: int, folder: str
 ) -> None:
     """Send the sample of each place, None for progress, or the cause of a `NotForWorkers`."""
+    connection = socket.socket(fileno=channel)
+    connection.setblocking(True)
+    sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__
 
     def send(item: Sample | str | None = None) -> None:
-        write_all(writer, msgpack.packb(item, unicode_errors="surrogatepass"))
+        send_packet(connection, msgpack.packb(item, unicode_errors="surrogatepass"))
 
     config = decode(*message)
     assert isinstance(config, JobConfig)
     places = [Places(InputFile(*entry), *rest) for entry, *rest in fields]
     try:
-        for keys in _Sampler(create_again(config, written), config, places, send).sample(done):
-            send(keys)
-    except NotForWorkers as error:
-        send(error.cause)
+        job = start_job(config, folder=folder)
+    except EngineError as error:
+        send(cause_of(error))
+        return
+    for keys in _Sampler(job, config, places, send).sample(done):
+        send(keys)

@@ -7,16 +7,14 @@ receives `Stop` or loses its coordinator.
 
 from __future__ import annotations
 
-import gc
 import os
 from typing import Any
 
-from engine.errors import ConnectionFailed, EngineError, JobFailed
+from engine.errors import ConnectionFailed, JobFailed
 from engine.kernels.process import set_title
-from engine.mapreduce import messages, progress
+from engine.mapreduce import messages
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.runtime.interpreter import has_exited
-from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.termination import flush_streams
 from engine.runtime.workers.progress_pages import ProgressPages
 from engine.runtime.workers.supervisor import parent_pipe
@@ -24,19 +22,17 @@ from engine.wire.endpoint import Dialer
 
 CONNECT_SECONDS = 30.0
 """Time limit for a joining worker whose coordinator does not listen yet."""
-PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
-"""Environment variable with which `engine bench mr` attaches a probe to every worker."""
 
 
 def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
     """Run a supervised worker (`engine.runtime.workers.supervisor`) until the job has ended."""
-    token = arguments[0] if arguments else None
+    token, threads = arguments
     pipe = parent_pipe()
     watch = () if pipe is None else (pipe,)
     with Dialer(address, role="worker", node=node, token=token, watched_fds=watch) as dialer:
         try:
             # The coordinator may plan for long before it listens. The pipe closes when it ends.
-            _serve(dialer, None if watch else CONNECT_SECONDS)
+            _serve(dialer, None if watch else CONNECT_SECONDS, node, threads)
         except ConnectionFailed:
             # A short job can end before all of its workers have joined, which is not an error.
             if pipe is None or not has_exited(pipe):
@@ -55,16 +51,11 @@ def join(address: str, token: str | None = None) -> None:
         _serve(dialer, CONNECT_SECONDS)
 
 
-def _serve(dialer: Dialer, timeout: float | None) -> None:
-    from engine.mapreduce.execution.task_runner import (  # the coordinator does not need it
-        TaskRunner,
-        make_executor,
-        start_heartbeat,
-        tune_gc,
-    )
+def _serve(dialer: Dialer, timeout: float | None, node: int = 0, threads: int = 1) -> None:
+    # The coordinator does not need these modules.
+    from engine.mapreduce.execution.task_runner import TaskRunner
+    from engine.mapreduce.execution.worker_start import start_worker
 
-    raise_descriptor_limit()
-    gc.disable()
     dialer.connect(timeout)
     dialer.send(messages.Join(os.getpid()))
     first = dialer.receive()
@@ -72,22 +63,10 @@ def _serve(dialer: Dialer, timeout: float | None) -> None:
         return
     assert isinstance(first, messages.JobConfig), first
     page = ProgressPages.attach(first.pages_path).slot(first.slot)
-    start_heartbeat(page)
-    # Importing the job's module may take long, so send heartbeats, but without a record.
-    page[progress.RECORD] = 0
-    page[progress.PHASE] = progress.MAPPING
-    try:
-        executor = make_executor(first, page)
-    except EngineError as error:
-        dialer.send(messages.Failed(0, "user", str(error), 0, ""))
+    executor = start_worker(first, page, node, threads)
+    if isinstance(executor, messages.Failed):
+        dialer.send(executor)
         return
-    if probe := os.environ.pop(PROBE_VARIABLE, ""):
-        from engine.mapreduce.execution.probes import attach_probe
-
-        attach_probe(executor, probe)
-    page[progress.PHASE] = progress.IDLE
-    if not executor.job.native:
-        tune_gc()
 
     def send(report: messages.Report) -> None:
         flush_streams()  # after the last report of a job its workers are killed

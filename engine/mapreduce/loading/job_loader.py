@@ -35,10 +35,13 @@ _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
 
 
-def load_job(
-    app: str, options: tuple[tuple[str, str], ...] = (), state_path: str = "", earlier: str = ""
-) -> Job:
-    """Return the job named `app` with these options.
+def load_job(app: str, options: tuple[tuple[str, str], ...] = ()) -> Job:
+    """Return the job named `app` with these options. Raises the errors of `load_class`."""
+    return create_job(load_class(app), app, options)
+
+
+def load_class(app: str, state_path: str = "", earlier: str = "") -> type[Job]:
+    """Return the class of the job named `app`.
 
     `state_path` is the path of the values that its program has set, or "". `earlier` has the steps
     before it in a pipeline. Raises NotFoundError, UsageError or, if importing the job's module
@@ -49,22 +52,27 @@ def load_job(
         from engine.mapreduce.earlier_steps import EarlierSteps
 
         cls._engine_earlier = EarlierSteps(cls, earlier)
-    return create_job(cls, app, options)
+    return cls
 
 
 def _restore_class(app: str, state_path: str) -> type[Job]:
     """Return the class of a job in the state that it has in its program."""
     from engine.mapreduce.loading.program_state import read_state
 
-    program, (whole, step) = read_state(state_path), _split_step(app)
-    path, _, name = whole.rpartition(":") if not whole.endswith(".py") else (whole, "", "")
+    program = read_state(state_path)
+    whole, step = _split_step(app)
+    path, _, name = (whole, "", "") if whole.endswith(".py") else whole.rpartition(":")
     program.create_modules()
     if program.runs_file:
         _import_file(path)
-    if program.module not in program.rebuilt:
-        module = _import_module(program.module, app) if program.module else _import_file(path)
-    elif "__file__" in vars(module := sys.modules[program.module]) and os.path.isabs(path):
-        module.__file__ = path  # on Spark it has another place
+    if program.module in program.rebuilt:
+        module = sys.modules[program.module]
+        if "__file__" in vars(module) and os.path.isabs(path):
+            module.__file__ = path  # on Spark it has another place
+    elif program.module:
+        module = _import_module(program.module, app)
+    else:
+        module = _import_file(path)
     if cls := program.apply(module):
         return cls
     cls = _select_job_class(module, name, whole)

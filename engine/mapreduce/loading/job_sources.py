@@ -138,10 +138,3 @@ def shipped_checksum(paths: Iterable[str]) -> str:
                     "names in shipped_files are relative to the job's file."
                 ) from error
     return f"{digest:08x}"
-
-
-def uses_hash(module: ModuleType) -> bool:
-    """Return whether a job's sources call `hash`, whose results differ between processes."""
-    sources = (read_source(one) for one in user_modules(module).values())
-    before = (part[-1:] for source in sources for part in source.split(b"hash(")[:-1])
-    return any(not letter.isalnum() and letter != b"_" for letter in before)

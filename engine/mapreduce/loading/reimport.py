@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import SourceFileLoader
@@ -136,23 +136,37 @@ def names_of_program(
     changed an object: its script, the callers of the job, and the functions that these name."""
     names = Script(sys.modules["__main__"]).names_outside_import(is_imported=imports_script)
     for frame in _all_frames():
-        is_own = is_user_module(
-            name := frame.f_globals.get("__name__", "")
-        ) and not name.startswith("engine_cmd")
+        module = frame.f_globals.get("__name__", "")
+        is_own = is_user_module(module) and not module.startswith("engine_cmd")
         if is_own and frame.f_code.co_name != "<module>":
             names.update(frame.f_code.co_names)
-    spaces = [vars(sys.modules[name]) for name in ("__main__", *modules) if is_user_module(name)]
-    classes = [one for space in spaces for one in space.values() if type(one) is type]
-    spaces += [dict(vars(cls)) for cls in classes if is_user_module(cls.__module__)]
-    new = set(names)
-    while new:
-        values = [space[name] for space in spaces for name in new & space.keys()]
-        functions = [one for value in values for one in (value, *wrapped_functions(value))]
-        own = [one for one in functions if type(one) is FunctionType and not is_of_job(one)]
-        codes = [one.__code__ for one in own if is_user_file(one.__code__.co_filename)]
-        new = {name for code in codes for name in references_of(code).names} - names
-        names |= new
+    spaces = list(_user_namespaces(("__main__", *modules)))
+    pending = list(names)
+    while pending:
+        for function in _functions_named(pending.pop(), spaces):
+            if not is_of_job(function):
+                new = set(references_of(function.__code__).names) - names
+                names |= new
+                pending += new
     return names
+
+
+def _user_namespaces(modules: Iterable[str]) -> Iterator[Mapping[str, Any]]:
+    """Yield the variables of the user's modules among these, and those of their classes."""
+    for name in filter(is_user_module, modules):
+        space = vars(sys.modules[name])
+        yield space
+        for value in space.values():
+            if type(value) is type and is_user_module(value.__module__):
+                yield vars(value)
+
+
+def _functions_named(name: str, spaces: list[Mapping[str, Any]]) -> Iterator[FunctionType]:
+    """Yield the user's functions that have this name, also those inside a decorator."""
+    for value in (space[name] for space in spaces if name in space):
+        for function in (value, *wrapped_functions(value)):
+            if type(function) is FunctionType and is_user_file(function.__code__.co_filename):
+                yield function
 
 
 @lru_cache(16)

@@ -1,26 +1,41 @@
-"""Keeps a worker that creates a job from emptying a file that the job's program is writing."""
+"""Keeps a worker that creates a job from emptying a file that the job's program is writing.
+
+While a job runs, `.job/written` has the program's host and these files, separated by null bytes.
+"""
 
 from __future__ import annotations
 
-import fcntl
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
-from engine.runtime.system import open_descriptors, path_of
+from engine.runtime.workers.descriptors import list_descriptors
+
+_NAME = "written"
 
 
-def written_files() -> list[str]:
-    """Return the files that this process has open for writing, except the engine's own."""
-    found = []
-    with suppress(FileNotFoundError):  # the system does not list descriptors
-        for fd in sorted(open_descriptors()):
-            with suppress(OSError):
-                if fd > 2 and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_WRONLY:
-                    found.append(path_of(fd))
-    return [path for path in found if "/.job/" not in path and os.path.isfile(path)]
+def is_engine_file(path: str) -> bool:
+    """Return whether a file is one that the engine keeps for a running job."""
+    return "/.job/" in path or "/.steps/" in path
+
+
+def save_written_files(folder: str) -> None:
+    """List the files that this process is writing, in the `.job` folder of its job."""
+    paths = [one.path for one in list_descriptors() if one.is_written_file]
+    with open(os.path.join(folder, _NAME), "wb") as file:
+        file.write(os.fsencode("\0".join([os.uname().nodename, *paths])))
+
+
+def read_written_files(folder: str) -> tuple[bool, list[str]]:
+    """Return whether the program runs on this host, and the files that it is writing."""
+    try:
+        with open(os.path.join(folder, _NAME), "rb") as file:
+            host, *paths = os.fsdecode(file.read()).split("\0")
+    except OSError:  # an executor that shares no folder with the program
+        return False, []
+    return host == os.uname().nodename, paths
 
 
 @contextmanager
@@ -33,7 +48,8 @@ def protected(paths: Iterable[str]) -> Iterator[None]:
             if path in kept:
                 raise PermissionError(f"it would empty {path}, which the program is writing")
 
-    if kept := set(paths):
+    kept = {path for path in paths if not is_engine_file(path)}
+    if kept:
         sys.addaudithook(check)
     try:
         yield

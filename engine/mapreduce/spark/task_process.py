@@ -22,10 +22,11 @@ from engine.mapreduce.execution import python_executor  # noqa: F401  # once for
 from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
 from engine.mapreduce.execution.shuffle_reader import ShuffleReader
-from engine.mapreduce.execution.task_runner import make_executor, tune_gc
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.execution.worker_start import start_job, tune_gc
 from engine.mapreduce.inputs.input_files import Identity, InputFile, is_local
 from engine.mapreduce.job import Job, hooks_of
-from engine.mapreduce.loading import job_loader  # noqa: F401
+from engine.mapreduce.loading import import_guard, written_files  # noqa: F401
 from engine.mapreduce.messages import NO_RUN, JobConfig, Map, Reduce
 from engine.mapreduce.outputs.output_formats import OutputFormat, TableLayout, measure_file
 from engine.mapreduce.outputs.output_notes import LAYOUT_FILE
@@ -38,7 +39,7 @@ from engine.mapreduce.spark.messages import (
     write_message,
 )
 from engine.mapreduce.spark.shared_folder import open_folder
-from engine.runtime.system import peak_memory_of, raise_descriptor_limit
+from engine.runtime.system import peak_memory_of
 from engine.runtime.termination import flush_streams
 from engine.storage.external_merge import Merge
 from engine.storage.files import write_atomically
@@ -47,7 +48,6 @@ from engine.storage.sorted_runs import SegmentRange
 
 def main(page_file: int, call_file: int, channel: int) -> None:
     """Run calls of one job until the channel ends; see `supervisor._TaskProcess`."""
-    raise_descriptor_limit()
     page, job = memoryview(mmap.mmap(page_file, 0)).cast("Q"), None
     while os.read(channel, 1):
         work = _Work(TaskCall(*read_message(call_file)), page, job)
@@ -147,7 +147,7 @@ class _Work:
         ]
         places = [Places(entry, *one[1:]) for entry, one in zip(entries, argument, strict=True)]
         config = self._archive.enter(self._config)
-        return sample_ranges(config, places, self._settings.record_timeout)
+        return sample_ranges(config, places, self._settings.record_timeout, folder=self._call.root)
 
     def columns(self, argument: Any) -> tuple[Any, ...]:
         self._archive.enter(self._config)
@@ -170,8 +170,10 @@ class _Work:
             write_atomically(os.path.join(parts, LAYOUT_FILE), self._settings.layout, sync=False)
         timed = self.job is None and self._settings.record_timeout is not None  # once for each job
         config = self._config._replace(scratch=scratch, parts_path=parts, timed=timed)
-        self._executor = make_executor(self._archive.enter(config), self._page, self.job)
-        self.job = self._executor.job
+        config = self._archive.enter(config)
+        if self.job is None:
+            self.job = start_job(config, folder=self._call.root)
+        self._executor = make_executor(config, self._page, self.job)
         self._cleanup.callback(self._executor.documents.close)
         self._cleanup.callback(self._executor.abandon)
         tune_gc()

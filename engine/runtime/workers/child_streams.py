@@ -13,6 +13,13 @@ from contextlib import suppress
 from typing import Any
 
 
+def is_file(stream: Any) -> bool:
+    """Return whether a text stream writes to a descriptor, and does nothing else."""
+    with suppress(OSError, ValueError):
+        return isinstance(stream, io.TextIOWrapper) and stream.fileno() >= 0
+    return False
+
+
 class ChildStreams:
     """`descriptors` are for the children. Call `relay` when one of `readers` is readable."""
 
@@ -23,9 +30,8 @@ class ChildStreams:
     def _open(self, stream: Any) -> int:
         if stream is None:
             return -1  # its descriptor may be that of another file by now
-        if isinstance(stream, io.TextIOWrapper):
-            with suppress(OSError, ValueError):
-                return stream.fileno()
+        if is_file(stream):
+            return int(stream.fileno())
         reader, writer = os.pipe()
         os.set_blocking(reader, False)
         encoding = getattr(sys.__stdout__, "encoding", "utf-8")

@@ -10,17 +10,34 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.record import Record
 from engine.runtime import child_setup
-from engine.runtime.child_setup import Target
 from engine.runtime.interpreter import Interpreter, import_function, import_name
 from engine.terminal import print_notice
 
 PACKET_MAX = 1 << 16
+
+
+class Launch(Record):
+    """The work of a process: it calls `target(node, address, arguments)`."""
+
+    node: int
+    target: str
+    """A name from `import_name`."""
+    address: str
+    arguments: tuple[Any, ...]
+    title: str
+
+    def run(self, descriptors: Sequence[int]) -> None:
+        """Call the target in the new process, with its descriptors as further arguments."""
+        target = import_function(self.target)
+        gc.enable()
+        child_setup.run_target(target, self.node, self.address, (*self.arguments, *descriptors))
 
 
 class ChildStarted(Record):
@@ -43,8 +60,11 @@ class ChildExited(Record):
 class Starter(Protocol):
     """Interface of the ways to start processes."""
 
-    def start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
-        """Request a process; `ChildStarted` follows, or `ChildExited`."""
+    def start(self, launch: Launch, descriptors: tuple[int, ...]) -> None:
+        """Request a process; `ChildStarted` or `ChildExited` follows.
+
+        The process gets copies of `descriptors`, which must stay open until then.
+        """
 
     def reap(self, node: int) -> None:
         """Request the exit code of a process that has exited; `ChildExited` follows."""
@@ -54,6 +74,9 @@ class Starter(Protocol):
 
     def filenos(self) -> tuple[int, ...]:
         """Return descriptors that become readable when there may be events."""
+
+    def disconnect(self) -> None:
+        """Close this process's ends of all channels, and leave the processes running."""
 
     def close(self) -> None:
         """Release everything; all processes have been killed."""
@@ -65,18 +88,18 @@ class SpawnStarter:
     The caller's `__main__` is not imported again: a script without a `__main__` guard is safe.
     """
 
-    def __init__(self, target: Target, title: str, seed: int | None = None) -> None:
-        self._target, self._title, self._seed = import_name(target), title, seed
+    def __init__(self, seed: int | None = None) -> None:
+        self._seed = seed
         self._read, self._write = os.pipe()
         self._processes: dict[int, Interpreter] = {}
         self._events: list[ChildStarted | ChildExited] = []
         self._wake_read, self._wake_write = os.pipe()
 
-    def start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
-        call, title = pack(node, address, arguments), self._title.format(node=node)
-        arguments = (child_setup.lasting_parent(), title, self._target, call)
+    def start(self, launch: Launch, descriptors: tuple[int, ...]) -> None:
+        node, entry = launch.node, import_name(_run_spawned)
+        arguments = (child_setup.lasting_parent(), pack(*launch))
         try:
-            process = Interpreter(import_name(_run_spawned), (self._read,), arguments, self._seed)
+            process = Interpreter(entry, (self._read, *descriptors), arguments, self._seed)
         except OSError as error:
             report_failure(node, error)
             self._push_event(ChildExited(node, os.EX_OSERR))
@@ -109,16 +132,19 @@ class SpawnStarter:
     def close(self) -> None:
         for node in list(self._processes):
             self.reap(node)
+        self.disconnect()
+
+    def disconnect(self) -> None:
         for descriptor in (self._read, self._write, self._wake_read, self._wake_write):
             os.close(descriptor)
 
 
-def _run_spawned(pipe: int, parent: int | None, title: str, target: str, call: bytes) -> None:
+def _run_spawned(pipe: int, *arguments: Any) -> None:
     """Run one worker; entry function of its interpreter."""
-    child_setup.become_child(title, parent, pipe)
-    entry = import_function(target)
-    gc.enable()
-    child_setup.run_target(entry, *unpack(call))
+    *descriptors, parent, packed = arguments
+    launch = Launch(*unpack(packed))
+    child_setup.become_child(launch.title, parent, pipe)
+    launch.run(descriptors)
 
 
 def pack(*fields: object) -> bytes:

@@ -1,8 +1,8 @@
 """Supervisor of worker processes: starts them, reports exits at once, leaves none behind.
 
 On Linux, workers are forked by a zygote (`engine.runtime.workers.zygote`, 1-2 ms each). It needs a
-process with one thread, or a hash seed. Otherwise, and after the zygote died, each worker is a
-fresh interpreter (`engine.runtime.workers.process_starters`, 0.1 s each).
+process that can be copied, or a hash seed. Otherwise each worker is a fresh interpreter
+(`engine.runtime.workers.process_starters`, 0.1 s each).
 """
 
 from __future__ import annotations
@@ -12,25 +12,34 @@ import os
 import select
 import signal
 from collections.abc import Iterable
+from itertools import count
 from typing import Any
 
 from engine.closeable import Closeable
 from engine.errors import UsageError
 from engine.record import Record
 from engine.runtime.child_setup import Target, parent_pipe
-from engine.runtime.interpreter import has_exited
+from engine.runtime.interpreter import has_exited, import_name
 from engine.runtime.system import has_pidfd, peak_memory_of, pidfd_send_signal
-from engine.runtime.workers.process_starters import ChildExited, ChildStarted, SpawnStarter, Starter
-from engine.runtime.workers.zygote import ZygoteStarter, can_fork
+from engine.runtime.workers.process_starters import (
+    ChildExited,
+    ChildStarted,
+    Launch,
+    SpawnStarter,
+    Starter,
+)
+from engine.runtime.workers.zygote import Fork, ForkFunction, ZygoteStarter, can_fork
 from engine.sansio import ProcessExited
 
 __all__ = ["Supervisor", "parent_pipe"]
+
+HELPER_TRIES = 5
+"""Requests for one helper; a request is lost if the zygote is killed before it answers."""
 
 
 class _Child(Record):
     pid: int
     fd: int
-    starter: Starter
 
 
 class Supervisor(Closeable):
@@ -45,11 +54,17 @@ class Supervisor(Closeable):
     interpreter then forks the workers: it starts in the background, and has none of the threads,
     files and modules of this process. `modules` are imported once, where workers are forked, and
     shared by them.
+
+    With `copy`, that function forks the zygote from this process, and again if the zygote dies.
+    Without it, fresh interpreters replace a dead zygote.
+
+    A *helper* is a further process that is started in the same way, but with a target of its own
+    and by calls that block. `events` does not report it.
     """
 
     def __init__(
         self,
-        target: Target,
+        target: Target | None = None,
         address: str = "",
         arguments: tuple[Any, ...] = (),
         *,
@@ -57,18 +72,18 @@ class Supervisor(Closeable):
         method: str = "",
         hash_seed: int | None = None,
         modules: tuple[str, ...] = (),
+        copy: ForkFunction | None = None,
     ) -> None:
         if method not in ("", "fork", "spawn"):
             raise UsageError(f"Unknown start method {method!r}: use fork or spawn.")
-        forkable = can_fork() and hash_seed is None
+        forkable = hash_seed is None and (copy is not None or can_fork())
         fresh = hash_seed is not None and has_pidfd()
         if method == "fork" and not (forkable or fresh):
             raise UsageError("fork needs Linux 5.3 and a process with one thread: use spawn.")
         self.address, self.arguments = address, arguments
-        self._target = target
-        self._title = "engine: worker {node}" + (f" of {_braced(name)}" if name else "")
-        self._starters: list[Starter] = []
-        self._starting: dict[int, Starter] = {}
+        self._target = import_name(target) if target else ""
+        self._title_suffix = f" of {name}" if name else ""
+        self._starting: set[int] = set()
         self._children: dict[int, _Child] = {}
         self._reaping: set[int] = set()
         self._kill_on_start: set[int] = set()
@@ -76,22 +91,20 @@ class Supervisor(Closeable):
         self._peak_memory = 0
         self._closed = False
         self._owner = os.getpid()
-        self._hash_seed = hash_seed
-        if method != "spawn" and (forkable or fresh):
-            self.method = "fork"
-            seed = hash_seed if fresh else None
-            self._add_starter(ZygoteStarter(target, self._title, seed, modules))
-        else:
-            self._add_spawn_starter()
+        self._exit_codes: dict[int, int] = {}
+        """The exits that are not reported yet, by node."""
+        self._helper_nodes = count(-1, -1)
+        self._hash_seed, self._copy = hash_seed, copy
+        self._modules = (target.__module__, *modules) if target else modules
+        self.method = "fork" if method != "spawn" and (forkable or fresh) else "spawn"
+        self._starter: Starter | None = self._create_starter()
+        """None from the death of a zygote until the next start."""
         atexit.register(self.close)
 
-    def _add_spawn_starter(self) -> None:
-        self.method = "spawn"
-        self._add_starter(SpawnStarter(self._target, self._title, self._hash_seed))
-
-    def _add_starter(self, starter: Starter) -> None:
-        self._starter = starter
-        self._starters.append(starter)
+    def _create_starter(self) -> Starter:
+        if self.method == "spawn":
+            return SpawnStarter(self._hash_seed)
+        return ZygoteStarter(self._hash_seed, self._modules, self._copy or Fork)
 
     def start(self, nodes: Iterable[int]) -> None:
         """Call `spawn` for each node."""
@@ -106,8 +119,8 @@ class Supervisor(Closeable):
         """
         if node not in self._started_nodes:
             self._started_nodes.add(node)
-            self._starting[node] = self._starter
-            self._starter.start(node, self.address, self.arguments)
+            title = f"engine: worker {node}{self._title_suffix}"
+            self._launch(Launch(node, self._target, self.address, self.arguments, title))
 
     def kill(self, node: int) -> None:
         """Send SIGKILL to a worker; its `ProcessExited` follows. A worker that is still starting is
@@ -121,22 +134,13 @@ class Supervisor(Closeable):
     def filenos(self) -> list[int]:
         """Return descriptors that become readable when `events` should be called."""
         waiting = [c.fd for node, c in self._children.items() if node not in self._reaping]
-        return [*waiting, *(fd for starter in self._starters for fd in starter.filenos())]
+        return [*waiting, *self._starter.filenos()] if self._starter else []
 
     def events(self) -> list[ProcessExited]:
         """Return the workers that exited since the last call; never blocks."""
-        self._request_exit_codes()
-        exits: list[ProcessExited] = []
-        for starter in list(self._starters):
-            events = starter.events()
-            if events is None:
-                self._replace_dead_starter(starter, exits)
-            for event in events or ():
-                if isinstance(event, ChildStarted):
-                    self._on_started(event, starter)
-                else:
-                    exits.append(self._on_exited(event))
-        return exits
+        self._update()
+        nodes = [node for node in self._exit_codes if node >= 0]
+        return [ProcessExited(node, self._exit_codes.pop(node)) for node in nodes]
 
     def peak_memory(self) -> int:
         """Return the largest resident memory of any one worker so far, in bytes, as far as it is
@@ -153,33 +157,88 @@ class Supervisor(Closeable):
         self.events()  # to include workers that have just started
         for child in self._children.values():
             _kill(child)
-        for starter in self._starters:
-            starter.close()
+        if self._starter is not None:
+            self._starter.close()
         for child in self._children.values():
             os.close(child.fd)
         self._children.clear()
 
+    def disconnect(self) -> None:
+        """Leave the workers to the parent; for a fork of the process that has started them."""
+        if self._starter is not None:
+            self._starter.disconnect()
+
+    # --- helpers ---------------------------------------------------------------------------------
+
+    def start_helper(
+        self, target: Target, title: str, descriptors: tuple[int, ...]
+    ) -> ChildStarted:
+        """Start a process whose arguments are its copies of `descriptors`. Raises OSError."""
+        for _ in range(HELPER_TRIES):
+            node = next(self._helper_nodes)
+            self._launch(Launch(node, import_name(target), "", (), title), descriptors)
+            while node in self._starting:
+                self._wait_and_update()
+            if child := self._children.get(node):
+                return ChildStarted(node, child.pid, os.dup(child.fd))
+            if self._exit_codes.pop(node) == os.EX_OSERR:
+                break
+        raise OSError("a process for the job cannot be started")
+
+    def reap_helper(self, node: int) -> int:
+        """Wait for a helper to exit; return its exit code, or minus the signal."""
+        while node not in self._exit_codes:
+            self._wait_and_update()
+        return self._exit_codes.pop(node)
+
+    def _wait_and_update(self) -> None:
+        poll = select.poll()
+        for fd in self.filenos():
+            poll.register(fd, select.POLLIN)
+        poll.poll()
+        self._update()
+
     # --- starts and exits ------------------------------------------------------------------------
 
-    def _on_started(self, started: ChildStarted, starter: Starter) -> None:
-        self._starting.pop(started.node)
-        child = self._children[started.node] = _Child(started.pid, started.fd, starter)
+    def _launch(self, launch: Launch, descriptors: tuple[int, ...] = ()) -> None:
+        if self._starter is None:
+            self._starter = self._create_starter()
+        self._starting.add(launch.node)
+        self._starter.start(launch, descriptors)
+
+    def _update(self) -> None:
+        """Handle the starts and exits that have happened; never blocks."""
+        if self._starter is None:
+            return
+        self._request_exit_codes(self._starter)
+        events = self._starter.events()
+        if events is None:
+            self._on_zygote_died(self._starter)
+        for event in events or ():
+            if isinstance(event, ChildStarted):
+                self._on_started(event)
+            else:
+                self._on_exited(event)
+
+    def _on_started(self, started: ChildStarted) -> None:
+        self._starting.remove(started.node)
+        child = self._children[started.node] = _Child(started.pid, started.fd)
         if started.node in self._kill_on_start:
             self._kill_on_start.remove(started.node)
             _kill(child)
 
-    def _on_exited(self, exited: ChildExited) -> ProcessExited:
+    def _on_exited(self, exited: ChildExited) -> None:
         node = exited.node
         child = self._children.pop(node, None)
         if child is not None:
             os.close(child.fd)
-        self._starting.pop(node, None)
+        self._starting.discard(node)
         self._kill_on_start.discard(node)
         self._reaping.discard(node)
         self._peak_memory = max(self._peak_memory, exited.peak_memory)
-        return ProcessExited(node, exited.code)
+        self._exit_codes[node] = exited.code
 
-    def _request_exit_codes(self) -> None:
+    def _request_exit_codes(self, starter: Starter) -> None:
         poll = select.poll()
         nodes = {c.fd: node for node, c in self._children.items() if node not in self._reaping}
         for fd in nodes:
@@ -187,26 +246,18 @@ class Supervisor(Closeable):
         for fd, _ in poll.poll(0):
             node = nodes[fd]
             self._reaping.add(node)
-            self._children[node].starter.reap(node)
+            starter.reap(node)
 
-    def _replace_dead_starter(self, starter: Starter, exits: list[ProcessExited]) -> None:
-        """Report the workers of a zygote that died, which the kernel has killed, and use spawn from
-        now on."""
-        for node, requested_from in list(self._starting.items()):
-            if requested_from is starter:
-                exits.append(self._on_exited(ChildExited(node, -signal.SIGKILL)))
-        for node, child in list(self._children.items()):
-            if child.starter is starter:
-                _kill(child)
-                exits.append(self._on_exited(ChildExited(node, -signal.SIGKILL)))
-        self._starters.remove(starter)
+    def _on_zygote_died(self, starter: Starter) -> None:
+        """Report the workers of a dead zygote, which the kernel has killed."""
+        for child in self._children.values():
+            _kill(child)
+        for node in [*sorted(self._starting), *self._children]:
+            self._on_exited(ChildExited(node, -signal.SIGKILL))
         starter.close()
-        if starter is self._starter:
-            self._add_spawn_starter()
-
-
-def _braced(text: str) -> str:
-    return text.replace("{", "{{").replace("}", "}}")
+        self._starter = None
+        if self._copy is None:
+            self.method = "spawn"
 
 
 def _kill(child: _Child) -> None:

@@ -1,13 +1,12 @@
 """Starter that uses a zygote: a small process that forks workers, 1-2 ms each.
 
-The zygote (`engine.runtime.workers.zygote_process`) is created in one of two ways. Without a hash
-seed the main process forks it while it has one thread and no ZeroMQ socket. With a hash seed it is
-a fresh interpreter; nothing is forked from the caller, so other threads do not matter. It imports
-what only workers need while the main process continues.
+The zygote (`engine.runtime.workers.zygote_process`) is either a fork of the main process, or a
+fresh interpreter with a fixed hash seed, for which the threads of the main process do not matter.
+It imports what only workers need while the main process continues.
 
 The channel is a pair of SOCK_SEQPACKET sockets, one msgpack array a packet::
 
-    to the zygote    ["start", node, address, arguments] | ["reap", node]
+    to the zygote    ["start", the fields of a `Launch`] | ["reap", node]
     from the zygote  ["started", node, pid] with the worker's pidfd | ["exited", node, code, peak]
 
 Descriptors that come with "start" are added to the arguments.
@@ -25,16 +24,16 @@ from array import array
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
-from engine.runtime.child_setup import Target, lasting_parent
-from engine.runtime.interpreter import Interpreter, has_exited, import_name
+from engine.runtime.child_setup import lasting_parent
+from engine.runtime.interpreter import Interpreter, has_exited
 from engine.runtime.supervised_fork import SupervisedFork
 from engine.runtime.system import has_pidfd, pidfd_open
 from engine.runtime.workers.process_starters import (
     PACKET_MAX,
     ChildExited,
     ChildStarted,
+    Launch,
     pack,
     unpack,
 )
@@ -85,16 +84,17 @@ class Fork(SupervisedFork):
         os.close(self.sentinel)
 
 
+ForkFunction = Callable[[str, Callable[[], None]], Fork]
+"""`Fork`, or a function that calls it with these arguments: a title, and the work of the child."""
+
+
 class ZygoteStarter:
-    """Main process's side. Create it while `can_fork` is true, or with a `seed`.
+    """Main process's side. With a `seed` the zygote is a fresh interpreter, else made by `fork`.
 
     The zygote imports `modules` before it forks workers, which then share them.
     """
 
-    def __init__(
-        self, target: Target, title: str, seed: int | None = None, modules: tuple[str, ...] = ()
-    ) -> None:
-        assert seed is not None or can_fork(), "a zygote is forked from a process with one thread"
+    def __init__(self, seed: int | None, modules: tuple[str, ...], fork: ForkFunction) -> None:
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         for end in (self._channel, theirs):
             end.setblocking(True)  # also after `socket.setdefaulttimeout`
@@ -104,16 +104,16 @@ class ZygoteStarter:
             self.disconnect()  # a copy in another process would keep the pipe open
             from engine.runtime.workers.zygote_process import Zygote
 
-            Zygote(theirs, pipe, target, title).run(modules)
+            Zygote(theirs, pipe).run(modules)
 
         self._process: Fork | Interpreter
         try:
             if seed is None:
-                self._process = Fork("engine: zygote", run_forked)
+                self._process = fork("engine: zygote", run_forked)
             else:
                 # By name, so that only the new process imports that module.
                 entry = "engine.runtime.workers.zygote_process:run_zygote"
-                arguments = (lasting_parent(), import_name(target), modules, title)
+                arguments = (lasting_parent(), modules)
                 self._process = Interpreter(entry, (theirs.fileno(), pipe), arguments, seed)
         except BaseException:
             self.disconnect()
@@ -122,35 +122,30 @@ class ZygoteStarter:
             theirs.close()
             os.close(pipe)
         self._answered = self._dead = False
-        self._unsent: deque[bytes] = deque()
+        self._unsent: deque[tuple[bytes, tuple[int, ...]]] = deque()
 
     @property
     def pid(self) -> int | None:
         return self._process.pid
 
-    def start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
-        self._request("start", node, address, arguments)
-
-    def start_with(self, node: int, descriptors: tuple[int, ...]) -> None:
-        """Request a process whose arguments are its copies of these descriptors; may block."""
-        with suppress(BrokenPipeError, ConnectionResetError):  # `events` reports that
-            rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors)
-            self._channel.sendmsg([pack("start", node, "", ())], [rights], socket.MSG_NOSIGNAL)
+    def start(self, launch: Launch, descriptors: tuple[int, ...]) -> None:
+        self._request(pack("start", *launch), descriptors)
 
     def reap(self, node: int) -> None:
-        self._request("reap", node)
+        self._request(pack("reap", node), ())
 
-    def _request(self, *fields: object) -> None:
-        packet = pack(*fields)
+    def _request(self, packet: bytes, descriptors: tuple[int, ...]) -> None:
         assert len(packet) <= PACKET_MAX, "arguments are few and small: pass a path"
-        self._unsent.append(packet)
+        self._unsent.append((packet, descriptors))
         self._send()
 
     def _send(self) -> None:
         """Send as many requests as the channel accepts. The rest follows once an answer arrives."""
         while self._unsent:
+            packet, descriptors = self._unsent[0]
+            rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors)
             try:
-                self._channel.send(self._unsent[0], socket.MSG_DONTWAIT)
+                self._channel.sendmsg([packet], [rights], socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
             except BlockingIOError:
                 return
             except (BrokenPipeError, ConnectionResetError):

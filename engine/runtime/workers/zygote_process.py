@@ -1,6 +1,6 @@
 """The zygote process: forks workers and reaps them, on request.
 
-It has one thread and no sockets but the channel, so forking from it is always safe.
+It has one thread, so forking from it is always safe.
 `engine.runtime.workers.zygote` starts it and describes the messages.
 """
 
@@ -11,31 +11,26 @@ import os
 import resource
 import socket
 from multiprocessing.context import ForkProcess
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from engine.runtime import child_setup
-from engine.runtime.child_setup import Target
-from engine.runtime.interpreter import import_function
 from engine.runtime.system import pidfd_open
-from engine.runtime.workers.process_starters import PACKET_MAX, pack, report_failure, unpack
+from engine.runtime.workers.process_starters import PACKET_MAX, Launch, pack, report_failure, unpack
 
 DESCRIPTORS_MAX = 16
 
 
-def run_zygote(
-    channel: int, pipe: int, parent: int | None, target: str, modules: tuple[str, ...], title: str
-) -> None:
+def run_zygote(channel: int, pipe: int, parent: int | None, modules: tuple[str, ...]) -> None:
     """Run the zygote; entry function of a fresh interpreter."""
     child_setup.become_child("engine: zygote", parent, pipe)
-    Zygote(socket.socket(fileno=channel), pipe, import_function(target), title).run(modules)
+    Zygote(socket.socket(fileno=channel), pipe).run(modules)
 
 
 class Zygote:
-    """Forks workers that run `target`; they watch `pipe` for the end of the main process."""
+    """Forks workers, which watch `pipe` for the end of the main process."""
 
-    def __init__(self, channel: socket.socket, pipe: int, target: Target, title: str) -> None:
+    def __init__(self, channel: socket.socket, pipe: int) -> None:
         self._channel, self._pipe = channel, pipe
-        self._target, self._title = target, title
         self._workers: dict[int, ForkProcess] = {}
 
     def run(self, modules: tuple[str, ...]) -> NoReturn:
@@ -64,17 +59,18 @@ class Zygote:
             os.set_inheritable(descriptor, False)
         request, node, *fields = unpack(packet)
         if request == "start":
-            self._start(node, fields[0], (*fields[1], *descriptors))
+            self._start(Launch(node, *fields), descriptors)
         else:
             self._reap(node)
         for descriptor in descriptors:
             os.close(descriptor)
         return True
 
-    def _start(self, node: int, address: str, arguments: tuple[Any, ...]) -> None:
+    def _start(self, launch: Launch, descriptors: list[int]) -> None:
+        node = launch.node
         worker = ForkProcess(
             target=self._run_worker,
-            args=(os.getpid(), node, address, arguments),
+            args=(os.getpid(), launch, descriptors),
             name=f"worker-{node}",
         )
         try:
@@ -91,10 +87,10 @@ class Zygote:
         finally:
             os.close(pidfd)
 
-    def _run_worker(self, parent: int, node: int, address: str, arguments: tuple[Any, ...]) -> None:
+    def _run_worker(self, parent: int, launch: Launch, descriptors: list[int]) -> None:
         self._channel.close()
-        child_setup.become_child(self._title.format(node=node), parent, self._pipe)
-        child_setup.run_target(self._target, node, address, arguments)
+        child_setup.become_child(launch.title, parent, self._pipe)
+        launch.run(descriptors)
 
     def _reap(self, node: int) -> None:
         worker = self._workers.pop(node)

@@ -30,8 +30,8 @@ from engine.mapreduce.execution import (
     executor,
     python_executor,
     shuffle_reader,
-    task_runner,
     worker,
+    worker_start,
 )
 from engine.mapreduce.execution.executor import AttemptFailed, Executor
 from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
@@ -722,9 +722,7 @@ def test_a_supervised_worker_waits_for_its_coordinator(
     made: dict[str, Any] = {}
     monkeypatch.setattr(worker, "Dialer", lambda address, **rest: made.update(rest) or line)
     monkeypatch.setattr(worker, "parent_pipe", lambda: pipe)
-    monkeypatch.setattr(worker, "raise_descriptor_limit", lambda: None)
-    monkeypatch.setattr(worker.gc, "disable", lambda: None)
-    worker.main(0, "ipc://x", ())
+    worker.main(0, "ipc://x", (None, 1))
     assert made["watched_fds"] == (() if pipe is None else (pipe,))
     assert line.connect_timeout == (worker.CONNECT_SECONDS if pipe is None else None)
     line.incoming = [m.Stop("done")]
@@ -752,7 +750,7 @@ def test_report_after_the_end_of_the_job_is_no_error(
         job=SimpleNamespace(native=True), scan=lambda order: over.wait(), abandon=lambda: None
     )
     slow.tear_down = lambda: None
-    monkeypatch.setattr(task_runner, "make_executor", lambda first, page: slow)
+    monkeypatch.setattr(worker_start, "start_worker", lambda *arguments: slow)
     monkeypatch.setattr(worker, "Dialer", partial(dialer, reconnect_timeout=0.1))
     monkeypatch.setattr(worker, "set_title", lambda title: None)
     pages = str(tmp_path / "pages")

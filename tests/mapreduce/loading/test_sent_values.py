@@ -1,7 +1,11 @@
-"""The variables of a program arrive equal in workers, or the job names them."""
+"""The variables of a program arrive equal in workers, or the job names them.
+
+Each program here has a second thread, so its workers are no copies of it.
+"""
 
 import os
 import sys
+import threading
 from pathlib import Path
 from textwrap import dedent
 from types import ModuleType
@@ -9,6 +13,7 @@ from types import ModuleType
 import pytest
 import support
 from documented_examples import run_page
+from mapreduce.loading.program_table import NOT_COPIES, THREAD
 from support import import_or_skip
 
 from engine.errors import JobFailed, UsageError
@@ -137,6 +142,16 @@ def line():
     Path("in.txt").write_text("x\n")
 
 
+@pytest.fixture(autouse=True)
+def second_thread():
+    has_ended = threading.Event()
+    thread = threading.Thread(target=has_ended.wait)
+    thread.start()
+    yield
+    has_ended.set()
+    thread.join()
+
+
 @pytest.fixture(params=["notebook", "exec"])
 def define(request, monkeypatch):
     """Function that returns a job which shows an expression, after some statements."""
@@ -197,9 +212,9 @@ def test_too_much_data_is_named(define, monkeypatch):
         shown_by_worker(define("table = bytes(1 << 20)", "len(table)"))
 
 
-def test_copies_of_a_random_generator_get_a_warning(define):
-    job = define("import random\ndice = random.Random()", "dice.random()")
-    assert "a copy of dice" in run(job, "in.txt", workers=2).summary.warnings[0]
+def test_copies_of_a_seeded_generator_get_a_warning():
+    shown, errors = run_script("import random\ndice = random.Random(5)", "", "dice.randrange(100)")
+    assert (shown, "a copy of dice" in errors) == ("79", True)
 
 
 def test_function_that_a_test_has_put_into_a_library_is_sent(define, monkeypatch):
@@ -294,13 +309,18 @@ def test_object_that_the_program_changes_through_a_function_is_named():
 def test_import_in_a_worker_empties_no_file_of_the_program():
     Path("report.py").write_text("file = open('report', 'w', 1)\nN = 1")
     shown, errors = run_script("import report", "report.file.write('a\\n')", "report.N")
-    assert (shown, Path("report").read_text(), "would empty" in errors) == ("1", "a\n", True)
+    assert (shown, Path("report").read_text(), "report.py, line 1 would write" in errors) == (
+        "1",
+        "a\n",
+        True,
+    )
 
 
 def run_script(top, guarded, expression, call="run(Show, 'in.txt', out='out')"):
     Path("helper.py").write_text(HELPER)
-    ending = f"if __name__ == '__main__':\n {guarded}\n {call}\n"
+    ending = f"if __name__ == '__main__':\n {THREAD}\n {guarded}\n {call}\n"
     Path("script.py").write_text(top + JOB.format(expression) + ending)
     ran = support.run([sys.executable, "script.py"])
     assert ran.code == 0, ran.err
-    return "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0], ran.err
+    errors = "".join(line for line in ran.err.splitlines() if NOT_COPIES not in line)
+    return "".join(map(Path.read_text, Path("out").glob("mr-out-*"))).split()[0], errors

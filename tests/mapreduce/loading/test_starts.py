@@ -4,14 +4,15 @@ import sys
 from pathlib import Path
 from textwrap import indent
 
-import psutil
 import pytest
 from harness import start
 from mapreduce.loading import portable
+from mapreduce.loading.jupyter import cell
 from mapreduce.loading.portable import EXPECTED, SOURCE
-from support import WATCHDOG, engine, eventually, import_or_skip, is_running, run
+from mapreduce.loading.program_table import NOT_COPIES
+from support import engine, eventually, run
 
-__all__ = ["start"]
+__all__ = ["cell", "start"]
 GUARD = "if __name__ == '__main__':\n"
 
 
@@ -20,6 +21,12 @@ def folder(tmp_path):
     portable.prepare(tmp_path)
     Path("jobs.py").write_text(SOURCE)
     return tmp_path
+
+
+def assert_only_notice(shown):
+    """Check that a program with several jobs has said once why its workers are no copies."""
+    (line,) = shown.splitlines()
+    assert f"{NOT_COPIES}, since a copy would lack the thread " in line
 
 
 def flags(folder, name, together):
@@ -60,40 +67,9 @@ def test_program(folder, how):
     }
     Path("program.py").write_text(programs[how])
     ran = run([sys.executable, "program.py"])
-    assert (ran.code, ran.err) == (0, "")
+    assert ran.code == 0, ran.err
+    assert_only_notice(ran.err)
     portable.check(folder)
-
-
-@pytest.fixture
-def cell(tmp_path, monkeypatch):
-    """Function that runs a cell in a Jupyter kernel, and returns all that it shows."""
-    import_or_skip("ipykernel", "test-extras")
-    for name in ("IPYTHONDIR", "JUPYTER_DATA_DIR", "JUPYTER_RUNTIME_DIR"):
-        monkeypatch.setenv(name, str(tmp_path / "jupyter"))
-    monkeypatch.setenv("JUPYTER_PLATFORM_DIRS", "1")
-    from jupyter_client import KernelManager
-
-    manager = KernelManager(transport="ipc", ip="kernel")
-    manager.start_kernel()
-    client = manager.client()
-
-    def run_cell(text):
-        shown = []
-        client.execute_interactive(
-            text, timeout=WATCHDOG, output_hook=shown.append, stop_on_error=False
-        )
-        contents = [message["content"] for message in shown]
-        return "".join(one.get("text") or one.get("evalue", "") for one in contents)
-
-    try:
-        client.start_channels(hb=False)
-        client.wait_for_ready(WATCHDOG)
-        yield run_cell
-    finally:
-        family = psutil.Process(manager.provisioner.pid).children(recursive=True)
-        client.stop_channels()
-        manager.shutdown_kernel(now=True)
-    eventually(lambda: not any(map(is_running, family)))
 
 
 PRINTS = """%%time
@@ -105,7 +81,8 @@ class Prints(Job):
 
 
 def test_jupyter_kernel(folder, cell):
-    assert cell(SOURCE) == cell(portable.calls(folder, "workers=2", together=2)) == ""
+    assert cell(SOURCE) == ""
+    assert_only_notice(cell(portable.calls(folder, "workers=2", together=2)))
     portable.check(folder)
     Path("zero.txt").write_text("0\n")
     cell("import pandas as pd\nfees = pd.Series({'x': 5})")

@@ -18,7 +18,8 @@ from engine.errors import JobFailed
 from engine.mapreduce import Job, JoinJob, Loop, Pipeline, Sum, hook, messages, progress, run
 from engine.mapreduce.apps.index import Index
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.execution.task_runner import HEARTBEAT_PHASES, TaskRunner, make_executor
+from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
+from engine.mapreduce.execution.worker_start import HEARTBEAT_PHASES
 from engine.mapreduce.job import HOOKS
 
 APP = f"{hook_jobs.__file__}:Splits"

@@ -43,6 +43,7 @@ class Call(Record):
     """A call of a method. Texts are shortened; digests are of the whole ones."""
 
     step: int
+    """0 for a reading of the clock, which may come before the first step."""
     method: str
     subject: str
     """The record or the key."""
@@ -85,14 +86,16 @@ def _repr(value: Any, function: Callable[[Any], str] = repr) -> str:
 
 
 class TraceWriter:
-    """Appends to the trace of a run, in one worker."""
+    """Appends to the trace of a run, in one process."""
 
-    def __init__(self, path: str, step: int) -> None:
-        self._file, self._step = open(path, "ab", buffering=0), step
+    def __init__(self, folder: str, step: int) -> None:
+        # A file object that the job can reach would keep its workers from being copies.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+        self._descriptor, self._step = os.open(os.path.join(folder, "trace"), flags, 0o666), step
         self._notes: set[tuple[str, str]] = set()
 
     def _write(self, *fields: Any) -> None:
-        self._file.write(json.dumps(Call(self._step, *fields)).encode() + b"\n")
+        os.write(self._descriptor, json.dumps(Call(self._step, *fields)).encode() + b"\n")
 
     def note(self, kind: str, subject: str) -> None:
         """Record something other than a call, once."""

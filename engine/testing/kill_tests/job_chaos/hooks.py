@@ -18,31 +18,42 @@ from typing import Any
 from engine.errors import EngineError
 from engine.mapreduce import client, messages, runners
 from engine.mapreduce.apps.stream import Stream
-from engine.mapreduce.environments import coordinator
-from engine.mapreduce.execution import task_runner, worker
+from engine.mapreduce.environments import coordinator, inline_environment
+from engine.mapreduce.environments.job_environment import JobEnvironment
+from engine.mapreduce.execution import worker, worker_start
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.stream_executor import StreamExecutor
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.input_files import is_local
-from engine.mapreduce.job import job_counters, restore_counters
-from engine.mapreduce.request import Request, Summary
+from engine.mapreduce.job import Job, job_counters, restore_counters
+from engine.mapreduce.loading import program_copy
+from engine.mapreduce.request import NotForWorkers, Request, Summary
 from engine.runtime.system import unnamed_file
+from engine.runtime.workers.descriptors import list_descriptors
 from engine.sansio import Event, Received, Send, Write
 from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
 from engine.testing.kill_tests.job_chaos.side_files import record_side_files
-from engine.testing.kill_tests.job_chaos.variation import Variation, VariedWorker
+from engine.testing.kill_tests.job_chaos.variation import (
+    Variation,
+    VariedWorker,
+    keep_hash_seed,
+    set_clock_and_random,
+)
 
 SETTINGS = "_ENGINE_JOB_CHAOS"
 """Variable through which the workers of a step get the settings of their run."""
 DEFINITION = "definition"
 """File of a run in which the coordinator passes `JobRun.definition`, which may exceed a packet."""
+FALLBACK = "fallback"
+"""File of a run in which the coordinator passes `JobRun.fallback`."""
 PACKET_BYTES = 256
 """Size of every packet: so small that the stream socket never mixes those of two processes."""
 TEXT_MAX = 4000
 """Characters of an error's message and of its traceback that are sent."""
 
-_run_local, _worker_main = runners.run_local, worker.main
+_run_local, _allow_inline = runners.run_local, runners._allow_inline
+_worker_main = worker.main
 
 
 @cache
@@ -67,6 +78,14 @@ def _reach(point: str, amount: int = 1, **details: Any) -> None:
     os.close(answer)
 
 
+def _prepare_process(folder: str, variation: Variation | None) -> None:
+    """Prepare a process before it imports or creates the job."""
+    if variation is None:
+        record_side_files(folder)
+    else:
+        set_clock_and_random(variation)
+
+
 # --- coordinator ---------------------------------------------------------------------------------
 
 
@@ -80,14 +99,23 @@ def run_coordinator(request: Request, channel: int, variation: Variation | None)
         os.environ[SETTINGS] = json.dumps(settings | {"folder": folder})
         return _run_local(step, *arguments)
 
+    def allow_inline(step: Request, error: NotForWorkers) -> None:
+        _allow_inline(step, error)
+        with open(os.path.join(folder, FALLBACK), "w", encoding="ascii") as file:
+            json.dump(error.cause, file)
+        _reach(FALLBACK)
+
     os.set_inheritable(channel, True)
-    vars(runners)["run_local"] = run_step
+    vars(runners).update(run_local=run_step, _allow_inline=allow_inline)
     vars(worker)["main"] = run_worker
-    vars(coordinator)["CoordinatorEnvironment"] = ReportingEnvironment
-    if variation is None:
-        record_side_files(folder)
-    else:
-        vars(runners)["HASH_SEED"] = variation.hash_seed
+    vars(coordinator)["CoordinatorEnvironment"] = _ZeroMQEnvironment
+    vars(inline_environment).update(
+        InlineEnvironment=_InlineEnvironment, make_executor=_make_executor
+    )
+    if variation is not None:
+        keep_hash_seed(variation.hash_seed)
+    _prepare_process(folder, variation)
+    _hide_descriptors()
     result: dict[str, Any] = {"error": None}
     try:
         client.run(request)
@@ -101,8 +129,16 @@ def run_coordinator(request: Request, channel: int, variation: Variation | None)
         _send(channel, {}, file.fileno())
 
 
-class ReportingEnvironment(coordinator.CoordinatorEnvironment):
-    """Environment of the coordinator, with its points."""
+def _hide_descriptors() -> None:
+    """Keep the test's own files and sockets out of the decision whether workers are copies."""
+    own = set(list_descriptors())
+    vars(program_copy)["list_descriptors"] = lambda: [
+        one for one in list_descriptors() if one not in own
+    ]
+
+
+class _CoordinatorPoints(JobEnvironment):
+    """Mixin that adds the coordinator's points to an environment."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -117,7 +153,7 @@ class ReportingEnvironment(coordinator.CoordinatorEnvironment):
         _reach("plan journaled", is_stream=isinstance(self.plan.job, Stream))
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        events = super().poll(frames, size)
+        events = super().poll(frames, size)  # type: ignore[safe-super]
         reports = [event.message for event in events if isinstance(event, Received)]
         if count := sum(isinstance(report, messages.Scanned) for report in reports):
             _reach("split reported", count)
@@ -136,13 +172,21 @@ class ReportingEnvironment(coordinator.CoordinatorEnvironment):
 
     def send(self, sends: Iterable[Send]) -> None:
         for send in sends:
-            super().send([send])
+            super().send([send])  # type: ignore[safe-super]
             if isinstance(send.message, messages.Reduce):
                 _reach("partition assigned")
 
     def crash_point(self, name: str) -> None:
         if name in PUBLISH_POINTS:
             _reach(name)
+
+
+class _ZeroMQEnvironment(_CoordinatorPoints, coordinator.CoordinatorEnvironment):
+    pass
+
+
+class _InlineEnvironment(_CoordinatorPoints, inline_environment.InlineEnvironment):
+    pass
 
 
 # --- workers -------------------------------------------------------------------------------------
@@ -153,22 +197,21 @@ def run_worker(node: int, address: str, arguments: tuple[Any, ...]) -> None:
     settings = json.loads(os.environ[SETTINGS])
     os.set_inheritable(settings["channel"], False)
     _reach("worker started", node=node)
-    if settings["variation"] is None:
-        record_side_files(settings["folder"])
-
-    def make(config: messages.JobConfig, page: memoryview) -> Executor:
-        if settings["variation"] is None:
-            executor = make_executor(config, page)
-        else:
-            variation = Variation(*settings["variation"])
-            executor = VariedWorker(variation, settings["step"], config, page).executor
-        _add_points(executor)
-        if isinstance(executor, PythonExecutor):
-            _ignore_counters_of_combine(executor)
-        return executor
-
-    vars(task_runner)["make_executor"] = make
+    variation = Variation(*settings["variation"]) if settings["variation"] else None
+    _prepare_process(settings["folder"], variation)
+    vars(worker_start)["make_executor"] = _make_executor
     _worker_main(node, address, arguments)
+
+
+def _make_executor(config: messages.JobConfig, page: memoryview, job: Job) -> Executor:
+    settings = json.loads(os.environ[SETTINGS])
+    executor = make_executor(config, page, job)
+    if settings["variation"] is not None:
+        VariedWorker(Variation(*settings["variation"]), settings["step"], executor)
+    _add_points(executor)
+    if isinstance(executor, PythonExecutor):
+        _ignore_counters_of_combine(executor)
+    return executor
 
 
 def _add_points(executor: Executor) -> None:

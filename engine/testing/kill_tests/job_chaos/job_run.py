@@ -1,12 +1,13 @@
 """One run of a job: starts its coordinator, sends the planned signals, and resumes it after a kill.
 
-The coordinator is forked from this process, which has one thread and never imports the job. It
-leads a process group, and only members of that group get signals. The group's ID cannot be reused
-before the coordinator is reaped.
+The coordinator is forked from this process, which has one thread and never imports the job; if it
+needs another hash seed, it is a new interpreter. It leads a process group, and only members of that
+group get signals. The group's ID cannot be reused before the coordinator is reaped.
 """
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import select
@@ -20,16 +21,20 @@ from time import monotonic
 from typing import Any, NoReturn
 
 from engine.errors import EngineError
+from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.outputs.output_committer import STEPS, OutputDirectory
 from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.runtime.child_setup import become_child
-from engine.runtime.system import signal_group
+from engine.runtime.interpreter import HASH_SEED, Interpreter, has_hash_seed, import_name
+from engine.runtime.system import signal_group, unnamed_file
 from engine.runtime.termination import flush_streams
+from engine.runtime.workers.process_starters import pack, unpack
 from engine.terminal import print_text
 from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, Fault
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
+    FALLBACK,
     PACKET_BYTES,
     TEXT_MAX,
     run_coordinator,
@@ -76,6 +81,8 @@ class JobRun:
         """The splits that were read, by step."""
         self.definition: dict[str, Any] = {}
         """Identity of each input by its path; the empty path has checksums of the job's code."""
+        self.fallback = ""
+        """The cause of the `NotForWorkers` after which a step ran in the coordinator's process."""
         self.steps = 1
         self.has_only_commands = True
         """All steps are of the type `Stream`."""
@@ -84,6 +91,8 @@ class JobRun:
         self._pid = 0
         self._workers: dict[int, tuple[int, int]] = {}
         """(step, node) of the workers of this coordinator that were not killed, by pid."""
+        self._inline_step = 0
+        """The last step that this coordinator has run without workers."""
         self._paused: dict[int, float] = {}
         """End of the pause, by pid."""
         self._held: tuple[Fault, int] | None = None
@@ -110,35 +119,31 @@ class JobRun:
         theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
         self._channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         parent = os.getpid()
+        seed = HASH_SEED if self.variation is None else self.variation.hash_seed
         flush_streams()
         with _uninterrupted(), theirs:
-            if not (pid := os.fork()):
-                self._become_coordinator(request, parent, theirs.detach())
-            self._pid = pid
-            with suppress(OSError):  # macOS may refuse while the child does the same
-                os.setpgid(pid, pid)
+            if request.app not in BUILT_IN and not has_hash_seed(seed):
+                pid = self._spawn_coordinator(request, theirs.fileno(), seed)
+            elif not (pid := os.fork()):
+                _become_coordinator(request, parent, theirs.detach(), self.variation)
+            self._pid, self._inline_step = pid, 0
 
-    def _become_coordinator(self, request: Request, parent: int, channel: int) -> NoReturn:
-        try:
-            os.setpgid(0, 0)
-            become_child("engine: coordinator", parent, None)
-            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-            log = os.open(os.path.join(self.folder, "log"), flags, 0o666)
-            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-            os.dup2(log, 1)
-            os.dup2(log, 2)
-            run_coordinator(request, channel, self.variation)
-        except BaseException:
-            print_text(traceback.format_exc(), stderr=True)
-        finally:
-            flush_streams()
-            os._exit(0)
+    def _spawn_coordinator(self, request: Request, channel: int, seed: int) -> int:
+        with unnamed_file("call") as call:  # the inputs may be too many for a command line
+            call.write(pack(request, self.variation))
+            call.seek(0)
+            entry = import_name(_enter_coordinator)
+            process = Interpreter(entry, (call.fileno(), channel), (os.getpid(),), seed)
+        process.close()
+        return process.pid
 
     def stop(self) -> None:
         """Kill all processes of the run, and wait until they have exited."""
         if not self._pid:
             return
         with _uninterrupted(), self._channel:
+            with suppress(ProcessLookupError):  # macOS, if it has exited
+                os.kill(self._pid, signal.SIGKILL)  # it may not lead its group yet
             signal_group(self._pid, signal.SIGKILL)
             self._channel.settimeout(EXIT_SECONDS)
             with suppress(TimeoutError):
@@ -216,11 +221,15 @@ class JobRun:
             if step == 1:
                 with open(os.path.join(self.folder, DEFINITION), "rb") as file:
                     self.definition = json.load(file)
+        if point == FALLBACK:
+            self._inline_step = step
+            with open(os.path.join(self.folder, FALLBACK), "rb") as file:
+                self.fallback = json.load(file)
         self._passed[step, point] += packet["amount"]
         passed = self._passed[step, point]
         here = (one for one in self.pending if (one.step, one.point) == (step, point))
         fault = next((one for one in here if one.count <= passed), None)
-        if fault is None:
+        if fault is None or (fault.target != COORDINATOR and step == self._inline_step):
             _answer(pipe)
         elif fault.target == COORDINATOR or pid != self._pid:
             self._inject(fault, pid)
@@ -254,6 +263,33 @@ class JobRun:
             self.stop()
             self._start_coordinator(self.request._replace(resume=True))
         return True
+
+
+def _enter_coordinator(call: int, channel: int, parent: int) -> NoReturn:
+    """Run the coordinator; entry function of a new interpreter."""
+    with open(call, "rb") as file:
+        request, fields = unpack(file.read())
+    gc.enable()
+    _become_coordinator(Request(*request), parent, channel, Variation(*fields) if fields else None)
+
+
+def _become_coordinator(
+    request: Request, parent: int, channel: int, variation: Variation | None
+) -> NoReturn:
+    try:
+        os.setpgid(0, 0)
+        become_child("engine: coordinator", parent, None)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+        log = os.open(os.path.join(os.path.dirname(request.out), "log"), flags, 0o666)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        os.dup2(log, 1)
+        os.dup2(log, 2)
+        run_coordinator(request, channel, variation)
+    except BaseException:
+        print_text(traceback.format_exc(), stderr=True)
+    finally:
+        flush_streams()
+        os._exit(0)
 
 
 @contextmanager

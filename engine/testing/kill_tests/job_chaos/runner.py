@@ -111,6 +111,7 @@ class JobChaos:
         run_all([reference])
         if reference.error is not None:
             raise reference.error
+        self._note_fallback(reference)
         self._progress(f"undisturbed run: {format_duration(reference.seconds)}")
         expected = result_of(reference)
         self._side_files["undisturbed"] = read_side_files(reference.folder)
@@ -147,7 +148,18 @@ class JobChaos:
                 raise JobFailed(f"There is no verdict: {name} changed during the test.")
             if "no space left" in error:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), run.folder)
+            if run.error is not None and not (run.variation or run.hits or run.definition):
+                raise JobFailed(
+                    f"There is no verdict, since the job does not start a second time: {run.error}"
+                )
+            self._note_fallback(run)
         return [result_of(run) for run in runs]
+
+    def _note_fallback(self, run: JobRun) -> None:
+        """Withhold the verdict "ok" if a run had no workers to test."""
+        start = "The job ran in one process, where no fault can hit a worker"
+        if run.fallback and not any(text.startswith(start) for text in self._undecided):
+            self._undecided.append(f"{start}, since it {run.fallback}.")
 
     # --- faults ---
 

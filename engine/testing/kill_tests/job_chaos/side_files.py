@@ -76,10 +76,12 @@ Writes = dict[str, list[Written]]
 # --- in the processes of a run -------------------------------------------------------------------
 
 
-@cache  # a worker of a built-in job has the hook already
+@cache  # a copy of the coordinator has the hook already
 def record_side_files(folder: str) -> None:
     """Note the side files of this process in the folder of its run."""
     noted: dict[str, set[tuple[str, str]]] = {}
+    # Not in the hook: the guard of a worker's import would take that for an effect of the job.
+    journal = os.open(os.path.join(folder, JOURNAL), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666)
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event not in _EVENTS:
@@ -93,8 +95,7 @@ def record_side_files(folder: str) -> None:
             place, by_logging = _caller(sys._getframe(1))
             if place and (kind, place) not in noted.setdefault(path, set()):
                 access = Access(os.path.realpath(path), kind, place, by_logging, _state(path))
-                with open(os.path.join(folder, JOURNAL), "ab", buffering=0) as journal:
-                    journal.write(b"\n" + json.dumps(access).encode())
+                os.write(journal, b"\n" + json.dumps(access).encode())
                 noted[path].add((kind, place))
 
     sys.addaudithook(hook)

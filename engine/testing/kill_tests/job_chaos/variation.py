@@ -5,23 +5,22 @@ No condition may change the output of a job whose methods depend only on their a
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import deepcopy
-from functools import partial
+from functools import cache, partial
 from itertools import count, pairwise
 from time import monotonic_ns
 from typing import Any
 
 from engine.kernels.shuffle import GroupTable
-from engine.mapreduce import progress
+from engine.mapreduce import handover, progress
 from engine.mapreduce.apps.stream import combine_command
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
+from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.stream_executor import StreamExecutor
-from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.job import (
     Aggregation,
@@ -32,9 +31,12 @@ from engine.mapreduce.job import (
     job_counters,
     restore_counters,
 )
+from engine.mapreduce.loading import random_states
 from engine.mapreduce.loading.job_errors import JOB_EXCEPTIONS
-from engine.mapreduce.messages import JobConfig, Map
+from engine.mapreduce.loading.random_states import seed_anew
+from engine.mapreduce.messages import Map
 from engine.record import Record
+from engine.runtime import interpreter
 from engine.testing.kill_tests.job_chaos.call_trace import (
     CLOCK,
     DROPPED,
@@ -67,7 +69,7 @@ class Variation(Record):
     tick_ns: int = 1_000_003
     """Time that passes with each reading of a clock."""
     shift_ns: int = 0
-    hash_seed: int = 0
+    hash_seed: int = interpreter.HASH_SEED
     random_seed: int = 0
     change: str = ""
     """One of the constants above: a change in how the methods are called."""
@@ -77,21 +79,41 @@ class Variation(Record):
     """Record the calls of methods and the variables that change, which takes time."""
 
 
-class VariedWorker:
-    """Loads a job under the conditions of a variation; `executor` runs it."""
+def keep_hash_seed(seed: int) -> None:
+    """Let the hash seed of this coordinator count as the fixed one, which all workers get."""
+    vars(handover)["FIXED_SEED"] = handover.own_hash_seed()
+    vars(interpreter)["HASH_SEED"] = seed
 
-    def __init__(
-        self, variation: Variation, step: int, config: JobConfig, page: memoryview
-    ) -> None:
-        trace = TraceWriter(os.path.join(variation.folder, "trace"), step)
-        on_read = partial(trace.note, CLOCK)
-        VirtualClock(variation.clock_ns, variation.tick_ns, variation.shift_ns, on_read).install()
-        random.seed(variation.random_seed)
-        generator = random.getstate()
-        executor = self.executor = make_executor(config, page)
+
+def set_clock_and_random(variation: Variation) -> None:
+    """Give this process the clock and the random numbers of a variation."""
+
+    def seed_in_copy(generator: Any) -> None:
+        if generator is vars(random)["_inst"]:
+            generator.seed(variation.random_seed)
+        else:
+            seed_anew(generator)
+
+    _install_clock(variation)
+    random.seed(variation.random_seed)
+    vars(random_states)["seed_anew"] = seed_in_copy
+
+
+@cache  # a copy of the coordinator has its clock already
+def _install_clock(variation: Variation) -> None:
+    on_read = partial(TraceWriter(variation.folder, step=0).note, CLOCK)
+    VirtualClock(variation.clock_ns, variation.tick_ns, variation.shift_ns, on_read).install()
+
+
+class VariedWorker:
+    """Makes an executor call the methods of its job as a variation demands."""
+
+    def __init__(self, variation: Variation, step: int, executor: Executor) -> None:
+        trace = TraceWriter(variation.folder, step)
+        self.executor = executor
         with suppress(AttemptFailed):  # the first task reports it
             executor.set_up()
-        is_seeded = random.getstate() != generator
+        is_seeded = random.getstate() != random.Random(variation.random_seed).getstate()
         job = self._job = executor.job
         # The real rule depends on the time that the splits have taken.
         vars(executor)["should_commit"] = lambda: variation.change == COMMIT_SPLITS
@@ -117,7 +139,7 @@ class VariedWorker:
         elif variation.change == SKIP_COMBINE:
             job.combine = None
         elif variation.change == NEST_COMBINE and job.combine is not None:
-            table = GroupTable(1, config.memory)
+            table = GroupTable(1, executor.config.memory)
             combine = job.combine
             if variation.is_traced:
                 combine = partial(_note_drops, combine, trace)

@@ -1,0 +1,94 @@
+"""The start-up of every process that runs a job's code: local and joined workers, the sampler of a
+total order, and the tasks of Spark. All have the same limits, and the same guards."""
+
+from __future__ import annotations
+
+import gc
+import os
+
+from engine.errors import EngineError
+from engine.mapreduce import messages, progress
+from engine.mapreduce.execution.executor import Executor
+from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.worker_job import create_in_worker
+from engine.mapreduce.request import NotForWorkers
+from engine.runtime.system import raise_descriptor_limit
+from engine.runtime.workers.thread_pools import limit_new_pools
+
+PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
+"""Environment variable with which `engine bench mr` attaches a probe to every worker."""
+HEARTBEAT_MS = 200
+HEARTBEAT_PHASES = sum(
+    1 << phase
+    for phase in (
+        progress.MAPPING,
+        progress.COMMITTING,
+        progress.REDUCING,
+        *progress.TIMED_METHODS,
+        *progress.HOOK_PHASES,
+    )
+)
+"""Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
+is not among them, since it updates the page itself; if it does not, the disk hangs."""
+
+
+def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folder: str = "") -> Job:
+    """Set the limits of this process, and create its job. Raises an EngineError.
+
+    `threads` is its share of the cores. `folder` is the unpacked archive on an executor of Spark.
+    """
+    raise_descriptor_limit()
+    limit_new_pools(threads)
+    gc.disable()
+    job = create_in_worker(config, node, folder)
+    if not job.native:
+        tune_gc()
+    return job
+
+
+def start_worker(
+    config: messages.JobConfig, page: memoryview, node: int, threads: int
+) -> Executor | messages.Failed:
+    """Start the job of a coordinator's worker; return its executor, or the report of the error."""
+    from engine.kernels.process import start_heartbeat
+
+    start_heartbeat(page, progress.HEARTBEAT, progress.PHASE, HEARTBEAT_PHASES, HEARTBEAT_MS)
+    # Imports may take long, so use a phase that has heartbeats, but without a record.
+    page[progress.RECORD] = 0
+    page[progress.PHASE] = progress.MAPPING
+    try:
+        job = start_job(config, node, threads)
+    except EngineError as error:
+        return messages.Failed(0, messages.NOT_CREATED, str(error), 0, cause_of(error))
+    try:
+        executor = make_executor(config, page, job)
+    except EngineError as error:
+        return messages.Failed(0, "user", str(error), 0, "")
+    if probe := os.environ.pop(PROBE_VARIABLE, ""):
+        from engine.mapreduce.execution.probes import attach_probe
+
+        attach_probe(executor, probe)
+    page[progress.PHASE] = progress.IDLE
+    return executor
+
+
+def cause_of(error: EngineError) -> str:
+    """Return the cause of a `NotForWorkers` for an error of `start_job`."""
+    if isinstance(error, NotForWorkers):
+        return error.cause
+    return (
+        f"cannot be created a second time, in a worker ({str(error).removesuffix('.')}); move "
+        "that to its setup, or under the guard of the script"
+    )
+
+
+def tune_gc() -> None:
+    """Collect garbage rarely: the table has millions of objects without cycles.
+
+    Only the job's own code may create cycles. Objects that exist already are never scanned again,
+    so a forked worker neither copies their memory nor runs their finalizers.
+    """
+    gc.freeze()
+    gc.set_threshold(50_000, 10, 50)
+    gc.enable()

@@ -1,0 +1,148 @@
+"""Decides how a job gets from its program to its workers.
+
+A job must give what it gives in the program itself. So, in this order:
+
+1. Workers are copies of the program, which have all of its state (`loading.program_copy`).
+2. They are new processes that are sent the job's variables (`loading.program_state`), and a notice
+   says what they lack. For a job that a command names, they only import its file.
+3. `NotForWorkers` is raised, and the job runs in the program's own process.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping
+
+from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.request import Request
+from engine.record import Record
+from engine.runtime.system import usable_cores
+from engine.static_typing import TYPE_CHECKING
+from engine.terminal import print_notice
+
+if TYPE_CHECKING:
+    from engine.mapreduce.job import Job
+    from engine.mapreduce.loading.program_state import ProgramState
+    from engine.runtime.workers.supervisor import Supervisor
+    from engine.runtime.workers.zygote import ForkFunction
+
+FIXED_SEED = "0"
+"""The result of `own_hash_seed` in workers that are new processes."""
+_has_explained = False
+
+
+class Handover(Record):
+    """The way in which a job reaches the processes that run it."""
+
+    hash_seed: str
+    """The result of `own_hash_seed` in these processes."""
+    variables: Mapping[str, str] | None = None
+    """Digests of the variables that the job uses, if a program has set them and may resume it."""
+    copy: ForkFunction | None = None
+    """Forks the zygote, if workers are copies of this process."""
+    state: ProgramState | None = None
+    """The code and values that are sent to new processes."""
+    warnings: tuple[str, ...] = ()
+    threads: int = 1
+    """The share of each local worker in the cores."""
+    supervisor: Supervisor | None = None
+    """Starts these processes; None: the zygote of `fresh_process` does."""
+
+
+def own_hash_seed() -> str:
+    """Return a text that is equal in two processes exactly if they hash strings alike."""
+    return f"{hash('seed'):x}" if sys.flags.hash_randomization else FIXED_SEED
+
+
+def keep_here(request: Request) -> Handover:
+    """Return the handover of a job that runs in this process."""
+    return Handover(own_hash_seed(), digest_variables(request))
+
+
+def hand_to_local_workers(request: Request, workers: int) -> Handover:
+    """Return the handover to workers on this computer. Raises NotForWorkers."""
+    from engine.mapreduce.inputs.remote.program_settings import check_file_systems
+
+    threads = max(1, usable_cores() // max(1, workers))
+    if request.app in BUILT_IN:
+        check_file_systems(request.inputs)
+        return Handover(FIXED_SEED, threads=threads)
+    from engine.mapreduce.loading.program_copy import (
+        ProgramCopy,
+        copy_obstacle,
+        flush_files,
+        stateful_variable,
+    )
+    from engine.mapreduce.loading.reachable import Reachable
+
+    cls = request.job or request.loaded
+    assert cls is not None
+    reached = Reachable.from_job(cls)
+    has_other_hash = reached.calls_hash and own_hash_seed() != FIXED_SEED
+    if request.listen is not None and (request.job or own_hash_seed() != FIXED_SEED):
+        obstacle = "they must agree with workers that join"
+    elif has_other_hash and not request.fork:
+        obstacle = "the job calls hash, which a command must compute alike in every run"
+    else:
+        obstacle = copy_obstacle(reached)
+    if obstacle:
+        check_file_systems(request.inputs)
+        flush_files(reached)  # before workers append to them
+        sent = hand_to_new_processes(request, obstacle)
+        warnings = list(sent.warnings)
+        if workers != 1 and (name := stateful_variable(reached)):
+            warnings.append(
+                f"each worker has its own {name}, and does not see how the others use theirs; if "
+                "the result depends on that, run the job with --on inline."
+            )
+        return sent._replace(warnings=tuple(warnings), threads=threads)
+    copy = ProgramCopy(cls, reached, workers, threads)
+    warnings = list(copy.warnings())
+    if has_other_hash and not os.environ.get("PYTHONHASHSEED", "").isdigit():
+        warnings.append(
+            "the job calls hash, whose result for a text differs in each run of this program; "
+            "use zlib.crc32, or start the program with PYTHONHASHSEED=0."
+        )
+    return keep_here(request)._replace(copy=copy.fork, warnings=tuple(warnings), threads=threads)
+
+
+def hand_to_new_processes(request: Request, reason: str) -> Handover:
+    """Return the handover to workers that are no copies, for this reason. Raises NotForWorkers."""
+    global _has_explained
+    cls = _class_of_program(request)
+    if cls is None:
+        return Handover(FIXED_SEED)
+    from engine.mapreduce.loading.capture import capture_state
+
+    state = capture_state(
+        cls,
+        is_command=not request.fork,
+        on_spark=request.is_on_spark,
+        reads_objects=request.has_memory_inputs,
+    )
+    if not _has_explained:
+        _has_explained = True
+        print_notice(
+            f"workers are not copies of this program, since {reason}; they get the job's "
+            "variables, but settings inside libraries and the hash seed stay behind."
+        )
+    variables = digest_variables(request)
+    return Handover(FIXED_SEED, variables, state=state, warnings=tuple(state.warnings))
+
+
+def digest_variables(request: Request, step: type[Job] | None = None) -> dict[str, str] | None:
+    """Return the value of `Handover.variables`, for the job or for one of its steps."""
+    cls = _class_of_program(request)
+    if cls is None or not request.can_resume:
+        return None
+    from engine.mapreduce.loading.variable_digests import variable_digests
+
+    return variable_digests(step or cls)
+
+
+def _class_of_program(request: Request) -> type[Job] | None:
+    """Return the job's class if a program has started the job, and so may have set its values."""
+    if request.app in BUILT_IN:
+        return None
+    return request.job or (request.loaded if request.fork else None)

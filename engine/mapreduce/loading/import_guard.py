@@ -1,0 +1,263 @@
+"""Keeps a worker that imports the user's files from repeating what the program has done.
+
+What the top level prints, or appends to a text file, is dropped. Any other change outside the
+process stops the import before it happens. Python's audit events show most of them. SQLite is
+read-only meanwhile, and `_WRITERS` has functions of other libraries that cause no such event.
+
+This guards against mistakes, and is no sandbox.
+"""
+
+from __future__ import annotations
+
+import builtins
+import io
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from functools import wraps
+from types import CodeType, FrameType
+from typing import Any, NoReturn
+
+from engine.mapreduce.loading.code_references import nested_code
+from engine.mapreduce.loading.job_sources import is_user_file
+from engine.mapreduce.request import NotForWorkers
+from engine.runtime.system import path_of
+
+_CHANGES = {
+    **dict.fromkeys(("os.remove", "os.rmdir"), "delete"),
+    **dict.fromkeys(("os.chmod", "os.chown", "os.utime"), "change"),
+}
+"""Events whose arguments begin with an existing path, and end with the descriptor of its folder."""
+_CREATIONS = {"os.mkdir": 0, "os.link": 1, "os.symlink": 1}
+"""Events that create a file, with the index of its path among the arguments."""
+_COMMANDS = ("os.system", "os.exec", "os.posix_spawn", "subprocess.Popen")
+_HTTP_WRITES = (b"POST ", b"PUT ", b"PATCH ", b"DELETE ")
+_WRITERS = {
+    "duckdb": r"(write|to)_(csv|parquet)",
+    "engine.kv": r"put\w*|delete\w*|append|add|txn",
+    "pandas": r"to_(feather|hdf|orc|parquet)",
+    "polars": r"(sink|write)_\w+",
+    "pyarrow": r"write_\w+",
+    "redis": r"[hm]?set(ex)?|delete|h?incr\w*|[lr]push|[sxz]add|publish|flush(all|db)",
+    "torch": r"save",
+}
+"""The names of functions that write, by their package."""
+
+
+class _Stopped(BaseException):
+    """Ends an import, also inside `except Exception`."""
+
+
+class ImportGuard:
+    """Context for the imports of a worker. Raises NotForWorkers at its end if it has stopped one.
+
+    `is_private` returns whether a path is of no concern to the program.
+    """
+
+    def __init__(self, is_private: Callable[[str], bool]) -> None:
+        self._is_private = is_private
+        self._is_active = False
+        self._cause = ""
+        self._temporary: list[str] = []
+        """The paths that `tempfile` has created."""
+        self._names: set[str] = set()
+        """The names in the user's files."""
+        self._appended = ""
+        """The text file that `open` is opening for appends."""
+        self._undo = ExitStack()
+
+    def __enter__(self) -> None:
+        for stream in {sys.stdout, sys.stderr} - {None}:
+            self._drop_writes(stream)
+        for module in (builtins, io):
+            self._replace(module, "open", self._open)
+        with suppress(ImportError):  # a Python without SQLite
+            import sqlite3
+
+            for module in (sqlite3, sqlite3.dbapi2):
+                self._replace(module, "connect", self._connect)
+        self._undo.callback(sys.setprofile, sys.getprofile())
+        self._is_active = True
+        sys.addaudithook(self._on_event)
+
+    def __exit__(self, *error: object) -> None:
+        self._is_active = False
+        self._undo.close()
+        if self._cause:
+            raise NotForWorkers(self._cause) from None
+
+    def _stop(self, action: str) -> NoReturn:
+        frame = next(one for one in _frames() if is_user_file(one.f_code.co_filename))
+        self._cause = self._cause or (
+            f"has a file that workers must import, and {frame.f_code.co_filename}, line "
+            f"{frame.f_lineno} would {action} again; move that into the job's setup if the job "
+            'needs it, or else under `if __name__ == "__main__":`'
+        )
+        raise _Stopped
+
+    # --- functions that work differently during the import ---
+
+    def _replace(self, owner: Any, name: str, guarded: Callable[..., Any]) -> None:
+        """Let calls from the user's top level go to `guarded`, which gets the original first."""
+        original = getattr(owner, name)
+
+        @wraps(original)
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            if self._is_active and _is_in_user_import():
+                return guarded(original, *arguments, **keywords)
+            return original(*arguments, **keywords)
+
+        # Like the compiled original, a `staticmethod` is not bound as the attribute of a class.
+        setattr(owner, name, staticmethod(call))
+        self._undo.callback(setattr, owner, name, original)
+
+    def _drop_writes(self, stream: Any) -> None:
+        self._replace(stream, "write", lambda write, text: len(text))
+
+    def _open(self, original: Any, file: Any, mode: str = "r", *more: Any, **keywords: Any) -> Any:
+        if "a" not in mode or "b" in mode or isinstance(file, int) or not os.path.isfile(file):
+            return original(file, mode, *more, **keywords)
+        self._appended = _resolve(file)
+        try:
+            stream = original(file, mode, *more, **keywords)
+        finally:
+            self._appended = ""
+        stream.reconfigure(line_buffering=True)  # a worker ends without closing its files
+        self._drop_writes(stream)
+        return stream
+
+    def _connect(self, original: Any, *arguments: Any, **keywords: Any) -> Any:
+        import sqlite3
+
+        def allow_writes() -> None:
+            with suppress(sqlite3.ProgrammingError):  # it is closed
+                connection.execute("pragma query_only = off")
+
+        connection = original(*arguments, **keywords)
+        path = sqlite3.Cursor(connection).execute("pragma database_list").fetchall()[0][2]
+        if path and not self._may_change(path):
+            connection.execute("pragma query_only = on")
+            self._undo.callback(allow_writes)
+        return connection
+
+    # --- audit events ---
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if not self._is_active:
+            return
+        if event == "exec" and is_user_file(arguments[0].co_filename):
+            self._watch_writers(arguments[0])
+        elif event in ("tempfile.mkstemp", "tempfile.mkdtemp"):
+            self._temporary.append(_resolve(arguments[0]))
+        elif event in _COMMANDS and _is_in_user_import() and _is_command_of_user():
+            self._stop("run a command")
+        elif _is_sent_change(event, arguments) and _is_in_user_import():
+            self._stop("send data to a server")
+        for verb, path in _file_changes(event, arguments):
+            if not self._may_change(path) and _is_in_user_import():
+                self._stop(f"{verb} {path}")
+
+    def _may_change(self, path: str) -> bool:
+        is_device = path.startswith(("/dev/", "/proc/")) and not path.startswith("/dev/shm/")
+        is_cache = "/__pycache__" in path or "/.cache/" in path
+        is_own = path == self._appended or path.startswith(tuple(self._temporary))
+        return is_device or is_cache or is_own or self._is_private(path)
+
+    def _watch_writers(self, module: CodeType) -> None:
+        """Check every call from now on, which is slow, if the user's files name a writer."""
+        self._names.update(name for code in nested_code(module) for name in code.co_names)
+        for package, pattern in _WRITERS.items():
+            is_imported = any(name.startswith(package) for name in self._names)
+            if is_imported and any(re.fullmatch(pattern, name) for name in self._names):
+                sys.setprofile(self._on_call)
+
+    def _on_call(self, frame: FrameType, event: str, function: Any) -> None:
+        if event == "call":
+            name, module = frame.f_code.co_name, frame.f_globals.get("__name__")
+        elif event == "c_call":
+            name, module = function.__name__, function.__module__
+        else:
+            return
+        if name in self._names and _is_writer(str(module), name) and _is_in_user_import():
+            self._stop(f"call {name}")
+
+
+def _is_writer(module: str, name: str) -> bool:
+    return any(
+        module.lstrip("_").startswith(package) and re.fullmatch(pattern, name)
+        for package, pattern in _WRITERS.items()
+    )
+
+
+def _file_changes(event: str, arguments: tuple[Any, ...]) -> Iterator[tuple[str, str]]:
+    """Yield a verb and a path for each file that the call of an audit event would change."""
+    if event == "open":
+        if arguments[2] & (os.O_WRONLY | os.O_RDWR) and not isinstance(arguments[0], int):
+            yield "write", _resolve(arguments[0])
+    elif event == "os.truncate" and not isinstance(arguments[0], int):
+        yield "write", _resolve(arguments[0])
+    elif event == "os.rename":
+        yield "move", _resolve(arguments[0], arguments[2])
+        yield "replace", _resolve(arguments[1], arguments[3])
+    elif event in _CHANGES:
+        path = _resolve(arguments[0], arguments[-1])
+        if os.path.lexists(path):
+            yield _CHANGES[event], path
+    elif event in _CREATIONS:
+        path = _resolve(arguments[_CREATIONS[event]], arguments[-1])
+        if not os.path.lexists(path):
+            yield "create", path
+
+
+def _resolve(path: Any, folder: int = -1) -> str:
+    """Return the absolute path of a descriptor, or of a name in the folder with that descriptor."""
+    if isinstance(path, int):
+        return path_of(path)
+    parent, name = os.path.split(os.path.normpath(os.fsdecode(path)))
+    if folder >= 0:
+        parent = os.path.join(path_of(folder), parent)
+    return os.path.join(os.path.realpath(parent), name)
+
+
+def _is_sent_change(event: str, arguments: tuple[Any, ...]) -> bool:
+    if event == "http.client.send":
+        return isinstance(arguments[1], bytes) and arguments[1].startswith(_HTTP_WRITES)
+    return event == "smtplib.send"
+
+
+def _frames() -> Iterator[FrameType]:
+    """Yield the frames of the calls that led to this module, the innermost first."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_globals is not globals():
+            yield frame
+        frame = frame.f_back
+
+
+def _is_in_user_import() -> bool:
+    """Return whether the top level of a user's file has caused the current call.
+
+    What a library does during its own import, and what `tempfile` does, is not the user's effect.
+    """
+    for frame in _frames():
+        if frame.f_globals.get("__name__") in ("tempfile", "importlib._bootstrap"):
+            return False
+        path = frame.f_code.co_filename
+        if frame.f_code.co_name == "<module>" and not path.startswith("<"):
+            return is_user_file(path) and frame.f_globals.get("__name__") != "__main__"
+    return False
+
+
+def _is_command_of_user() -> bool:
+    """Return whether the user's own code starts a command, other than a filter that it keeps.
+
+    Libraries run commands to inspect the system. `Popen` with a pipe as stdin opens a connection.
+    """
+    is_filter = False
+    for frame in _frames():
+        if frame.f_globals.get("__name__") not in ("os", "subprocess"):
+            return is_user_file(frame.f_code.co_filename) and not is_filter
+        is_filter = frame.f_locals.get("p2cwrite", -1) != -1
+    return False

@@ -1,0 +1,163 @@
+"""Workers as copies of the job's program: when that is safe, and what a copy changes.
+
+The program is forked once for each job, before it creates the job itself. That copy, the zygote,
+forks all workers, so one that replaces a killed worker starts from the same state as the first.
+"""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from engine.mapreduce.job import Job, own_members
+from engine.mapreduce.loading.random_states import RandomStates
+from engine.mapreduce.loading.reachable import Reachable
+from engine.mapreduce.loading.worker_job import use_copied_class
+from engine.mapreduce.loading.written_files import is_engine_file
+from engine.mapreduce.request import NotForWorkers
+from engine.runtime.system import has_pidfd
+from engine.runtime.workers.descriptors import exclusive_descriptors, list_descriptors
+from engine.runtime.workers.process_copy import ProcessState, fork_copy
+from engine.runtime.workers.thread_pools import limit_loaded_pools
+from engine.runtime.workers.threads import can_list_threads, missed_thread
+from engine.runtime.workers.zygote import Fork
+from engine.terminal import print_notice
+
+_SEQUENCES = ("builtins.generator", "_csv.reader", "csv.DictReader", "queue.", "_queue.")
+_RECORDERS = ("unittest.mock.",)
+_SQL_WRITES = ("insert into ", "insert or ", "replace into ", "update ", "delete from ")
+
+
+def copy_obstacle(reached: Reachable) -> str:
+    """Return why a job cannot run in copies of this program, as a clause; "" if it can."""
+    if not has_pidfd() or not can_list_threads():
+        return "that needs Linux 5.3"
+    if thread := missed_thread():
+        return f"a copy would lack {thread}"
+    if name := stateful_variable(reached):
+        return f"each copy would have its own {name}"
+    descriptors = list_descriptors()
+    shared = [one for one in descriptors if not (one.can_be_copied() or is_engine_file(one.path))]
+    numbers = {one.number for one in shared}
+    for name, handle in reached.handles if shared else ():
+        if _may_use(handle, numbers):
+            return f"copies would share the file or connection of {name}"
+    # What is in no variable of the program is inside a library, which the job may call.
+    if hidden := exclusive_descriptors(shared):
+        for _, handle in Reachable.from_program().handles:
+            hidden.pop(_descriptor_of(handle), None)
+    return f"copies would share {min(hidden.values())}" if hidden else ""
+
+
+def stateful_variable(reached: Reachable) -> str:
+    """Return the name of a variable that changes with each use, or "" if the job has none.
+
+    These are iterators, queues, mocks, files that it reads in order, and databases in memory that
+    it writes.
+    """
+    writes_sql = any(text.lstrip().lower().startswith(_SQL_WRITES) for text in reached.texts)
+    for name, value in reached.variables:
+        kind = type(value)
+        if f"{kind.__module__}.{kind.__name__}".startswith(_SEQUENCES + _RECORDERS):
+            return name
+        if writes_sql and _database_files(value) == []:
+            return name
+        if _is_read_in_order(value) and reached.names.isdisjoint(("seek", "fileno")):
+            return name
+    return ""
+
+
+def _is_read_in_order(value: Any) -> bool:
+    is_open = issubclass(type(value), io.IOBase) and not value.closed
+    return is_open and value.readable() and not value.writable()
+
+
+def _may_use(handle: Any, descriptors: set[int]) -> bool:
+    """Return whether an object may use one of these descriptors."""
+    if hasattr(type(handle), "fileno"):
+        return _descriptor_of(handle) in descriptors
+    return _database_files(handle) != []
+
+
+def _database_files(value: Any) -> list[str] | None:
+    """Return the files of a connection or cursor of SQLite, and None for any other object."""
+    sqlite = sys.modules.get("sqlite3")
+    if sqlite is None or not issubclass(type(value), sqlite.Connection | sqlite.Cursor):
+        return None
+    try:
+        cursor = sqlite.Cursor(getattr(value, "connection", value))
+        return [path for _, _, path in cursor.execute("pragma database_list").fetchall() if path]
+    except sqlite.Error:  # it is closed
+        return []
+
+
+def _descriptor_of(handle: Any) -> int:
+    try:
+        return int(handle.fileno())
+    except Exception:  # it is closed or in memory, for which each library has its own error
+        return -1
+
+
+def flush_files(reached: Reachable) -> None:
+    """Write what the files of a job have buffered."""
+    for _, handle in reached.handles:
+        if isinstance(handle, io.IOBase):
+            with suppress(ValueError):  # it is closed
+                handle.flush()
+
+
+class ProgramCopy:
+    """Copies this program for the workers of a job, each of which may use `threads` threads."""
+
+    def __init__(self, cls: type[Job], reached: Reachable, workers: int, threads: int) -> None:
+        self._cls, self._reached, self._workers, self._threads = cls, reached, workers, threads
+        self._process = ProcessState()
+        self._random = RandomStates(cls, (generator for _, generator in reached.generators))
+        self._has_forked = False
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a warning for each seeded generator whose numbers are not those of the program."""
+        names = self._reached.names
+        if "seed" in names:  # the job sets the state itself
+            return
+        for name, generator in self._reached.generators:
+            may_draw = not names.isdisjoint(dir(generator))  # a fitted model only keeps one
+            if may_draw and self._random.diverges(generator, self._workers):
+                yield (
+                    f"each worker draws other numbers from {name} than the program would; "
+                    "for results that can be repeated, seed a generator with each record."
+                )
+
+    def fork(self, title: str, run: Callable[[], None]) -> Fork:
+        """Fork the zygote. Raises NotForWorkers if it replaces one, and that is no longer safe."""
+
+        def run_in_copy() -> None:
+            use_copied_class(self._enter_worker)
+            limit_loaded_pools(self._threads)
+            run()
+
+        if self._has_forked:
+            self._check_second_copy()
+        self._has_forked = True
+        return fork_copy(title, run_in_copy)
+
+    def _check_second_copy(self) -> None:
+        if thread := missed_thread():
+            raise NotForWorkers(
+                f"has lost the copy of its program, and a new one would lack {thread}; start "
+                "threads in the job's setup"
+            )
+        if "__init__" in dict(own_members(self._cls)):
+            print_notice(
+                "the copy of this program was killed; further workers also see what the job's "
+                "__init__ has changed in the program."
+            )
+
+    def _enter_worker(self, node: int) -> type[Job]:
+        """Separate a new worker from the other copies, and return the class of the job."""
+        self._process.restore()
+        self._random.enter_worker(node if self._workers > 1 else 0)
+        return self._cls

@@ -1,0 +1,53 @@
+"""Creates the job in a worker: from a copy of its program, from the sent state, or by an import."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.job import Job
+from engine.mapreduce.loading.job_loader import create_job, load_class
+from engine.mapreduce.messages import JobConfig
+
+_enter_copy: Callable[[int], type[Job]] | None = None
+
+
+def use_copied_class(enter: Callable[[int], type[Job]]) -> None:
+    """Let the workers that this process forks get the class of their job from `enter(node)`."""
+    global _enter_copy
+    _enter_copy = enter
+
+
+def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
+    """Return the job that its program has created before. Raises an EngineError.
+
+    `own_folder` has files that only workers use, so that the import of the job may change them.
+    """
+    if config.app in BUILT_IN:
+        return create_job(load_class(config.app), config.app, config.options)
+    from engine.mapreduce.loading.written_files import protected, read_written_files
+
+    is_on_same_host, written = read_written_files(os.path.dirname(config.pages_path))
+
+    def is_private(path: str) -> bool:
+        if own_folder and path.startswith(os.path.realpath(own_folder) + os.sep):
+            return True
+        return not is_on_same_host and _is_on_own_disk(path)
+
+    if _enter_copy is not None:
+        cls = _enter_copy(node)
+    else:
+        from engine.mapreduce.loading.import_guard import ImportGuard
+
+        with ImportGuard(is_private):
+            cls = load_class(config.app, config.state_path, config.earlier)
+    with protected(path for path in written if not is_private(path)):
+        return create_job(cls, config.app, config.options)
+
+
+def _is_on_own_disk(path: str) -> bool:
+    """Return whether a path is on the file system of / or /tmp, which hosts do not share."""
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    return any(os.stat(path).st_dev == os.stat(own).st_dev for own in ("/", "/tmp"))

@@ -1,0 +1,108 @@
+"""Forks a user's program so that the copy neither finishes nor disturbs the program's own work."""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+from engine.runtime.workers.child_streams import is_file
+from engine.runtime.workers.descriptors import Descriptor, list_descriptors, reopen
+from engine.runtime.workers.zygote import Fork
+
+_USER_SIGNALS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF, signal.SIGUSR1, signal.SIGUSR2)
+"""Signals whose handlers a job may rely on, as for a time limit."""
+_replaced: list[object] = []
+"""Objects of the program that the copy no longer uses. Their finalizers must not run here."""
+
+
+class ProcessState:
+    """The positions of the files that this process reads, and its handlers of signals."""
+
+    def __init__(self) -> None:
+        self._positions: dict[Descriptor, int] = {}
+        for descriptor in list_descriptors():
+            if descriptor.is_read_file:
+                with suppress(OSError):  # it is only open as a path
+                    self._positions[descriptor] = descriptor.position()
+        self._handlers = {number: signal.getsignal(number) for number in _USER_SIGNALS}
+
+    def restore(self) -> None:
+        """Give a forked worker this state, with positions that no other process shares."""
+        for descriptor, position in self._positions.items():
+            with suppress(OSError):  # a job that uses such a file gets no copy
+                if os.readlink(descriptor.link) == descriptor.path:
+                    reopen(descriptor, position)
+        for number, handler in self._handlers.items():
+            if callable(handler):
+                signal.signal(number, handler)
+
+
+def fork_copy(title: str, run: Callable[[], None]) -> Fork:
+    """Call `run` in a copy of this process."""
+
+    def run_in_copy() -> None:
+        gc.freeze()  # or a collection would run the finalizers of the program's garbage
+        _use_own_streams()
+        _leave_event_loop()
+        _leave_multiprocessing()
+        run()
+
+    with _collection_paused(), _history_paused():
+        return Fork(title, run_in_copy)
+
+
+@contextmanager
+def _collection_paused() -> Iterator[None]:
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@contextmanager
+def _history_paused() -> Iterator[None]:
+    """Keep IPython from saving a cell, since its thread holds the locks of SQLite meanwhile."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)
+    history = getattr(get_shell(), "history_manager", None)
+    with ExitStack() as stack:
+        for name in ("db_input_cache_lock", "db_output_cache_lock"):
+            if hasattr(history, name):
+                stack.enter_context(getattr(history, name))
+        yield
+
+
+def _use_own_streams() -> None:
+    """Read nothing from stdin, and print to descriptors, which the program can relay."""
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    for name in ("stdout", "stderr"):
+        stream, original = getattr(sys, name), getattr(sys, f"__{name}__")
+        if not is_file(stream):
+            _replaced.append(stream)
+            setattr(sys, name, original)
+            with suppress(AttributeError):  # handlers of `logging` refer to the old stream
+                stream.write, stream.flush = original.write, original.flush
+
+
+def _leave_event_loop() -> None:
+    """Let `asyncio.get_event_loop` create a new loop, as it does in a fork from Python 3.12 on."""
+    policy: Any = getattr(sys.modules.get("asyncio.events"), "_event_loop_policy", None)
+    if hasattr(policy, "_local"):
+        _replaced.append(policy._local)
+        policy._local = type(policy._local)()
+
+
+def _leave_multiprocessing() -> None:
+    """Forget the program's children, and allow new ones even in the worker of a pool."""
+    if processes := sys.modules.get("multiprocessing.process"):
+        _replaced.extend(processes._children)
+        processes._children.clear()
+        processes.current_process().daemon = False

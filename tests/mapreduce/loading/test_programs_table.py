@@ -1,0 +1,101 @@
+"""Each program of the table, in each way of starting it. The tests of Spark have its column."""
+
+import sys
+from functools import cache
+from pathlib import Path
+
+import pytest
+from mapreduce.loading.jupyter import cell
+from mapreduce.loading.program_table import (
+    CLOSE_FILES,
+    NOT_COPIES,
+    ONE_PROCESS,
+    PROGRAMS,
+    THREAD,
+    inline_result,
+    prepare,
+    result_in,
+)
+from support import engine, import_or_skip, needs_linux, run
+
+__all__ = ["cell"]
+pytestmark = [needs_linux, pytest.mark.new_interpreters]
+
+RUN = "run(Apply, 'in', out='out', workers=2)"
+GUARDED = "{top}if __name__ == '__main__':\n    {setting}\n    "
+SCRIPTS = {
+    "plain": "{top}{setting}\n" + RUN,
+    "guarded": GUARDED + RUN,
+    "module": "from job import *\n{setting}\n" + RUN,
+    "main": GUARDED + "assert not main(Apply, ['in', '--out=out', '--workers=2'])",
+}
+
+
+@pytest.fixture(scope="module")
+def inline(tmp_path_factory):
+    return cache(lambda program: inline_result(tmp_path_factory.mktemp("inline"), program))
+
+
+@pytest.fixture(params=PROGRAMS)
+def program(request, monkeypatch):
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    found = PROGRAMS[request.param]
+    if found.needs:
+        import_or_skip(found.needs, "test-extras")
+    return found
+
+
+def run_script(folder, program, way, first="pass"):
+    """Return the messages of a script."""
+    top = prepare(folder, program)
+    Path("job.py").write_text(top)
+    text = SCRIPTS[way].format(top=top, setting=f"{first}; {program.setting}")
+    Path("script.py").write_text(f"{text}\n")
+    ran = run([sys.executable, "script.py"])
+    assert ran.code == 0, ran.err
+    return ran.err
+
+
+def check_cell(program, messages, result, expected):
+    """Check a run in which workers are copies unless the program has an obstacle."""
+    if program.obstacle:
+        assert program.obstacle in messages.lower()
+    elif "hash(" in program.top:
+        assert "the job calls hash" in messages
+    else:
+        assert messages == ""
+    if not (program.stays_behind and NOT_COPIES in messages):
+        assert result == expected
+
+
+@pytest.mark.parametrize("way", SCRIPTS)
+def test_script(tmp_path, program, inline, way):
+    messages = run_script(tmp_path, program, way)
+    check_cell(program, messages, result_in(tmp_path), inline(program))
+
+
+def test_notebook(tmp_path, program, inline, cell):
+    assert cell(prepare(tmp_path, program)) == cell(program.setting) == ""
+    messages = cell(f"{RUN}\n{CLOSE_FILES}")
+    check_cell(program, messages, result_in(tmp_path), inline(program))
+
+
+@pytest.mark.parametrize("flags", [(), ("--workers=2",)], ids=["socket pair", "ZeroMQ"])
+def test_command(tmp_path, program, inline, flags):
+    Path("job.py").write_text(prepare(tmp_path, program) + program.setting)
+    ran = engine("mr", "run", "job.py", "in", "--out=out", *flags)
+    assert ran.code == 0, ran.err
+    assert program.obstacle or ran.err == ""
+    if f"each worker has its own {program.obstacle}," not in ran.err:
+        assert result_in(tmp_path) == inline(program)
+
+
+@pytest.mark.parametrize("way", ["plain", "guarded"])
+def test_script_with_a_thread(tmp_path, program, inline, way):
+    messages = run_script(tmp_path, program, way, THREAD)
+    if ONE_PROCESS in messages:
+        assert program.unsendable or "script.py, line 4 would delete" in messages
+    else:
+        assert messages.count(NOT_COPIES) == 1
+    if ONE_PROCESS in messages or not program.stays_behind:
+        assert result_in(tmp_path) == inline(program)
