@@ -132,7 +132,7 @@ def _print_faults(report: dict[str, Any]) -> None:
     for run in report["runs"]:
         if run["seed"] != report["runs"][-1]["seed"]:
             continue
-        print_lines(f"{run['name']}:")
+        print_lines(f"{run['name']}, over {run['transport']}:")
         for fault in run["faults"]:
             phase = f"step {fault['step']} " * (report["steps"] > 1) + fault["phase"].ljust(7)
             when = f"{fault['seconds']:7.2f} s" if fault["hit"] else "   missed"
@@ -148,11 +148,12 @@ def _print_verdict(report: dict[str, Any]) -> None:
     hits = [fault["kind"] for fault in faults if fault["hit"]]
     sizes = (plural(report["records"], "record"), plural(report["keys"], "key"))
     others = (plural(len(report["experiments"]), "experiment"), plural(report["workers"], "worker"))
+    transports = " and ".join(dict.fromkeys(run["transport"] for run in report["runs"]))
     rows = {
         "job": f"{report['app']}: {format_bytes(report['bytes'])}, {', '.join(sizes)}",
         "runs": f"seed {report['seed']}, {len(report['runs'])} with faults, {', '.join(others)}",
         "faults": f"{len(hits)} of {len(faults)} hit: {plural(hits.count('kill'), 'kill')}, "
-        f"{plural(hits.count('pause'), 'pause')}",
+        f"{plural(hits.count('pause'), 'pause')}, over {transports}",
     }
     for name, text in rows.items():
         print_lines(f"{name:8}{text}")

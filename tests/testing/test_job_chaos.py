@@ -79,7 +79,7 @@ def check_passed(report):
     assert all(one["equal"] for one in report["runs"] + report["experiments"])
     steps = range(1, report["steps"] + 1)
     wanted = sorted(product(steps, PHASES, ("worker", "coordinator"), ("kill", "pause")))
-    assert report["runs"]
+    assert {one["transport"] for one in report["runs"]} == {"ZeroMQ", "socket pairs"}
     for seed in {one["seed"] for one in report["runs"]}:
         faults = [f for one in report["runs"] if one["seed"] == seed for f in one["faults"]]
         hits = [(f["step"], f["phase"], f["target"], f["kind"]) for f in faults if f["hit"]]
@@ -97,6 +97,10 @@ def test_correct_job_passes_with_faults_at_all_points(texts):
     assert report["counters"] == {"lines": 5, "words": 19}
     points = {fault["point"] for one in report["runs"] for fault in one["faults"]}
     assert points == {point for some in POINTS.values() for point in some}
+
+
+def test_faults_hit_a_job_that_is_resumed_after_its_last_task(texts):
+    check_passed(chaos("wordcount", texts, "--seed", 1, "--reducers", 1))
 
 
 def test_state_may_last_for_a_split_with_hooks_but_no_longer(texts):
@@ -416,6 +420,30 @@ def test_counters_that_the_engine_loses_are_found(texts):
     plant = AFTER_RESUME.format("self._job_counters.clear()")
     report = chaos("Count", texts, "--seed", 1, "--no-experiments", code=1, plant=plant)
     assert report["difference"]["counter"] in ("lines", "words")
+
+
+SOCKET_PAIR_BUG = """
+from engine.mapreduce import messages
+from engine.mapreduce.environments.forked_environment import ForkedEnvironment
+def send(self, sends, send=ForkedEnvironment.send):
+    for link, message in sends:
+        if isinstance(message, messages.Reduce):
+            message = message._replace(runs=message.runs[1:])
+        send(self, [(link, message)])
+ForkedEnvironment.send = send
+"""
+"""Loses a run of each reduce task."""
+
+
+def test_bug_of_socket_pairs_is_found_and_its_seed_repeats_it(texts):
+    out = chaos("wordcount", texts, "--seed", 1, code=1, plant=SOCKET_PAIR_BUG, as_json=False)
+    assert "seed-1-2, over socket pairs:" in out
+    assert "seed-1-2 used socket pairs" in out
+    flags = out.rpartition(", add ")[2].split()
+    report = chaos("wordcount", texts, *flags, code=1, plant=SOCKET_PAIR_BUG)
+    results = [(one["transport"], one["equal"]) for one in report["runs"]]
+    assert results == [("ZeroMQ", True), ("socket pairs", False)]
+    assert report["difference"]["transports"] == ["ZeroMQ", "socket pairs"]
 
 
 # --- no verdict ----------------------------------------------------------------------------------

@@ -9,6 +9,8 @@ from engine.record import Record
 
 WORKER, COORDINATOR = "worker", "coordinator"
 KILL, PAUSE = "kill", "pause"
+ZEROMQ, SOCKET_PAIRS = TRANSPORTS = "ZeroMQ", "socket pairs"
+"""The connections to workers in the two runs of a seed. All other runs have the first."""
 PAUSE_MS = {WORKER: (120, 250), COORDINATOR: (10, 60)}
 """Range of a pause. The scheduler copies the task of a worker that is stopped for about 80 ms."""
 

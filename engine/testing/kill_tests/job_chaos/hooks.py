@@ -18,21 +18,24 @@ from typing import Any
 from engine.errors import EngineError
 from engine.mapreduce import client, messages, runners
 from engine.mapreduce.apps.stream import Stream
-from engine.mapreduce.environments import coordinator, inline_environment
+from engine.mapreduce.environments import coordinator, forked_environment, inline_environment
 from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.execution import worker, worker_start
 from engine.mapreduce.execution.executor import Executor
+from engine.mapreduce.execution.forked_worker import run_tasks
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.stream_executor import StreamExecutor
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.job import Job, job_counters, restore_counters
 from engine.mapreduce.loading import program_copy
+from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.request import NotForWorkers, Request, Summary
+from engine.mapreduce.transports import start_with_socket_pairs, start_with_zeromq
 from engine.runtime.system import unnamed_file
 from engine.runtime.workers.descriptors import list_descriptors
 from engine.sansio import Event, Received, Send, Write
-from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS
+from engine.testing.kill_tests.job_chaos.fault_plan import PUBLISH_POINTS, SOCKET_PAIRS, ZEROMQ
 from engine.testing.kill_tests.job_chaos.side_files import record_side_files
 from engine.testing.kill_tests.job_chaos.variation import (
     Variation,
@@ -52,8 +55,8 @@ PACKET_BYTES = 256
 TEXT_MAX = 4000
 """Characters of an error's message and of its traceback that are sent."""
 
-_run_local, _allow_inline = runners.run_local, runners._allow_inline
-_worker_main = worker.main
+_TRANSPORTS = {ZEROMQ: start_with_zeromq, SOCKET_PAIRS: start_with_socket_pairs}
+_allow_inline, _worker_main = runners._allow_inline, worker.main
 
 
 @cache
@@ -89,15 +92,20 @@ def _prepare_process(folder: str, variation: Variation | None) -> None:
 # --- coordinator ---------------------------------------------------------------------------------
 
 
-def run_coordinator(request: Request, channel: int, variation: Variation | None) -> None:
+def run_coordinator(
+    request: Request, channel: int, variation: Variation | None, transport: str
+) -> None:
     """Run a job in this process, which ends afterwards; send its error, if any, to the command."""
 
     folder = os.path.dirname(request.out)
 
-    def run_step(step: Request, *arguments: Any) -> Summary:
+    def run_step(step: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
         settings = {"channel": channel, "step": step.step[0], "variation": variation}
         os.environ[SETTINGS] = json.dumps(settings | {"folder": folder})
-        return _run_local(step, *arguments)
+        assert step.workers is not None
+        return runners._run_on_workers(
+            step, output, resume, start, step.workers, _TRANSPORTS[transport]
+        )
 
     def allow_inline(step: Request, error: NotForWorkers) -> None:
         _allow_inline(step, error)
@@ -107,8 +115,11 @@ def run_coordinator(request: Request, channel: int, variation: Variation | None)
 
     os.set_inheritable(channel, True)
     vars(runners).update(run_local=run_step, _allow_inline=allow_inline)
-    vars(worker)["main"] = run_worker
+    vars(worker)["main"] = run_zeromq_worker
     vars(coordinator)["CoordinatorEnvironment"] = _ZeroMQEnvironment
+    vars(forked_environment).update(
+        ForkedEnvironment=_SocketPairEnvironment, run_tasks=run_socket_pair_worker
+    )
     vars(inline_environment).update(
         InlineEnvironment=_InlineEnvironment, make_executor=_make_executor
     )
@@ -185,6 +196,16 @@ class _ZeroMQEnvironment(_CoordinatorPoints, coordinator.CoordinatorEnvironment)
     pass
 
 
+class _SocketPairEnvironment(_CoordinatorPoints, forked_environment.ForkedEnvironment):
+    def crash_point(self, name: str) -> None:
+        # A job that is resumed after its last task starts no workers, but a fault may wait for
+        # one. It gets an idle worker that the scheduler does not know, as it does with ZeroMQ.
+        if name == PUBLISH_POINTS[0] and not self._children:
+            self.spawn(0)
+            self._events.pop()  # its `Join`
+        super().crash_point(name)
+
+
 class _InlineEnvironment(_CoordinatorPoints, inline_environment.InlineEnvironment):
     pass
 
@@ -192,15 +213,24 @@ class _InlineEnvironment(_CoordinatorPoints, inline_environment.InlineEnvironmen
 # --- workers -------------------------------------------------------------------------------------
 
 
-def run_worker(node: int, address: str, arguments: tuple[Any, ...]) -> None:
-    """Run a worker with its points, and with the variation of its run."""
+def run_zeromq_worker(node: int, address: str, arguments: tuple[Any, ...]) -> None:
+    _prepare_worker(node)
+    _worker_main(node, address, arguments)
+
+
+def run_socket_pair_worker(channel: int, page_file: int, node: int, threads: int) -> None:
+    _prepare_worker(node)
+    run_tasks(channel, page_file, node, threads)
+
+
+def _prepare_worker(node: int) -> None:
+    """Give this worker its points, and the variation of its run."""
     settings = json.loads(os.environ[SETTINGS])
     os.set_inheritable(settings["channel"], False)
     _reach("worker started", node=node)
     variation = Variation(*settings["variation"]) if settings["variation"] else None
     _prepare_process(settings["folder"], variation)
     vars(worker_start)["make_executor"] = _make_executor
-    _worker_main(node, address, arguments)
 
 
 def _make_executor(config: messages.JobConfig, page: memoryview, job: Job) -> Executor:

@@ -31,7 +31,7 @@ from engine.runtime.system import signal_group, unnamed_file
 from engine.runtime.termination import flush_streams
 from engine.runtime.workers.process_starters import pack, unpack
 from engine.terminal import print_text
-from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, Fault
+from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, ZEROMQ, Fault
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
     FALLBACK,
@@ -70,8 +70,9 @@ class JobRun:
         folder: str,
         faults: Iterable[Fault] = (),
         variation: Variation | None = None,
+        transport: str = ZEROMQ,
     ) -> None:
-        self.folder, self.variation = folder, variation
+        self.folder, self.variation, self.transport = folder, variation, transport
         self.request = request._replace(out=os.path.join(folder, "out"))
         self.pending = list(faults)
         self.hits: list[Hit] = []
@@ -125,12 +126,14 @@ class JobRun:
             if request.app not in BUILT_IN and not has_hash_seed(seed):
                 pid = self._spawn_coordinator(request, theirs.fileno(), seed)
             elif not (pid := os.fork()):
-                _become_coordinator(request, parent, theirs.detach(), self.variation)
+                _become_coordinator(
+                    request, parent, theirs.detach(), self.variation, self.transport
+                )
             self._pid, self._inline_step = pid, 0
 
     def _spawn_coordinator(self, request: Request, channel: int, seed: int) -> int:
         with unnamed_file("call") as call:  # the inputs may be too many for a command line
-            call.write(pack(request, self.variation))
+            call.write(pack(request, self.variation, self.transport))
             call.seek(0)
             entry = import_name(_enter_coordinator)
             process = Interpreter(entry, (call.fileno(), channel), (os.getpid(),), seed)
@@ -268,13 +271,14 @@ class JobRun:
 def _enter_coordinator(call: int, channel: int, parent: int) -> NoReturn:
     """Run the coordinator; entry function of a new interpreter."""
     with open(call, "rb") as file:
-        request, fields = unpack(file.read())
+        request, fields, transport = unpack(file.read())
     gc.enable()
-    _become_coordinator(Request(*request), parent, channel, Variation(*fields) if fields else None)
+    variation = Variation(*fields) if fields else None
+    _become_coordinator(Request(*request), parent, channel, variation, transport)
 
 
 def _become_coordinator(
-    request: Request, parent: int, channel: int, variation: Variation | None
+    request: Request, parent: int, channel: int, variation: Variation | None, transport: str
 ) -> NoReturn:
     try:
         os.setpgid(0, 0)
@@ -284,7 +288,7 @@ def _become_coordinator(
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(log, 1)
         os.dup2(log, 2)
-        run_coordinator(request, channel, variation)
+        run_coordinator(request, channel, variation, transport)
     except BaseException:
         print_text(traceback.format_exc(), stderr=True)
     finally:

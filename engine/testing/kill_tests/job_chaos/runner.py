@@ -21,7 +21,7 @@ from engine.testing.kill_tests.job_chaos import experiments
 from engine.testing.kill_tests.job_chaos.call_trace import CLOCK, Call, read_trace
 from engine.testing.kill_tests.job_chaos.differences import RunResult, first_difference, result_of
 from engine.testing.kill_tests.job_chaos.experiments import CONTROL, REPEAT, Experiment
-from engine.testing.kill_tests.job_chaos.fault_plan import Fault, plan_faults
+from engine.testing.kill_tests.job_chaos.fault_plan import TRANSPORTS, Fault, plan_faults
 from engine.testing.kill_tests.job_chaos.findings import explain
 from engine.testing.kill_tests.job_chaos.job_run import JobRun, RunTimedOut, run_all
 from engine.testing.kill_tests.job_chaos.side_files import (
@@ -43,7 +43,6 @@ UNEXPLAINED: dict[str, Any] = {
     "method": None,
     "step": None,
     "text": "no experiment on the job's methods explains this",
-    "evidence": [],
     "advice": "Look for effects outside the job, such as files that a killed task leaves behind; "
     "if it has none, this is a bug in engine: please report it.",
 }
@@ -170,16 +169,24 @@ class JobChaos:
             for step in range(1, self._reference.steps + 1)
         ]
         for number, faults in enumerate(plan_faults(seed, steps), 1):
-            name = f"seed-{seed}-{number}"
-            run = JobRun(self._request, os.path.join(self._folder, name), faults)
-            entry: dict[str, Any] = {"name": name, "seed": seed, "equal": None}
+            name, transport = f"seed-{seed}-{number}", TRANSPORTS[number - 1]
+            run = JobRun(
+                self._request, os.path.join(self._folder, name), faults, transport=transport
+            )
+            entry: dict[str, Any] = {
+                "name": name,
+                "seed": seed,
+                "transport": transport,
+                "equal": None,
+            }
             self._runs.append(entry)
             try:
                 entry["equal"] = self._run_all([run]) == [expected]
             finally:
                 entry["faults"] = _describe_faults(run)
             self._side_files[name] = read_side_files(run.folder)
-            self._progress(f"{name}: {plural(len(run.hits), 'fault')}, {_OUTCOMES[entry['equal']]}")
+            hits = plural(len(run.hits), "fault")
+            self._progress(f"{name}: {hits} over {transport}, {_OUTCOMES[entry['equal']]}")
             if not run.hits:
                 self._undecided.append(f"No fault hit the job in {name}.")
             if not entry["equal"]:
@@ -268,7 +275,10 @@ class JobChaos:
             # Only now: reading Parquet starts threads, after which this process must not fork.
             difference = first_difference(first, second, control + varied)
             difference["runs"] = [os.path.basename(run.folder) for run in self._differing]
-            cause = UNEXPLAINED
+            difference["transports"] = [run.transport for run in self._differing]
+            one, other = difference["runs"]
+            used = f"The run {one} used {first.transport}, and {other} used {second.transport}."
+            cause = UNEXPLAINED | {"evidence": [used]}
             if self._finding is not None:
                 steps = self._reference.steps
                 cause = explain(self._finding[0], control, varied, steps, difference)
