@@ -1,22 +1,34 @@
 """Packets on a stream socket, each with its length in front.
 
 `receive_packet` reads nothing ahead, so the socket is readable exactly if a packet has begun to
-arrive. `PacketChannel` is for a process that must not wait for the other one.
+arrive. `PacketReader` does not wait for the rest of a packet, and `PacketChannel` never waits.
+
+A short packet is one write, so several processes may send such packets through one socket.
 """
 
 from __future__ import annotations
 
+import os
 import socket
+from array import array
+from collections.abc import Sequence
 from contextlib import suppress
 
 from engine.runtime.system import NO_SIGPIPE
 
 _LENGTH_BYTES = 4
+_READ_BYTES = 1 << 16
+DESCRIPTORS_MAX = 16
 
 
-def send_packet(connection: socket.socket, packet: bytes) -> None:
-    """Send a packet that is not empty. Raises ConnectionError."""
-    connection.sendall(_framed(packet), NO_SIGPIPE)
+def send_packet(connection: socket.socket, packet: bytes, descriptors: Sequence[int] = ()) -> None:
+    """Send a packet that is not empty, with copies of `descriptors`. Raises ConnectionError."""
+    data = _framed(packet)
+    if descriptors:
+        rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors)
+        data = data[connection.sendmsg([data], [rights], NO_SIGPIPE) :]
+    if data:
+        connection.sendall(data, NO_SIGPIPE)
 
 
 def receive_packet(connection: socket.socket) -> bytes:
@@ -25,6 +37,19 @@ def receive_packet(connection: socket.socket) -> bytes:
         return _read(connection, int.from_bytes(_read(connection, _LENGTH_BYTES)))
     except ConnectionError:
         return b""
+
+
+def receive_with_descriptors(connection: socket.socket) -> tuple[bytes, list[int]]:
+    """Return the next packet and its descriptors, or (b"", []) if the other end is closed."""
+    descriptors: list[int] = []
+    try:
+        length, descriptors, _, _ = socket.recv_fds(connection, _LENGTH_BYTES, DESCRIPTORS_MAX)
+        length += _read(connection, _LENGTH_BYTES - len(length))
+        return _read(connection, int.from_bytes(length)), descriptors
+    except ConnectionError:
+        for descriptor in descriptors:
+            os.close(descriptor)
+        return b"", []
 
 
 def _read(connection: socket.socket, size: int) -> bytes:
@@ -40,13 +65,42 @@ def _framed(packet: bytes) -> bytes:
     return len(packet).to_bytes(_LENGTH_BYTES) + packet
 
 
-class PacketChannel:
-    """One end of a connection whose calls never block. Packets to a closed end are lost."""
+class PacketReader:
+    """Collects packets from their parts, so that its user can do other work between two reads."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.socket = connection
+        self.has_ended = False
+        """True once a read has found the other end closed."""
+        self.descriptors: list[int] = []
+        """The descriptors that have arrived, in order. The caller removes and closes them."""
+        self._received = bytearray()
+
+    def read(self) -> list[bytes]:
+        """Read from the socket once, and return the packets that this completes."""
+        try:
+            data, descriptors, _, _ = socket.recv_fds(self.socket, _READ_BYTES, DESCRIPTORS_MAX)
+        except ConnectionError:
+            data, descriptors = b"", []
+        self._received += data
+        self.descriptors += descriptors
+        self.has_ended = not data
+        packets: list[bytes] = []
+        while True:
+            end = _LENGTH_BYTES + int.from_bytes(self._received[:_LENGTH_BYTES])
+            if len(self._received) < end:
+                return packets
+            packets.append(bytes(memoryview(self._received)[_LENGTH_BYTES:end]))
+            del self._received[:end]
+
+
+class PacketChannel(PacketReader):
+    """One end of a connection whose calls never block. Packets to a closed end are lost."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        super().__init__(connection)
         connection.setblocking(False)
-        self._unsent, self._received = bytearray(), bytearray()
+        self._unsent = bytearray()
 
     @property
     def has_unsent(self) -> bool:
@@ -70,13 +124,8 @@ class PacketChannel:
 
     def receive(self) -> list[bytes]:
         """Return the packets that have arrived completely."""
-        with suppress(BlockingIOError, ConnectionError):
-            while data := self.socket.recv(1 << 16):
-                self._received += data
-        packets: list[bytes] = []
-        while True:
-            end = _LENGTH_BYTES + int.from_bytes(self._received[:_LENGTH_BYTES])
-            if len(self._received) < end:
-                return packets
-            packets.append(bytes(self._received[_LENGTH_BYTES:end]))
-            del self._received[:end]
+        packets = []
+        with suppress(BlockingIOError):
+            while not self.has_ended:
+                packets += self.read()
+        return packets

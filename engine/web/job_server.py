@@ -17,6 +17,10 @@ from engine.closeable import Closeable
 from engine.errors import RefusedError
 from engine.runtime.child_setup import lasting_parent
 from engine.runtime.interpreter import Interpreter, has_exited
+from engine.runtime.packets import (
+    receive_packet,
+    send_packet,
+)
 
 START_SECONDS = 60.0
 END_SECONDS = 15.0
@@ -43,8 +47,7 @@ class JobStatusServer(Closeable):
 
     def _read_address(self) -> str:
         try:
-            with self._channel.makefile(encoding="utf-8") as lines:
-                line = lines.readline().strip()
+            line = receive_packet(self._channel).decode()
         except OSError:
             line = ""
         if not line.startswith("http://"):
@@ -57,7 +60,7 @@ class JobStatusServer(Closeable):
             with tempfile.TemporaryFile() as file:
                 file.write(json.dumps(status, separators=(",", ":")).encode())
                 file.flush()
-                socket.send_fds(self._channel, [b"!"], [file.fileno()])
+                send_packet(self._channel, b"status", [file.fileno()])
         except OSError:
             pass  # the page falls behind, and the job continues
 

@@ -17,6 +17,10 @@ from typing import Any
 
 from engine.errors import RefusedError
 from engine.runtime.child_setup import become_child
+from engine.runtime.packets import (
+    receive_with_descriptors,
+    send_packet,
+)
 from engine.web.http_server import CONNECTIONS_MAX, HttpServer, Response
 from engine.web.job_page import POLICY, has_ended, render_content, render_page
 
@@ -42,14 +46,14 @@ class StatusResponder:
 
     def receive(self, channel: socket.socket) -> bool:
         """Wait for the next status; return False if there will be none."""
-        byte, descriptors, _, _ = socket.recv_fds(channel, 1, 1)
+        packet, descriptors = receive_with_descriptors(channel)
         for descriptor in descriptors:
             with os.fdopen(descriptor, "rb") as file:
                 file.seek(0)
                 data = file.read()
             with self._changed:
                 self._data, self._received_at = data, monotonic()
-        return bool(byte)
+        return bool(packet)
 
     def _status(self) -> dict[str, Any]:
         """Return the latest status. Its clock continues while a task keeps the job from sending."""
@@ -127,10 +131,10 @@ def serve_status(descriptor: int, parent: int | None, port: int) -> None:
     try:
         server = HttpServer(port, paths)
     except RefusedError as error:
-        channel.sendall(f"{error}\n".encode())
+        send_packet(channel, str(error).encode())
         return
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    channel.sendall(f"{server.address}/\n".encode())
+    send_packet(channel, f"{server.address}/".encode())
     while responder.receive(channel):
         pass
     responder.finish()

@@ -15,8 +15,12 @@ from queue import SimpleQueue
 from typing import Any
 
 from engine.errors import EngineError
-from engine.mapreduce.spark.messages import DONE, FAILED, STATUS, Submission, pack, receive_all
+from engine.mapreduce.spark.messages import DONE, FAILED, STATUS, Submission, pack, unpack
 from engine.mapreduce.spark.submitter import Submitter, check_version, explain_failure, is_connect
+from engine.runtime.packets import (
+    receive_packet,
+    send_packet,
+)
 from engine.storage.files import remove_tree
 
 STOP_SECONDS = 20.0
@@ -34,7 +38,7 @@ def main(descriptor: int, folder: str) -> None:
     threading.Thread(target=_receive_until_closed, args=(connection, inbox, folder)).start()
 
     def send(kind: str, *fields: Any) -> None:
-        connection.sendall(pack((kind, *fields)))
+        send_packet(connection, pack((kind, *fields)))
 
     try:
         submitter = Submitter(spark := _start_session(dict(inbox.get())))
@@ -74,8 +78,8 @@ def _receive_until_closed(connection: socket.socket, inbox: SimpleQueue[Any], fo
     import psutil
 
     try:
-        for message in receive_all(connection):
-            inbox.put(message)
+        while packet := receive_packet(connection):
+            inbox.put(unpack(packet))
         for spark in _connected:
             stopping = threading.Thread(target=_disconnect, args=(spark,))
             stopping.start()

@@ -6,17 +6,11 @@ have no version.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
 from engine.record import Record
-from engine.storage.files import read_at, write_at
-
-if TYPE_CHECKING:
-    import socket
 
 PROBE, CUT, SAMPLE, MAP, REDUCE, WRITE, COLUMNS, ALIGN, FAILED = (
     "probe", "cut", "sample", "map", "reduce", "write", "columns", "align", "failed",
@@ -143,25 +137,3 @@ def pack(value: Any) -> bytes:
 def unpack(data: bytes) -> Any:
     """Return the fields of a packed message."""
     return msgpack.unpackb(data, use_list=False, unicode_errors="surrogatepass")
-
-
-def write_message(descriptor: int, value: Any) -> None:
-    """Replace the contents of a file with a message."""
-    os.ftruncate(descriptor, 0)
-    write_at(descriptor, pack(value), 0)
-
-
-def read_message(descriptor: int) -> Any:
-    """Return the fields of the message in a file."""
-    return unpack(read_at(descriptor, os.fstat(descriptor).st_size, 0))
-
-
-def receive_all(connection: socket.socket) -> Iterator[Any]:
-    """Yield the fields of each message that arrives, until the connection ends."""
-    unpacker = msgpack.Unpacker(use_list=False, unicode_errors="surrogatepass", max_buffer_size=0)
-    try:
-        while data := connection.recv(1 << 20):
-            unpacker.feed(data)
-            yield from unpacker
-    except ConnectionError:
-        return

@@ -22,11 +22,14 @@ from engine.mapreduce.spark.messages import (
     Submission,
     TaskReport,
     pack,
-    receive_all,
     unpack,
 )
 from engine.mapreduce.spark.status import awaiting_connect, notice
 from engine.mapreduce.spark.submitter import Submitter, explain_failure, is_connect
+from engine.runtime.packets import (
+    receive_packet,
+    send_packet,
+)
 from engine.storage.files import remove_tree
 
 __all__ = ["shared_session"]
@@ -139,18 +142,18 @@ class DriverSession(Session):
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
             )
-        self._messages = receive_all(self._connection)
-        self._connection.sendall(pack(list(settings.items())))
+        send_packet(self._connection, pack(list(settings.items())))
 
     def _run(
         self, submission: Submission, on_status: OnStatus
     ) -> tuple[list[bytes], ClusterStatus]:
         try:
-            self._connection.sendall(pack(submission))
+            send_packet(self._connection, pack(submission))
         except ConnectionError:
             pass  # the driver has ended, which the loop below reports
         with awaiting_connect(self._is_connect) as on_answer:
-            for kind, *fields in self._messages:
+            while packet := receive_packet(self._connection):
+                kind, *fields = unpack(packet)
                 on_answer()
                 if kind == STATUS:
                     on_status(ClusterStatus(*fields[0]))

@@ -14,7 +14,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from time import monotonic, monotonic_ns
 from typing import Any
@@ -23,8 +23,11 @@ import engine
 from engine.mapreduce import progress
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.scheduling.failure_tracker import FailureTracker, TrackedTask
-from engine.mapreduce.spark.messages import TaskCall, TaskSettings, read_message, write_message
+from engine.mapreduce.spark.messages import TaskCall, TaskSettings, pack, unpack
 from engine.runtime.interpreter import has_exited
+from engine.runtime.packets import (
+    PacketChannel,
+)
 from engine.runtime.system import unnamed_file
 from engine.runtime.workers.fresh_process import FreshProcess, start_zygote
 from engine.runtime.workers.progress_pages import PAGE_BYTES
@@ -93,52 +96,51 @@ class TaskSupervisor:
 
 
 class _TaskProcess:
-    """A `task_process`. Calls and answers are in a file; a byte on a socket announces each."""
+    """A `task_process`, which answers each call with one packet."""
 
     def __init__(self, job: object) -> None:
         self.job = job
         """Identity of the job whose tasks it runs."""
-        self._file, (self._channel, theirs) = unnamed_file("call"), socket.socketpair()
+        ours, theirs = socket.socketpair()
+        self._channel = PacketChannel(ours)
         with unnamed_file("page") as page_file, theirs, _engine_on_path():
-            theirs.setblocking(True)  # also after `socket.setdefaulttimeout`
             page_file.truncate(PAGE_BYTES)
             self.page = memoryview(mmap.mmap(page_file.fileno(), 0)).cast("Q")
-            files = (page_file.fileno(), self._file.fileno(), theirs.fileno())
+            files = (page_file.fileno(), theirs.fileno())
             self.child = FreshProcess(f"{_MODULE}:main", files, title="engine: spark task")
 
     def run(self, call: TaskCall, timeout: float | None) -> tuple[Any, tuple[int, ...]]:
         """Send a call to the process and wait. Returns (answer, ()) normally, ((), the contents of
         its progress page) after a timeout, and ((), ()) if the process has died."""
-        write_message(self._file.fileno(), call)
-        with suppress(ConnectionError):  # it has died
-            self._channel.send(b".")
-            if hung := self._wait(timeout):
-                return (), hung
-            self._channel.setblocking(False)  # a process that the job has forked may keep it open
-            with suppress(BlockingIOError):
-                if self._channel.recv(1):
-                    return read_message(self._file.fileno()), ()
-        has_exited(self.child.sentinel, -1)
-        return (), ()
-
-    def _wait(self, timeout: float | None) -> tuple[int, ...]:
-        poller, position, since = select.poll(), (0, 0, 0), monotonic()
-        for descriptor in (self._channel.fileno(), self.child.sentinel):
-            poller.register(descriptor, select.POLLIN)
-        while not poller.poll(None if timeout is None else PAGE_SAMPLE_MS):
+        self._channel.send(pack(call))
+        position, since = (0, 0, 0), monotonic()
+        while True:
+            has_died = self._wait(None if timeout is None else PAGE_SAMPLE_MS)
+            self._channel.flush()
+            if answers := self._channel.receive():
+                return unpack(answers[0]), ()
+            if has_died:
+                return (), ()
             page = tuple(self.page)
             current = page[progress.TASK], page[progress.RECORD], page[progress.RECORD_STARTED_AT]
             if current != position or not progress.is_timed(page):
                 position, since = current, monotonic()
             elif timeout is not None and monotonic() - since >= timeout:
-                return page
-        return ()
+                return (), page
+
+    def _wait(self, timeout_ms: int | None) -> bool:
+        """Wait until the channel is ready or the process exits; return whether it has exited."""
+        poller = select.poll()
+        poller.register(self.child.sentinel, select.POLLIN)  # its forks may keep the channel open
+        if not self._channel.has_ended:
+            writable = select.POLLOUT if self._channel.has_unsent else 0
+            poller.register(self._channel.socket, select.POLLIN | writable)
+        return self.child.sentinel in dict(poller.poll(timeout_ms))
 
     def close(self) -> int:
         """End the process, and return its exit code."""
         self.child.kill()
-        self._channel.close()
-        self._file.close()
+        self._channel.socket.close()
         return self.child.reap()
 
 

@@ -31,14 +31,12 @@ from engine.mapreduce.messages import NO_RUN, JobConfig, Map, Reduce
 from engine.mapreduce.outputs.output_formats import OutputFormat, TableLayout, measure_file
 from engine.mapreduce.outputs.output_notes import LAYOUT_FILE
 from engine.mapreduce.spark.archive import UnpackedArchive
-from engine.mapreduce.spark.messages import (
-    SHARED_STORAGE,
-    TaskCall,
-    TaskSettings,
-    read_message,
-    write_message,
-)
+from engine.mapreduce.spark.messages import SHARED_STORAGE, TaskCall, TaskSettings, pack, unpack
 from engine.mapreduce.spark.shared_folder import open_folder
+from engine.runtime.packets import (
+    receive_packet,
+    send_packet,
+)
 from engine.runtime.system import peak_memory_of
 from engine.runtime.termination import flush_streams
 from engine.storage.external_merge import Merge
@@ -46,19 +44,20 @@ from engine.storage.files import write_atomically
 from engine.storage.sorted_runs import SegmentRange
 
 
-def main(page_file: int, call_file: int, channel: int) -> None:
+def main(page_file: int, channel: int) -> None:
     """Run calls of one job until the channel ends; see `supervisor._TaskProcess`."""
     page, job = memoryview(mmap.mmap(page_file, 0)).cast("Q"), None
-    while os.read(channel, 1):
-        work = _Work(TaskCall(*read_message(call_file)), page, job)
+    connection = socket.socket(fileno=channel)
+    connection.setblocking(True)  # also after `socket.setdefaulttimeout`
+    while packet := receive_packet(connection):
+        work = _Work(TaskCall(*unpack(packet)), page, job)
         (fields, failure), job = work.outcome(), work.job
         # No task is known to be the last, so these hooks surround each, in a process of its own.
         is_last = bool(
             failure or (job is not None and {"setup", "teardown"} & {*hooks_of(type(job))})
         )
-        write_message(call_file, (fields, failure, peak_memory_of(os.getpid()), is_last))
         flush_streams()
-        os.write(channel, b".")
+        send_packet(connection, pack((fields, failure, peak_memory_of(os.getpid()), is_last)))
         if is_last:
             return
         sys.path[:] = dict.fromkeys(sys.path)  # each task enters the archive

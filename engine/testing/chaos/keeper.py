@@ -10,7 +10,7 @@ then forks, which starts a replica in milliseconds. When the owner closes it or 
 its descendants and removes its two folders. If the keeper is killed, its children are killed too,
 and `close` removes the folders.
 
-The channel is a stream socket with one JSON array on each line; `keeper_process` is the other end::
+The channel has one JSON array in each packet; `keeper_process` is the other end::
 
     owner    [number, request, argument, …], with three descriptors for a start
     keeper   [number, result, error], first with the number 0 and its folders
@@ -32,6 +32,10 @@ from typing import IO, Any
 
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, UsageError
+from engine.runtime.packets import (
+    PacketReader,
+    send_packet,
+)
 from engine.waiting import wait_until
 
 EXIT_SECONDS = 60.0
@@ -67,9 +71,10 @@ class Keeper(Closeable):
 
     def _connect(self, launch: Callable[[int], int]) -> None:
         """Start the keeper by `launch`, which takes its end of the channel and returns its ID."""
-        self._lock, self._number, self._received = Lock(), 0, b""
+        self._lock, self._number = Lock(), 0
         self.folder = self.sockets = ""
         self._channel, theirs = socket.socketpair()
+        self._replies = PacketReader(self._channel)
         with theirs:
             self.pid = launch(theirs.fileno())
         try:
@@ -123,32 +128,23 @@ class Keeper(Closeable):
         """Send a request of `keeper_process`, and return its result."""
         with self._lock:
             self._number += 1
-            line = json.dumps([self._number, *request]).encode() + b"\n"
+            packet = json.dumps([self._number, *request]).encode()
             try:
-                sent = socket.send_fds(self._channel, [line], descriptors) if descriptors else 0
-                if sent < len(line):
-                    self._channel.sendall(line[sent:])
+                send_packet(self._channel, packet, descriptors)
             except OSError:
                 raise self._has_ended() from None
             return self._receive()
 
     def _receive(self) -> Any:
         """Return the result of the last request, and skip those that Ctrl-C has interrupted."""
-        while True:
-            while b"\n" not in self._received:
-                try:
-                    data = self._channel.recv(1 << 16)
-                except OSError:
-                    data = b""
-                if not data:
-                    raise self._has_ended()
-                self._received += data
-            line, _, self._received = self._received.partition(b"\n")
-            number, result, error = json.loads(line)
-            if number == self._number:
-                if error:
-                    raise UsageError(error)
-                return result
+        with suppress(OSError):
+            while not self._replies.has_ended:
+                for number, result, error in map(json.loads, self._replies.read()):
+                    if number == self._number:
+                        if error:
+                            raise UsageError(error)
+                        return result
+        raise self._has_ended()
 
     def _has_ended(self) -> ConnectionFailed:
         return ConnectionFailed(f"Process {self.pid}, which keeps the replicas, has ended.")

@@ -24,6 +24,10 @@ from typing import Any, NoReturn
 from engine.errors import UsageError
 from engine.kernels.process import set_title
 from engine.runtime.child_setup import die_with_parent
+from engine.runtime.packets import (
+    PacketReader,
+    send_packet,
+)
 from engine.runtime.system import (
     adopt_orphans,
     guard_program,
@@ -214,26 +218,19 @@ def _create_folders(parent: str, cleanup: ExitStack) -> tuple[str, str]:
 
 def _respond(channel: socket.socket, number: int, result: Any, error: str = "") -> None:
     with suppress(OSError):  # the owner has ended, as the next read shows
-        channel.sendall(json.dumps([number, result, error]).encode() + b"\n")
+        send_packet(channel, json.dumps([number, result, error]).encode())
 
 
 def _serve(channel: socket.socket, owner: int, children: Children, signals: list[int]) -> None:
     """Answer requests until the owner closes the channel or ends, or a signal arrives."""
-    received, streams = b"", list[int]()
-    while os.getppid() == owner and not signals:
+    requests = PacketReader(channel)
+    while os.getppid() == owner and not signals and not requests.has_ended:
         children.reap()
         if not select.select([channel], [], [], OWNER_CHECK_SECONDS)[0]:
             continue
-        try:
-            data, descriptors, _, _ = socket.recv_fds(channel, 1 << 16, 3)
-        except ConnectionResetError:
-            return
-        if not data:
-            return
-        streams += descriptors
-        *lines, received = (received + data).split(b"\n")
-        for number, name, *arguments in map(json.loads, lines):
-            own, streams = (streams[:3], streams[3:]) if name.startswith("run_") else ([], streams)
+        for number, name, *arguments in map(json.loads, requests.read()):
+            own = requests.descriptors[:3] if name.startswith("run_") else []
+            del requests.descriptors[: len(own)]
             try:
                 _respond(channel, number, getattr(children, name)(*arguments, *own))
             except UsageError as error:

@@ -20,6 +20,10 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import EngineError
 from engine.record import Record
+from engine.runtime.packets import (
+    receive_packet,
+    send_packet,
+)
 from engine.runtime.system import adopt_orphans
 from engine.testing.chaos.keeper_process import exit_after, kill_descendants
 from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
@@ -45,25 +49,17 @@ CONSUMED = "/consumed"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
-class MessageChannel:
-    """Messages over a stream socket. Records and lists arrive as tuples."""
+def send_message(channel: socket.socket, message: Sequence[object]) -> None:
+    """Send a request or a reply. If the other process has ended, the next read shows that."""
+    with suppress(ConnectionError):
+        send_packet(channel, msgpack.packb(message, unicode_errors="surrogateescape"))
 
-    def __init__(self, stream: socket.socket) -> None:
-        self.stream = stream
-        self._unpacker = msgpack.Unpacker(
-            use_list=False, max_buffer_size=2**32 - 1, unicode_errors="surrogateescape"
-        )
 
-    def send(self, *message: object) -> None:
-        self.stream.sendall(msgpack.packb(message, unicode_errors="surrogateescape"))
-
-    def receive(self) -> Any:
-        """Return the next message, or None at the end."""
-        while (message := next(self._unpacker, None)) is None and (
-            data := self.stream.recv(1 << 16)
-        ):
-            self._unpacker.feed(data)
-        return message
+def receive_message(channel: socket.socket) -> Any:
+    """Return the next message, or None at the end. Records and lists arrive as tuples."""
+    if packet := receive_packet(channel):
+        return msgpack.unpackb(packet, use_list=False, unicode_errors="surrogateescape")
+    return None
 
 
 class CheckOutcome(Record):
@@ -135,20 +131,19 @@ class Sandbox:
 
     def serve(self) -> None:
         """Answer the requests on stdin until it is closed."""
-        channel = MessageChannel(socket.socket(fileno=os.dup(0)))
+        channel = socket.socket(fileno=os.dup(0))
         adopt_orphans()
         signal.pthread_sigmask(signal.SIG_BLOCK, WAKE_SIGNALS)
         for fd in descriptors_within(self._folder):
             os.set_inheritable(fd, False)
-        with suppress(ConnectionError):
-            while request := channel.receive():
-                try:
-                    reply = getattr(self, request[0])(*request[1:]), ""
-                except EngineError as error:
-                    reply = None, str(error).removesuffix(".")
-                except OSError as error:
-                    reply = None, f"{error.filename or self._own} cannot be used ({error.strerror})"
-                channel.send(*reply)
+        while request := receive_message(channel):
+            try:
+                reply = getattr(self, request[0])(*request[1:]), ""
+            except EngineError as error:
+                reply = None, str(error).removesuffix(".")
+            except OSError as error:
+                reply = None, f"{error.filename or self._own} cannot be used ({error.strerror})"
+            send_message(channel, reply)
 
     def isolate(self) -> bool:
         """Mount the copy, and return whether the system allows that."""

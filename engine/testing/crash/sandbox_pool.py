@@ -27,7 +27,7 @@ from engine.testing.chaos.keeper_process import Children, exit_after, keep
 from engine.testing.crash.consumed_files import put_back
 from engine.testing.crash.folders import FolderWriter, is_within
 from engine.testing.crash.isolation import aside_path
-from engine.testing.crash.sandbox import CONSUMED, MessageChannel, Sandbox
+from engine.testing.crash.sandbox import CONSUMED, Sandbox, receive_message, send_message
 from engine.testing.crash.settings import CrashSettings
 from engine.testing.crash.tree import Tree, Undecided
 
@@ -90,11 +90,11 @@ class _ForkedKeeper(Keeper):
 
         self._connect(launch)
 
-    def run_sandbox(self, number: int) -> MessageChannel:
+    def run_sandbox(self, number: int) -> socket.socket:
         ours, theirs = socket.socketpair()
         with theirs:
             self._start((theirs.fileno(), None, 2), "run_sandbox", f"{self.folder}/{number}")
-        return MessageChannel(ours)
+        return ours
 
     def _end(self) -> None:
         with self._channel, suppress(OSError):
@@ -107,7 +107,7 @@ class SandboxPool(Closeable):
 
     def __init__(self, settings: CrashSettings, tree: Tree) -> None:
         self.workers = settings.workers or usable_cores()
-        self._channels: list[MessageChannel] = []
+        self._channels: list[socket.socket] = []
         self._shared: list[Request] = []
         self._started = 0
         folder, is_quiet = settings.folder, os.isatty(0) or callable(settings.program)
@@ -126,10 +126,10 @@ class SandboxPool(Closeable):
             self._channels.append(channel)
             self._resources = self._resources.pop_all()
 
-    def _start(self) -> MessageChannel:
+    def _start(self) -> socket.socket:
         self._started += 1
         channel = self._keeper.run_sandbox(self._started)
-        self._resources.callback(channel.stream.close)
+        self._resources.callback(channel.close)
         return channel
 
     def call(self, *request: Any) -> Any:
@@ -145,7 +145,7 @@ class SandboxPool(Closeable):
     def results(self, requests: Iterable[tuple[int, Request]]) -> Iterator[tuple[int, Any]]:
         """Run numbered requests side by side. The next one is made while all sandboxes work."""
         idle, poll = self._channels[: self.workers], select.poll()
-        busy: dict[int, tuple[int, MessageChannel]] = {}
+        busy: dict[int, tuple[int, socket.socket]] = {}
 
         def collect() -> tuple[int, Any]:
             poll.unregister(fd := poll.poll()[0][0])
@@ -158,13 +158,13 @@ class SandboxPool(Closeable):
                 idle += self._add()
             if not idle:
                 yield collect()
-            _send(channel := idle.pop(), request)
-            busy[channel.stream.fileno()] = number, channel
-            poll.register(channel.stream, select.POLLIN)
+            send_message(channel := idle.pop(), request)
+            busy[channel.fileno()] = number, channel
+            poll.register(channel, select.POLLIN)
         while busy:
             yield collect()
 
-    def _add(self) -> list[MessageChannel]:
+    def _add(self) -> list[socket.socket]:
         if not _call(channel := self._start(), ("isolate",)):  # the limit of namespaces is reached
             self.workers = len(self._channels)
             return []
@@ -177,23 +177,16 @@ class SandboxPool(Closeable):
         self._resources.close()
 
 
-def _send(channel: MessageChannel, request: Request) -> None:
-    with suppress(ConnectionError):  # the missing result shows it
-        channel.send(*request)
-
-
-def _result(channel: MessageChannel) -> Any:
-    reply = None
-    with suppress(ConnectionError):
-        reply = channel.receive()
+def _result(channel: socket.socket) -> Any:
+    reply = receive_message(channel)
     result, error = reply or (None, "a process of the test has ended, perhaps for lack of memory")
     if error:
         raise Undecided(error)
     return result
 
 
-def _call(channel: MessageChannel, request: Request) -> Any:
-    _send(channel, request)
+def _call(channel: socket.socket, request: Request) -> Any:
+    send_message(channel, request)
     return _result(channel)
 
 

@@ -26,6 +26,11 @@ from engine.errors import JobFailed
 from engine.mapreduce.inputs.extraction.charsets import MALFORMED
 from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Refusal
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
+from engine.runtime.packets import (
+    PacketReader,
+    receive_packet,
+    send_packet,
+)
 
 MEMORY_BYTES = 512 << 20
 """Limit of the memory of the process, in addition to the document itself."""
@@ -33,7 +38,6 @@ SECONDS_MIN = 5
 """Limit of the CPU time for a document, in addition to `Kind.seconds_per_mb`."""
 _TEXT, _NO_TEXT, _REFUSED, _BROKEN = range(4)
 _BEAT_MS = 200
-_RECEIVE_BYTES = 256 << 10
 _CRASHES = (signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGTRAP)
 _TOO_MUCH_MEMORY = f"over the limit of {MEMORY_BYTES >> 20} MiB of memory for one document"
 
@@ -97,27 +101,21 @@ class ExtractionProcess:
         self._owner = os.getpid()
         with theirs:
             self._process = Interpreter(import_name(serve), (theirs.fileno(),), ())
-        self._replies = msgpack.Unpacker(max_buffer_size=2 * RECORD_BYTES_MAX)
+        self._replies = PacketReader(self._socket)
         self._packer = msgpack.Packer(unicode_errors="replace")
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
 
     def _send(self, message: object) -> None:
         with suppress(ConnectionError):  # `_receive` notices that the process has ended
-            self._socket.sendall(self._packer.pack(message))
+            send_packet(self._socket, self._packer.pack(message))
 
     def _receive(self) -> Any:
-        while (reply := next(self._replies, None)) is None:
+        while not self._replies.has_ended:
             self._beat()
-            if self._poll.poll(_BEAT_MS):
-                try:
-                    data = self._socket.recv(_RECEIVE_BYTES)
-                except ConnectionError:
-                    data = b""
-                if not data:
-                    break
-                self._replies.feed(data)
-        return reply
+            if self._poll.poll(_BEAT_MS) and (replies := self._replies.read()):
+                return msgpack.unpackb(replies[0])
+        return None
 
     def close(self) -> int | None:
         """End the process, and return its exit code."""
@@ -150,23 +148,21 @@ def serve(descriptor: int) -> None:
     given = resource.getrlimit(resource.RLIMIT_DATA)
     connection, document = socket.socket(fileno=descriptor), BytesIO()
     connection.settimeout(None)
-    requests = msgpack.Unpacker(use_list=False)
-    while data := connection.recv(_RECEIVE_BYTES):
-        requests.feed(data)
-        for request in requests:
-            if isinstance(request, bytes):
-                document.write(request)
-                continue
-            kind, arguments = request
-            size = document.tell()
-            if not 0 <= given[0] <= MEMORY_BYTES + size:
-                limit_memory(resource.RLIMIT_DATA, (MEMORY_BYTES + size, given[1]))
-            signal.setitimer(signal.ITIMER_PROF, _seconds_max(kind, size))
-            reply = _extract(kind, document.getvalue(), arguments)
-            signal.setitimer(signal.ITIMER_PROF, 0)
-            limit_memory(resource.RLIMIT_DATA, given)
-            connection.sendall(msgpack.packb(reply, unicode_errors="replace"))
-            document = BytesIO()
+    while packet := receive_packet(connection):
+        request = msgpack.unpackb(packet, use_list=False)
+        if isinstance(request, bytes):
+            document.write(request)
+            continue
+        kind, arguments = request
+        size = document.tell()
+        if not 0 <= given[0] <= MEMORY_BYTES + size:
+            limit_memory(resource.RLIMIT_DATA, (MEMORY_BYTES + size, given[1]))
+        signal.setitimer(signal.ITIMER_PROF, _seconds_max(kind, size))
+        reply = _extract(kind, document.getvalue(), arguments)
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        limit_memory(resource.RLIMIT_DATA, given)
+        send_packet(connection, msgpack.packb(reply, unicode_errors="replace"))
+        document = BytesIO()
     os._exit(0)
 
 

@@ -1,9 +1,9 @@
 """The processes of a run: the production coordinator and workers, which stop at each point.
 
 At a point, a process sends a packet to the command and waits for its answer, so a signal arrives at
-exactly that point, however short the job is. All processes of a run share one socket; the answer
-comes through a pipe that is sent with the packet. The last packet comes with a file that has the
-result of the job.
+exactly that point, however short the job is. All processes of a run share one socket, so packets
+must be short; the answer comes through a pipe that is sent with the packet. The last packet comes
+with a file that has the result of the job.
 """
 
 from __future__ import annotations
@@ -32,6 +32,9 @@ from engine.mapreduce.loading import program_copy
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.request import NotForWorkers, Request, Summary
 from engine.mapreduce.transports import start_with_socket_pairs, start_with_zeromq
+from engine.runtime.packets import (
+    send_packet,
+)
 from engine.runtime.system import unnamed_file
 from engine.runtime.workers.descriptors import list_descriptors
 from engine.sansio import Event, Received, Send, Write
@@ -50,8 +53,6 @@ DEFINITION = "definition"
 """File of a run in which the coordinator passes `JobRun.definition`, which may exceed a packet."""
 FALLBACK = "fallback"
 """File of a run in which the coordinator passes `JobRun.fallback`."""
-PACKET_BYTES = 256
-"""Size of every packet: so small that the stream socket never mixes those of two processes."""
 TEXT_MAX = 4000
 """Characters of an error's message and of its traceback that are sent."""
 
@@ -65,9 +66,7 @@ def _channel(descriptor: int) -> socket.socket:
 
 
 def _send(channel: int, packet: dict[str, Any], descriptor: int) -> None:
-    data = json.dumps(packet).encode().ljust(PACKET_BYTES)
-    assert len(data) == PACKET_BYTES, packet
-    socket.send_fds(_channel(channel), [data], [descriptor])
+    send_packet(_channel(channel), json.dumps(packet).encode(), [descriptor])
 
 
 def _reach(point: str, amount: int = 1, **details: Any) -> None:

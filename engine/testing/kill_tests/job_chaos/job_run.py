@@ -27,6 +27,9 @@ from engine.mapreduce.request import Request
 from engine.record import Record
 from engine.runtime.child_setup import become_child
 from engine.runtime.interpreter import HASH_SEED, Interpreter, has_hash_seed, import_name
+from engine.runtime.packets import (
+    receive_with_descriptors,
+)
 from engine.runtime.system import signal_group, unnamed_file
 from engine.runtime.termination import flush_streams
 from engine.runtime.workers.process_starters import pack, unpack
@@ -35,7 +38,6 @@ from engine.testing.kill_tests.job_chaos.fault_plan import COORDINATOR, KILL, ZE
 from engine.testing.kill_tests.job_chaos.hooks import (
     DEFINITION,
     FALLBACK,
-    PACKET_BYTES,
     TEXT_MAX,
     run_coordinator,
 )
@@ -116,7 +118,7 @@ class JobRun:
 
     def _start_coordinator(self, request: Request) -> None:
         self._channel, theirs = socket.socketpair()
-        # On macOS the default holds about 30 packets, and a full buffer may refuse a descriptor.
+        # On macOS the default holds few packets, and a full buffer may refuse a descriptor.
         theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
         self._channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         parent = os.getpid()
@@ -151,7 +153,7 @@ class JobRun:
             self._channel.settimeout(EXIT_SECONDS)
             with suppress(TimeoutError):
                 # The channel ends with the last process.
-                while descriptors := socket.recv_fds(self._channel, PACKET_BYTES, 1)[1]:
+                while descriptors := receive_with_descriptors(self._channel)[1]:
                     os.close(descriptors[0])
             os.waitpid(self._pid, 0)
             self._pid = 0
@@ -187,7 +189,7 @@ class JobRun:
 
     def receive(self) -> None:
         """Handle one packet: a point, the result of the job, or the end of its processes."""
-        data, descriptors, _, _ = socket.recv_fds(self._channel, PACKET_BYTES, 1)
+        data, descriptors = receive_with_descriptors(self._channel)
         packet = json.loads(data) if data else self._crash()
         if "point" in packet:
             self._on_point(packet, descriptors[0])
