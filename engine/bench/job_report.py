@@ -65,10 +65,15 @@ def make_report(
     counts = list(runs.rounds)
     size = runs.probed.summary["bytes"]
     cases = _cases(runs.rounds)
-    parts = divide_time(runs.probed.measurement, runs.tasks, runs.probed.samples)
-    limit = max(parts, key=lambda part: parts[part].share)
+    if fallback := runs.probed.fallback:  # only workers have probes
+        parts, limit, tables = {}, None, []
+        findings = [f"The job ran in one process, {fallback} Only its totals were measured."]
+    else:
+        parts = divide_time(runs.probed.measurement, runs.tasks, runs.probed.samples)
+        limit = max(parts, key=lambda part: parts[part].share)
+        tables = [_parts_table(parts, counts[-1])]
+        findings = [*_limit_findings(limit, parts[limit], runs), *_worker_findings(runs)]
     difference = runs.difference
-    findings = [*_limit_findings(limit, parts[limit], runs), *_worker_findings(runs)]
     if difference:
         advice = "`engine mr chaos` names the first key and the likely cause"
         findings.insert(0, f"The outputs are not equal: {difference}; {advice}.")
@@ -77,8 +82,7 @@ def make_report(
     else:
         compared = len(runs.warm_ups + runs.timed)
         findings.append(f"The outputs and counters of all {compared} runs are equal.")
-    tables = [_parts_table(parts, counts[-1])]
-    details = {
+    details: dict[str, Any] = {
         "outputs_equal": not difference,
         "limit": limit,
         "parts": {name: part._asdict() for name, part in parts.items()},
@@ -87,7 +91,7 @@ def make_report(
         details["profile"] = [function._asdict() for function in runs.profile]
         if runs.profile:
             tables.append(_profile_table(runs.profile))
-        else:
+        elif not fallback:
             findings.append("There is no profile: compiled kernels do all the work of this job.")
     return Report(
         kind="mr",

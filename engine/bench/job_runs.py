@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Callable, Sequence
 from hashlib import file_digest
@@ -29,6 +30,8 @@ from engine.mapreduce.units import format_duration, plural
 from engine.record import Record
 from engine.storage.files import remove_tree
 
+_FALLBACK_NOTICE = rb"the job runs on one core, in this process, (since .*)"
+
 
 class JobRun(Record):
     """One run of the command."""
@@ -42,6 +45,8 @@ class JobRun(Record):
     """SHA-256 of each output file, by its name."""
     has_result: bool
     """True if the run has a row of output or a counter."""
+    fallback: str = ""
+    """The reason why the job ran without workers, from "since" to the end of its sentence."""
 
 
 class JobRuns(Record):
@@ -124,7 +129,7 @@ class JobRunner:
         own = [f"--workers={workers}", f"--out={out}", "--json"]
         command = [*_engine_command(), "mr", "run", *own, *self._arguments]
         environment = self._environment | {PROBE_VARIABLE: probe and f"{probe}:{self._work}"}
-        sampler = TreeSampler(states=probe == "stages")
+        sampler = TreeSampler(states=probe == "stages", proportional=not probe)
         measurement = measure(command, self._work, environment, watch=sampler)
         summary = self._read_summary(name, measurement.code)
         manifest = read_manifest(str(out)) or {}
@@ -132,7 +137,9 @@ class JobRunner:
         names = sorted(listed_outputs(manifest))
         digests = {file: _digest(out / file) for file in names}
         remove_tree(str(out))
-        return JobRun(name, measurement, sampler.samples, summary, digests, has_result)
+        notice = re.search(_FALLBACK_NOTICE, (self._work / "stderr").read_bytes())
+        fallback = notice[1].decode(errors="replace") if notice else ""
+        return JobRun(name, measurement, sampler.samples, summary, digests, has_result, fallback)
 
     def _read_summary(self, name: str, code: int) -> dict[str, Any]:
         try:

@@ -21,7 +21,7 @@ import psutil
 
 from engine.errors import EngineError
 from engine.record import Record
-from engine.runtime.system import descendants_of, is_in_disk_wait
+from engine.runtime.system import descendants_of, is_in_disk_wait, proportional_memory_of
 
 T = TypeVar("T")
 Watch = Callable[[psutil.Process], float | None]
@@ -48,7 +48,7 @@ class Measurement(Record):
     largest: int
     """Peak RSS of the largest process: exact, from the kernel."""
     tree: int
-    """Sampled peak of the RSS of all processes, with shared pages counted for each; or 0."""
+    """Sampled peak of the memory of all processes, as its `TreeSampler` counts it; or 0."""
     foreign: float | None
     """Cores that other programs used meanwhile."""
     code: int
@@ -72,18 +72,22 @@ class TreeSample(Record):
 
 
 class TreeSampler:
-    """`Watch` that samples the memory of a command's processes, and optionally their states."""
+    """`Watch` that samples the memory of a command's processes, and optionally their states.
 
-    def __init__(self, *, states: bool = False) -> None:
+    It sums their RSS, or with `proportional` their PSS, which counts shared pages once.
+    """
+
+    def __init__(self, *, states: bool = False, proportional: bool = False) -> None:
         self.samples: list[TreeSample] = []
-        self._states = states
+        self._states, self._proportional = states, proportional
 
     def __call__(self, launcher: psutil.Process) -> float:
         cpu_before, now = time.thread_time(), time.monotonic()
         resident, waiting = 0, set()
         for pid in descendants_of(launcher.pid):
             with suppress(psutil.Error, OSError):  # the process has ended meanwhile
-                resident += psutil.Process(pid).memory_info().rss
+                pss = proportional_memory_of(pid) if self._proportional else 0
+                resident += pss or psutil.Process(pid).memory_info().rss
                 if self._states and is_in_disk_wait(pid):
                     waiting.add(pid)
         self.samples.append(TreeSample(now, resident, frozenset(waiting)))

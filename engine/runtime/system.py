@@ -486,6 +486,13 @@ def maps_file(pid: int, path: str) -> bool:
     return os.fsencode(os.path.realpath(path)) in _read(f"/proc/{pid}/maps")
 
 
+def proportional_memory_of(pid: int) -> int:
+    """Return the PSS of a process in bytes: its resident memory, with each shared page divided
+    among its users. Returns 0 where that is unknown, as on macOS."""
+    fields = _read(f"/proc/{pid}/smaps_rollup").split()
+    return int(fields[fields.index(b"Pss:") + 1]) * 1024 if b"Pss:" in fields else 0
+
+
 def is_in_disk_wait(pid: int) -> bool:
     """Return whether a thread of a process is in an uninterruptible wait; False on macOS."""
     return any(_stat_fields(folder)[:1] == [b"D"] for folder in _thread_folders(pid))

@@ -244,6 +244,29 @@ def test_signal_leaves_no_process(folder, tmp_path, number):
         assert process.returncode == status_after(number)
 
 
+USES_GLOBAL = """
+from engine.mapreduce import Job
+VALUE = {}
+class Uses(Job):
+    def map(self, document, line):
+        yield line, bool(VALUE)
+"""
+
+
+def test_memory_that_workers_share_is_not_counted_for_each(folder):
+    (folder / "job.py").write_text(USES_GLOBAL.format("b'x' * 200_000_000"))
+    (case,) = bench("job.py", "lines.txt", *ONCE)["cases"]
+    # Four processes have it. A sample during their starts or exits may count it about twice.
+    assert 200 < samples(case, "memory_mb")[0] < 600
+
+
+def test_job_that_falls_back_to_one_process_gets_no_limit(folder):
+    (folder / "job.py").write_text(USES_GLOBAL.format("open('job.log', 'w')"))
+    findings = " ".join(bench("job.py", "lines.txt", *ONCE, "--profile")["findings"])
+    assert re.search("ran in one process, since .*job.py, line 3", findings)
+    assert not re.search("The limit is|compiled kernels", findings)
+
+
 # --- limits --------------------------------------------------------------------------------------
 
 
