@@ -76,6 +76,14 @@ def test_refused_command_does_not_fail_others_in_its_batch(level: int, limits: A
     assert (first, refused[:1], last) == (b":1", b"-", b":2")
 
 
+def test_full_store_allows_expire_up_to_the_limit_of_leases() -> None:
+    store = SimulatedStore()
+    store.run("set a 1", "set b 1", "set c 1")
+    store.set_limits(state_bytes=0, leases=2)
+    replies = store.run("expire a 99", "expire b 99", "expire c 99", "setex d 99 v")
+    assert [line[:4] for line in replies.splitlines()] == [b":1", b":1", b"-OOM", b"-OOM"]
+
+
 def test_full_store_allows_what_needs_no_space() -> None:
     store = SimulatedStore()
     store.run("rpush old a b", "hset h f v")

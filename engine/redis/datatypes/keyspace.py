@@ -613,8 +613,9 @@ class Keyspace:
 
     def growth(self) -> tuple[int, int]:
         """Return the bytes and the leases that the changes add to the state. From format level 4
-        on, no other limit applies to these leases, so their memory counts among the bytes."""
-        state, size, leases = self.state, self._row_growth, 0
+        on, no other limit applies to these leases, so their memory counts among the bytes. Up to
+        the limit of leases EXPIRE is free, since it is a way to empty a full store."""
+        state, size, leases, expires = self.state, self._row_growth, 0, 0
         if self._suspended is None:
             size = self._table.total_bytes - self._row_bytes
         for name, (kind, value, expiry) in self.written.items():
@@ -625,9 +626,13 @@ class Keyspace:
                     value, rows, values = self._stored_form(value)
                     size += ID_BYTES * len(rows) + sum(map(len, rows)) + sum(map(len, values))
                 size += state.growth(name, len(value), expiry is not None)
-            leases += expiry is not None and self._stored[name].expiry is None
+            if expiry is not None and self._stored[name].expiry is None:
+                leases += 1
+                if value is None:
+                    expires += 1
         if leases and state.level >= QUEUES_LEVEL:
-            return size + LEASE_OVERHEAD * leases, 0
+            free = min(expires, max(0, state.limits.leases - len(state.leases.rows)))
+            return size + LEASE_OVERHEAD * (leases - free), 0
         return size, leases
 
     def suspend(self) -> dict[bytes, bytes | None]:
