@@ -248,12 +248,12 @@ def test_names_of_many_inputs_take_linear_time():
     assert calls(400) < 5 * calls(100)
 
 
-def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder):
+def test_a_compressed_input_is_decoded_again_when_a_job_starts_over(folder, monkeypatch):
     (folder / "in" / "b.gz").write_bytes(gzip.compress(b"one\ntwo\n"))
     (folder / "job.py").write_text(HASHING)
     leave_killed_job(request("job.py"))
     monkeypatch.setattr(handover, "own_hash_seed", lambda: "another")
-    run(request("job.py", resume=True))
+    assert starts_over(monkeypatch, request("job.py"))
     assert output(folder) == "n 3\n"
 
 

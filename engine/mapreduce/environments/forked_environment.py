@@ -135,7 +135,8 @@ class ForkedEnvironment(JobEnvironment):
         poll = select.poll()
         for process in self._children.values():
             writable = select.POLLOUT if process.channel.has_unsent else 0
-            poll.register(process.channel.socket, select.POLLIN | writable)
+            if not process.channel.has_ended:
+                poll.register(process.channel.socket, select.POLLIN | writable)
             poll.register(process.fork.sentinel, select.POLLIN)
         for reader in self._streams.readers:
             poll.register(reader, select.POLLIN)

@@ -47,8 +47,11 @@ class Descriptor(Record):
         return stat.S_ISCHR(self.mode) or stat.S_ISDIR(self.mode)
 
     def position(self) -> int:
-        """Return the position in a regular file."""
-        return os.lseek(self.number, 0, os.SEEK_CUR)
+        """Return the position in a regular file; 0 if it has none, or is closed by now."""
+        try:
+            return os.lseek(self.number, 0, os.SEEK_CUR)
+        except OSError:
+            return 0
 
 
 def list_descriptors() -> list[Descriptor]:
@@ -96,7 +99,10 @@ def _connections(sockets: Iterable[Descriptor]) -> dict[int, str]:
     own_ports, connected = set(), []
     for descriptor in sockets:
         # With this type, a default timeout does not change the mode of the descriptor.
-        probe = socket.socket(type=socket.SOCK_NONBLOCK, fileno=descriptor.number)
+        try:
+            probe = socket.socket(type=socket.SOCK_NONBLOCK, fileno=descriptor.number)
+        except OSError:  # another thread has closed it
+            continue
         try:
             if probe.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 own_ports.add(_port(probe.getsockname()))

@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from engine.runtime.workers.child_streams import is_file
-from engine.runtime.workers.descriptors import Descriptor, list_descriptors, reopen
+from engine.runtime.workers.descriptors import list_descriptors, reopen
 from engine.runtime.workers.zygote import Fork
 
 _USER_SIGNALS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF, signal.SIGUSR1, signal.SIGUSR2)
@@ -24,11 +24,7 @@ class ProcessState:
     """The positions of the files that this process reads, and its handlers of signals."""
 
     def __init__(self) -> None:
-        self._positions: dict[Descriptor, int] = {}
-        for descriptor in list_descriptors():
-            if descriptor.is_read_file:
-                with suppress(OSError):  # it is only open as a path
-                    self._positions[descriptor] = descriptor.position()
+        self._positions = {one: one.position() for one in list_descriptors() if one.is_read_file}
         self._handlers = {number: signal.getsignal(number) for number in _USER_SIGNALS}
 
     def restore(self) -> None:

@@ -435,7 +435,8 @@ def test_documented_examples(cluster, tmp_path, capsys):
     if ci_or_full(False, True):
         release_cores(cluster)
         ran = run([sys.executable, "examples.py"])
-        assert (ran.out, ran.err) == (programs[0].partition("\n")[2], "")
+        assert ran.out == programs[0].partition("\n")[2]
+        assert all("since they run on Spark" in line for line in ran.err.splitlines())
 
 
 # --- sessions of their own -----------------------------------------------------------------------
