@@ -83,10 +83,9 @@ def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
         if __name__ == "__main__":
             raise SystemExit(main(MyJob))
 
-    The guard is needed because workers import the file again, so define no functions or classes
-    under it. Globals and class attributes that the program has set before the call, and that the
-    job uses, have the same values in the workers. `argv` replaces the program's arguments; paths
-    and numbers in it are converted to text.
+    The guard is needed because workers that cannot be copies of the program import its file.
+    Globals and class attributes that the program has set before the call have the same values in
+    the workers. `argv` replaces the program's arguments; paths and numbers in it become text.
 
     After Ctrl-C it returns 130. A script then ends by SIGINT when it has finished, so that a shell
     loop around it stops.
