@@ -22,12 +22,12 @@ from random import Random
 import pytest
 from support import CommandResult, import_or_skip
 
-from engine.mapreduce import Job, run
+from engine.mapreduce import Job, run, runners
 from engine.mapreduce.apps.wordcount import WordCount, words
 from engine.mapreduce.inputs.decoding import compression
 from engine.mapreduce.outputs.output_formats import ZSTD_MODULE
-from engine.runtime.workers import fresh_process
-from engine.runtime.workers.zygote import Fork
+from engine.mapreduce.transports import start_with_socket_pairs
+from engine.runtime.workers.process_copy import fork_copy
 from engine_cmd.main import main
 
 MISSING = "records without the field"
@@ -183,10 +183,11 @@ def command(capsys: pytest.CaptureFixture[str], line: str) -> CommandResult:
 def set_sizes(patch: pytest.MonkeyPatch, **sizes: int) -> None:
     """Replace constants of `engine.mapreduce` in every module that has them, and in workers."""
 
-    def copy_this_process(descriptors, _):
-        return Fork("engine: copy", lambda: fresh_process._call(*descriptors))
+    def start_copies(stack, request, output, handover, workers):
+        handover = handover._replace(copy=handover.copy or fork_copy)
+        return start_with_socket_pairs(stack, request, output, handover, workers)
 
-    patch.setattr(fresh_process, "_fork_from_zygote", copy_this_process)
+    patch.setattr(runners, "start_with_socket_pairs", start_copies)
     for name in ("csv", "parquet", "word"):
         import_module(f"engine.mapreduce.inputs.records.{name}_records")
     for name in (

@@ -130,7 +130,7 @@ SETTINGS = {
     "time zone": Program("""
         import os, time
         def f(line): return time.strftime("%H", time.localtime(0))""",
-        "os.environ['TZ'] = 'XXX-5'; time.tzset()", stays_behind=True),
+        "os.environ['TZ'] = 'FAR-5'; time.tzset()", stays_behind=True),
     "patched constant": Program("""
         import string
         def f(line): return line.strip(string.octdigits)""",
