@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -182,7 +182,8 @@ def compare_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> Compa
         print_notice(f"the job starts over, since {reason}.")
         return Comparison(is_usable=False)
     warnings = [HASH_SEED_WARNING] if has_other_seed else []
-    return Comparison(True, (*warnings, *unknown_variables(_variables_of(now))))
+    warnings += doubts_about(_variables_of(journaled), _variables_of(now))
+    return Comparison(True, tuple(warnings))
 
 
 def _reason_to_start_over(job: Job, journaled: dict[str, str], now: dict[str, str]) -> str:
@@ -231,22 +232,30 @@ def _variables_of(fingerprint: dict[str, str]) -> dict[str, str]:
 
 def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
     """Return a clause that names the variables whose digests differ, or "" if none does."""
-    names = [name for name in now if name in before and now[name] != before[name]]
-    names = names or sorted(now.keys() ^ before.keys())
+    names = [name for name in _differing(before, now) if not name.startswith("$")]
+    names = [name for name in names if name in before and name in now] or names
     if not names:
         return ""
     return f"{_listed(names)} {'has' if len(names) == 1 else 'have'} changed"
 
 
-def unknown_variables(digests: Mapping[str, str]) -> list[str]:
-    """Return a warning if there are variables whose digests do not cover their state."""
-    names = [name for name, digest in digests.items() if digest.startswith("?")]
-    if not names:
-        return []
-    return [
-        f"the resumed work is kept, although a change of {_listed(names)} cannot be detected; "
-        "start over if there was one."
-    ]
+def doubts_about(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
+    """Yield warnings about variables that may have changed the results, or may not."""
+    if unreadable := [name for name, digest in now.items() if digest.startswith("?")]:
+        yield (
+            f"the resumed work is kept, although a change of {_listed(unreadable)} cannot be "
+            "detected; start over if there was one."
+        )
+    # Those of the environment often hold what is meant to change, such as a token.
+    if of_environment := [name for name in _differing(before, now) if name.startswith("$")]:
+        yield (
+            f"the resumed work was done with another value of {_listed(of_environment)}; start "
+            "over if the result depends on it."
+        )
+
+
+def _differing(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
+    return [name for name in {**now, **before} if before.get(name) != now.get(name)]
 
 
 def _listed(names: list[str]) -> str:

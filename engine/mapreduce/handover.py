@@ -94,7 +94,7 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
         if workers != 1 and (name := stateful_variable(reached)):
             warnings.append(
                 f"each worker has its own {name}, and does not see how the others use theirs; if "
-                "the result depends on that, run the job with --on inline."
+                "the result depends on that, run the job inline."
             )
         return sent._replace(warnings=tuple(warnings), threads=threads)
     copy = ProgramCopy(cls, reached, workers, threads)

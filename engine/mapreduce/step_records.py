@@ -23,7 +23,7 @@ from engine.mapreduce.fingerprint import (
     HASH_SEED_WARNING,
     calls_hash,
     changed_variables,
-    unknown_variables,
+    doubts_about,
 )
 from engine.mapreduce.handover import FIXED_SEED, digest_variables, own_hash_seed
 from engine.mapreduce.inputs.input_files import is_local
@@ -113,7 +113,7 @@ class StepRecords:
                 self.reason = HASH_SEED_REASON
                 return False
             self.warnings.append(HASH_SEED_WARNING)
-        self.warnings += unknown_variables(variables)
+        self.warnings += doubts_about(variables, self._variables[step])
         return True
 
     def _hash_seed(self, step: int) -> str:

@@ -24,9 +24,10 @@ def hidden_state(value: Any) -> Iterator[Recipe]:
             if is_user_module(module) and module != value.__module__:
                 yield Recipe(methodcaller("register", kind, function), (value,))
     elif type(value) is CACHED_FUNCTION and _has_one_result(value):
-        # Such as `get_settings()`, whose result the program may have changed.
+        # Such as `get_settings()`, whose result the program may have changed, or a random ID.
         result = value()
-        if isinstance(result, dict | list | set) or is_user_module(type(result).__module__):
+        is_data = isinstance(result, dict | list | set | str | bytes | int | float)
+        if is_data or is_user_module(type(result).__module__):
             yield Recipe(fill_cache, (value, result))
 
 

@@ -91,7 +91,7 @@ class ImportGuard:
     def _stop(self, action: str) -> NoReturn:
         frame = next(one for one in _frames() if is_user_file(one.f_code.co_filename))
         self._cause = self._cause or (
-            f"has a file that workers must import, and {frame.f_code.co_filename}, line "
+            f"would make workers import your files, and {frame.f_code.co_filename}, line "
             f"{frame.f_lineno} would {action} again; move that into the job's setup if the job "
             'needs it, or else under `if __name__ == "__main__":`'
         )

@@ -7,6 +7,7 @@ forks all workers, so one that replaces a killed worker starts from the same sta
 from __future__ import annotations
 
 import io
+import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -26,8 +27,10 @@ from engine.runtime.workers.threads import can_list_threads, missed_thread
 from engine.runtime.workers.zygote import Fork
 from engine.terminal import print_notice
 
-_SEQUENCES = ("builtins.generator", "_csv.reader", "csv.DictReader", "queue.", "_queue.")
-_RECORDERS = ("unittest.mock.",)
+_STATEFUL_TYPES = (
+    r"builtins\.(generator|\w*iterator|enumerate|zip|map|filter)|_csv\.reader|csv\.DictReader"
+    r"|(itertools|_?queue|unittest\.mock)\.\w+"
+)
 _SQL_WRITES = ("insert into ", "insert or ", "replace into ", "update ", "delete from ")
 
 
@@ -38,7 +41,7 @@ def copy_obstacle(reached: Reachable) -> str:
     if thread := missed_thread():
         return f"a copy would lack {thread}"
     if name := stateful_variable(reached):
-        return f"each copy would have its own {name}"
+        return f"{name} changes with each use"
     descriptors = list_descriptors()
     shared = [one for one in descriptors if not (one.can_be_copied() or is_engine_file(one.path))]
     numbers = {one.number for one in shared}
@@ -61,7 +64,7 @@ def stateful_variable(reached: Reachable) -> str:
     writes_sql = any(text.lstrip().lower().startswith(_SQL_WRITES) for text in reached.texts)
     for name, value in reached.variables:
         kind = type(value)
-        if f"{kind.__module__}.{kind.__name__}".startswith(_SEQUENCES + _RECORDERS):
+        if re.fullmatch(_STATEFUL_TYPES, f"{kind.__module__}.{kind.__name__}"):
             return name
         if writes_sql and _database_files(value) == []:
             return name

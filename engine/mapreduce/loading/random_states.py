@@ -52,7 +52,7 @@ def _is_in_source(job: type, pattern: str) -> bool:
     import re
 
     main = sys.modules["__main__"]
-    modules = {main, *user_modules(sys.modules[job.__module__]).values()}
+    modules = {main, *user_modules(sys.modules.get(job.__module__, main)).values()}
     sources = [read_source(module).decode(errors="replace") for module in modules]
     cells = vars(main).get("_ih", ())  # of IPython
     return any(re.search(pattern, text) for text in (*sources, *cells, *sys.orig_argv))

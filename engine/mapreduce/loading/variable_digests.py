@@ -32,6 +32,7 @@ from engine.mapreduce.loading.mapped_arrays import is_array
 from engine.mapreduce.loading.object_codec import Parts, Purpose
 from engine.mapreduce.loading.plain_trees import ATOMS, ITEMS_MIN
 from engine.mapreduce.loading.process_settings import program_arguments, result_settings
+from engine.mapreduce.loading.reachable import Reachable
 from engine.mapreduce.loading.recipes import Recipe, Step
 from engine.mapreduce.loading.table_digest import TableDigest
 
@@ -51,13 +52,16 @@ _STATELESS_PACKAGES = ("logging", "threading", "_thread")
 def variable_digests(cls: type[Job]) -> dict[str, str]:
     """Return the digests by the user's names, such as `LIMIT`, `settings.LEAST` or `Count.least`.
 
-    Variables with the same name have one digest together.
+    Variables with the same name have one digest together. Those of the environment begin with `$`.
     """
     collector = _DigestCollector(cls.__module__)
     try:
         collector.add_class(cls, by_name=False)
         for name, value in result_settings().items():
             collector.add_digest(name, value)
+        if not collector.names.isdisjoint(("environ", "getenv")):
+            for name in sorted(Reachable.from_job(cls).texts & set(os.environ)):
+                collector.add_digest(f"${name}", os.environ[name])
     except Exception:  # the program's objects may raise anything when they are inspected
         collector.digests[cls.__name__] = UNREADABLE
     return collector.digests

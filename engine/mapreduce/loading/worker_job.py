@@ -39,9 +39,12 @@ def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
         cls = _enter_copy(node)
     else:
         from engine.mapreduce.loading.import_guard import ImportGuard
+        from engine.mapreduce.loading.random_states import RandomStates
 
         with ImportGuard(is_private):
             cls = load_class(config.app, config.state_path, config.earlier)
+        if config.state_path:  # the import has repeated the program's call of `random.seed`
+            RandomStates(cls, ()).enter_worker(node)
     with protected(path for path in written if not is_private(path)):
         return create_job(cls, config.app, config.options)
 

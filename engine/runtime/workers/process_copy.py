@@ -44,6 +44,7 @@ def fork_copy(title: str, run: Callable[[], None]) -> Fork:
     def run_in_copy() -> None:
         gc.freeze()  # or a collection would run the finalizers of the program's garbage
         _use_own_streams()
+        _log_without_buffers()
         _leave_event_loop()
         _leave_multiprocessing()
         run()
@@ -86,6 +87,14 @@ def _use_own_streams() -> None:
             setattr(sys, name, original)
             with suppress(AttributeError):  # handlers of `logging` refer to the old stream
                 stream.write, stream.flush = original.write, original.flush
+
+
+def _log_without_buffers() -> None:
+    """Drop the program's buffered log records, and buffer none, since a worker never flushes."""
+    if handlers := sys.modules.get("logging.handlers"):
+        for reference in sys.modules["logging"]._handlerList:
+            if isinstance(handler := reference(), handlers.MemoryHandler):
+                handler.buffer, handler.capacity = [], 1
 
 
 def _leave_event_loop() -> None:

@@ -141,6 +141,20 @@ def test_seeded_generators_agree_in_setup_and_differ_afterwards():
     assert "each worker draws other numbers from dice" in ran.err
 
 
+def test_seed_at_the_top_level_gives_new_processes_different_numbers():
+    first, second = printed(f"""
+        import random
+        random.seed(1)
+        class Draws(Both):
+            def value(self):
+                return random.random()
+        if __name__ == "__main__":
+            {THREAD}
+            print(both(Draws))
+    """)
+    assert first != second
+
+
 # --- what a copy shares --------------------------------------------------------------------------
 
 SERVER = """
@@ -168,6 +182,7 @@ SHOW = """
         ("string.cat = subprocess.Popen('cat', stdin=-1)", "1", "would share a pipe to"),
         ("string.file = open('x', 'w+b', 0); string.file.write(b'x')", "1", "share the file"),
         ("report = open('x', 'w')", "1", ""),
+        ("numbers = iter(range(9))", "next(numbers)", "numbers changes with each use"),
         ("numbers = (n for n in range(9))", "next(numbers)", "uses numbers"),
         ("import multiprocessing as m; found = m.Queue()", "found.put(1)", "uses found"),
         (
@@ -210,6 +225,17 @@ def test_copy_finishes_nothing_of_the_program(start):
     """
     ran = script(unfinished, SHOW.format("gc.collect()"), STARTS[start], "gc.collect()")
     assert (Path("report").read_text(), ran.err) == ("buffered ", "collected")
+
+
+def test_buffered_log_has_each_record_once():
+    buffered = """
+        import logging.handlers
+        file = logging.FileHandler("log")
+        logging.root.addHandler(logging.handlers.MemoryHandler(99, target=file))
+        logging.warning("program")
+    """
+    script(buffered, SHOW.format("logging.warning(line)"), STARTS["run"])
+    assert sorted(Path("log").read_text().split()) == ["a", "b", "program"]
 
 
 def test_job_runs_in_the_worker_of_a_pool():
@@ -306,11 +332,11 @@ def test_commands_compute_the_same_hash_in_every_run():
 # --- resume --------------------------------------------------------------------------------------
 
 KILLED = """
-    import pydantic, signal
+    import functools, pathlib, pydantic, signal
     class Row(pydantic.BaseModel):
         text: str
     FACTOR, STOP_WORDS = int(sys.argv[1]), {{"the", "of", "and"}}
-    os.environ["PROGRAM"] = str(os.getpid())
+    pathlib.Path("pid").write_text(str(os.getpid()))
     class First(Job):
         def map(self, document, line):
             print("mapped")
@@ -318,7 +344,7 @@ KILLED = """
     class Last(Job):
         def reduce(self, key, values):
             if is_first("killed"):
-                os.kill(int(os.environ["PROGRAM"]), 9)
+                os.kill(int(pathlib.Path("pid").read_text()), 9)
                 signal.pause()
             yield key, sum(values)
 """
@@ -363,3 +389,15 @@ def test_resume_of_a_job_that_calls_hash_needs_the_same_seed(monkeypatch, shape,
         assert "since it calls hash, and had another hash seed" in errors
     else:
         assert (has_mapped, errors) == (False, "")
+
+
+@pytest.mark.parametrize(
+    ("statement", "expression", "words"),
+    [
+        ("os.environ['RUN'] = str(os.getpid())", "int(os.environ['RUN'])", "value of $RUN"),
+        ("@functools.cache\ndef pid(): return os.getpid()\npid()", "pid()", "pid has changed"),
+    ],
+)
+def test_resume_notices_state_outside_of_variables(statement, expression, words):
+    parts = KILLED.format(f"0 * {expression}"), statement, SHAPES["job"], STARTS["run"]
+    assert words in resumed(*parts, factor="1")[1]
