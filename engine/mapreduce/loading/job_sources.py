@@ -49,20 +49,21 @@ def is_built_in(module: ModuleType) -> bool:
 
 def user_modules(module: ModuleType) -> dict[str, ModuleType]:
     """Return a job's module and all user modules that it imports, directly or not, by name."""
-    name = module.__name__
-    found = {name: module}
-    others = {
-        other
-        for other, value in list(sys.modules.items())
-        if other != name
-        and other.partition(".")[0] not in EXCLUDED_PACKAGES
-        and is_user_file(getattr(value, "__file__", None))
-    }
-    pending = [module] if others else []  # most jobs are one file, which need not be parsed
+    found = {module.__name__: module}
+
+    def is_further_module(name: str) -> bool:
+        if name in found or name.partition(".")[0] in EXCLUDED_PACKAGES:
+            return False
+        return is_user_file(getattr(sys.modules.get(name), "__file__", None))
+
+    # A small program with one file is spared the import of `ast`, and a large one this search.
+    if "ast" not in sys.modules and not any(map(is_further_module, list(sys.modules))):
+        return found
+    pending = [module]
     while pending:
         importer = pending.pop()
         for imported in imported_names(read_source(importer), importer.__package__ or ""):
-            if imported in others and imported not in found:
+            if is_further_module(imported):
                 found[imported] = sys.modules[imported]
                 pending.append(sys.modules[imported])
     return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from engine.runtime.system import allowed_cores
@@ -24,6 +24,8 @@ _POOLS = {
 }
 """By the variable with a pool's size: its libraries, and the functions that get and set it."""
 _OMP_PAUSE_SOFT = 1
+_libraries: dict[str, tuple[tuple[str, ...], Any]] = {}
+"""The libraries that `find_pools` has found, by path, each with its names in `_POOLS`."""
 
 
 def limit_new_pools(threads: int) -> None:
@@ -40,29 +42,39 @@ def limit_loaded_pools(threads: int) -> None:
         return
     # Some libraries leave out hyperthreads, and the OpenBLAS of wheels has at most 64 threads.
     defaults = {size for size in (cores, cores // 2, 64) if size > threads}
-    memory = MemoryMap()
     for variable, (names, functions) in _POOLS.items():
         if variable in os.environ:
             continue
-        for library in _loaded(memory, names):
+        for library in _loaded(names):
             for getter, setter in functions:
                 if hasattr(library, getter) and library[getter]() in defaults:
                     library[setter](threads)
+                    end_openblas_threads()  # which that call has started
 
 
-def end_openmp_threads(memory: MemoryMap) -> None:
+def end_openblas_threads() -> None:
+    """End OpenBLAS's threads, as it does before each fork. Its next call starts new ones."""
+    for library in _loaded(("openblas",)):
+        if hasattr(library, "blas_thread_shutdown_"):
+            library.blas_thread_shutdown_()
+
+
+def end_openmp_threads() -> None:
     """End OpenMP's idle threads, for which a fork would wait. Its next loop starts new ones."""
-    for library in _loaded(memory, _OPENMP_LIBRARIES):
+    for library in _loaded(_OPENMP_LIBRARIES):
         if hasattr(library, "omp_pause_resource_all"):
             library.omp_pause_resource_all(_OMP_PAUSE_SOFT)
 
 
-def _loaded(memory: MemoryMap, names: tuple[str, ...]) -> Iterator[Any]:
-    for name in names:
-        for path in memory.libraries(name):
-            try:
+def find_pools(memory: MemoryMap) -> None:
+    """Look for the loaded libraries, on which the other functions then act, also in a fork."""
+    for names, _ in _POOLS.values():
+        for path in {path for name in names for path in memory.libraries(name)} - set(_libraries):
+            with suppress(ImportError, OSError):  # a Python without ctypes, or a deleted library
                 import ctypes
 
-                yield ctypes.CDLL(path, os.RTLD_NOLOAD)
-            except (ImportError, OSError):  # a Python without ctypes, or a deleted library
-                continue
+                _libraries[path] = names, ctypes.CDLL(path, os.RTLD_NOLOAD)
+
+
+def _loaded(names: tuple[str, ...]) -> list[Any]:
+    return [library for own_names, library in _libraries.values() if own_names == names]

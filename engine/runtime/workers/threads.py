@@ -13,9 +13,8 @@ from _thread import get_native_id
 from collections.abc import Iterator
 from typing import Any
 
-from engine.runtime.supervised_fork import SupervisedFork
 from engine.runtime.workers.memory_map import MemoryMap
-from engine.runtime.workers.thread_pools import end_openmp_threads
+from engine.runtime.workers.thread_pools import end_openblas_threads, end_openmp_threads, find_pools
 from engine.waiting import wait_until
 
 _SAFE_MODULES = ("ipykernel.", "IPython.core.history", "tqdm._monitor", "zmq.utils.garbage")
@@ -45,14 +44,12 @@ def missed_thread() -> str:
         if thread.native_id in others and not _module_of(thread).startswith(_SAFE_MODULES):
             return f"the thread {thread.name}"
         others.discard(thread.native_id)
-    if not others:
-        return ""
     memory = MemoryMap()
-    end_openmp_threads(memory)
+    find_pools(memory)
+    end_openmp_threads()
     if (found := _missed_among(others, memory)) != _BUSY:
         return found
-    if memory.libraries("openblas"):  # a fork ends its threads, which would spin for 0.1 s
-        SupervisedFork("engine: starting", lambda: os._exit(0)).reap()
+    end_openblas_threads()  # they would spin for 0.1 s
     wait_until(lambda: _missed_among(others, memory) != _BUSY, BUSY_SECONDS, poll=0.002)
     return _missed_among(others, memory)
 

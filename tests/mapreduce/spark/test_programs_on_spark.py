@@ -40,7 +40,6 @@ spark.stop()
 """
 """Runs all scripts in one session, whose start takes longer than a job."""
 REFUSED = {
-    "database in memory": "uses base",
     "prepared folder": "script.py, line 4 would delete",
     "mapped array": "read-only",
     "written file": "script.py, line 2 would write",
@@ -82,5 +81,7 @@ def test_program_on_spark(folders, tmp_path, name):
         assert REFUSED[name] in messages.partition("refused:")[2]
         return
     assert "refused:" not in messages
-    if not program.stays_behind:
+    if name == "database in memory":
+        assert "workers have made base again by an import" in messages
+    elif not program.stays_behind:
         assert result_in(folders[name]) == inline_result(tmp_path, program)
