@@ -164,7 +164,6 @@ def cycle():
         (type("Items", (list,), {})(), "Items, which is not supported"),
         (collections.defaultdict(lambda: 0), "<lambda>, which is not defined at the top"),
         (cycle(), "contains itself"),
-        (datetime(2030, 1, 1, tzinfo=Summer()), "a datetime in a zone of type Summer"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -253,3 +252,10 @@ def test_word_is_converted_to_its_annotation(text, hint, value):
             from_text(text, hint)
     else:
         assert repr(from_text(text, hint)) == repr(value)
+
+
+def test_time_in_a_zone_of_an_own_class_keeps_its_offset():
+    moment = datetime(2030, 1, 1, tzinfo=Summer())
+    with pytest.warns(UserWarning, match="zone of type Summer keeps only its offset"):
+        copy = codec.unpack(codec.pack(moment))
+    assert (copy, copy.utcoffset()) == (moment, timedelta(hours=2))
