@@ -148,12 +148,11 @@ def _print_verdict(report: dict[str, Any]) -> None:
     hits = [fault["kind"] for fault in faults if fault["hit"]]
     sizes = (plural(report["records"], "record"), plural(report["keys"], "key"))
     others = (plural(len(report["experiments"]), "experiment"), plural(report["workers"], "worker"))
-    transports = " and ".join(dict.fromkeys(run["transport"] for run in report["runs"]))
     rows = {
         "job": f"{report['app']}: {format_bytes(report['bytes'])}, {', '.join(sizes)}",
         "runs": f"seed {report['seed']}, {len(report['runs'])} with faults, {', '.join(others)}",
         "faults": f"{len(hits)} of {len(faults)} hit: {plural(hits.count('kill'), 'kill')}, "
-        f"{plural(hits.count('pause'), 'pause')}, over {transports}",
+        f"{plural(hits.count('pause'), 'pause')}",
     }
     for name, text in rows.items():
         print_lines(f"{name:8}{text}")
