@@ -162,7 +162,10 @@ def test_killed_worker_is_replaced() -> None:
     engine(RUN_JOB)
     assert output() == COUNTS
     Path("once").unlink()
-    assert execute([sys.executable, "job.py"]) == (0, f"{COUNTS}\n", "")
+    code, printed, notices = execute([sys.executable, "job.py"])
+    assert (code, printed) == (0, f"{COUNTS}\n")
+    [notice] = notices.splitlines()
+    assert "workers are not copies of this program, since that needs Linux" in notice
 
 
 def test_workers_end_with_a_killed_coordinator_and_the_job_resumes() -> None:
