@@ -55,6 +55,15 @@ def own_hash_seed() -> str:
     return f"{hash('seed'):x}" if sys.flags.hash_randomization else FIXED_SEED
 
 
+def needs_fixed_seed(request: Request, *, calls_hash: bool) -> bool:
+    """Return whether the fixed hash seed matters more to local workers than being copies.
+
+    It does for a job that a command names, since no program has set any state, and for a job of
+    `main` that calls `hash`. The workers of `run` must agree with their program instead.
+    """
+    return not request.fork and (request.job is None or calls_hash)
+
+
 def keep_here(request: Request) -> Handover:
     """Return the handover of a job that runs in this process."""
     return Handover(own_hash_seed(), digest_variables(request))
@@ -79,10 +88,10 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
     cls = request.job or request.loaded
     assert cls is not None
     reached = Reachable.from_job(cls)
-    has_other_hash = reached.calls_hash and own_hash_seed() != FIXED_SEED
-    if request.listen is not None and (request.job or own_hash_seed() != FIXED_SEED):
+    has_other_seed = own_hash_seed() != FIXED_SEED
+    if request.listen is not None and (request.job or has_other_seed):
         obstacle = "they must agree with workers that join"
-    elif has_other_hash and not request.fork:
+    elif has_other_seed and needs_fixed_seed(request, calls_hash=reached.calls_hash):
         obstacle = "the job calls hash, which a command must compute alike in every run"
     else:
         obstacle = copy_obstacle(reached)
@@ -99,7 +108,7 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
         return sent._replace(warnings=tuple(warnings), threads=threads)
     copy = ProgramCopy(cls, reached, workers, threads)
     warnings = list(copy.warnings())
-    if has_other_hash and not os.environ.get("PYTHONHASHSEED", "").isdigit():
+    if has_other_seed and reached.calls_hash and not os.environ.get("PYTHONHASHSEED", "").isdigit():
         warnings.append(
             "the job calls hash, whose result for a text differs in each run of this program; "
             "use zlib.crc32, or start the program with PYTHONHASHSEED=0."

@@ -25,7 +25,7 @@ from engine.mapreduce.fingerprint import (
     changed_variables,
     doubts_about,
 )
-from engine.mapreduce.handover import FIXED_SEED, digest_variables, own_hash_seed
+from engine.mapreduce.handover import FIXED_SEED, digest_variables, needs_fixed_seed, own_hash_seed
 from engine.mapreduce.inputs.input_files import is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.remote.url_names import is_http
@@ -121,8 +121,8 @@ class StepRecords:
         request, seed = self._request, own_hash_seed()
         if request.is_on_spark or seed == FIXED_SEED:
             return FIXED_SEED
-        has_workers_of_command = not request.fork and request.on != "inline"
-        return FIXED_SEED if has_workers_of_command and calls_hash(self._steps[step]) else seed
+        is_fixed = needs_fixed_seed(request, calls_hash=calls_hash(self._steps[step]))
+        return FIXED_SEED if is_fixed and request.on != "inline" else seed
 
     def discard(self, number: int) -> None:
         """Delete the record of a job, and then its files."""

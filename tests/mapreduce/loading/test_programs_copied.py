@@ -17,7 +17,8 @@ __all__ = ["cell"]
 pytestmark = [needs_linux, pytest.mark.new_interpreters]
 
 HEAD = """
-import os, sys
+import ast, os, sys
+from pathlib import Path
 from engine.mapreduce import Job, Pipeline, hook, main, run
 from engine.waiting import wait_until
 
@@ -29,18 +30,24 @@ def is_first(name):
     return True
 
 class Both(Job):
-    '''Base of jobs in which each of two workers maps a record.'''
+    '''Base of jobs in which each of two workers calls `value` once.
+
+    The values go to files, since one worker may take over all tasks of the other.
+    '''
+    options = {"round": "first"}
     split_bytes = 64 << 10
     def map(self, document, line):
-        os.makedirs(f"{self.settings['round']}/{os.getpid()}", exist_ok=True)
-        wait_until(lambda: len(os.listdir(self.settings["round"])) == 2, None, 0.005)
-        yield os.getpid(), self.value()
-    def reduce(self, pid, values):
-        yield pid, values[0]
-    options = {"round": "first"}
+        folder, name = self.settings["round"], str(os.getpid())
+        if name not in os.listdir(folder):
+            Path(name).write_text(repr(self.value()))
+            os.rename(name, f"{folder}/{name}")
+        wait_until(lambda: len(os.listdir(folder)) == 2, None, 0.005)
+        yield "records", 1
 
-def both(job, name="first"):
-    return [value for _, value in run(job, "large", workers=2, options={"round": name})]
+def both(job, folder="first"):
+    os.mkdir(folder)
+    run(job, "large", workers=2, options={"round": folder})
+    return [ast.literal_eval(path.read_text()) for path in Path(folder).iterdir()]
 """
 STARTS = {
     "run": "run(Work, 'in', out='out', workers=1, resume=os.path.exists('out'))",
@@ -327,6 +334,14 @@ def test_commands_compute_the_same_hash_in_every_run():
     for flags in ([], ["--workers=2"], ["--on=inline"]):
         ran = engine("mr", "run", "script.py:Work", "in", "--out=out", "--force", *flags)
         assert (ran.code, ran.err, output_lines()) == (0, "", expected)
+
+
+def test_command_has_the_fixed_hash_seed_whichever_program_launches_it():
+    script(SHOW.format("sys.flags.hash_randomization"))
+    launcher = "from engine_cmd.main import main; main()"
+    ran = run([sys.executable, "-c", launcher, "mr", "run", "script.py:Work", "in", "--out=out"])
+    assert ran.err == ""
+    assert [line.split()[-1] for line in output_lines()] == ["0", "0"]
 
 
 # --- resume --------------------------------------------------------------------------------------
