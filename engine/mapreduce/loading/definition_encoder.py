@@ -1,4 +1,8 @@
-"""Encoder for code that workers do not import: functions and classes are sent as values."""
+"""Encoder for code that workers do not import: functions and classes are sent as values.
+
+A definition is *imported* if a worker finds it by its module and name. All others are *defined
+here*: those of a rebuilt module, and those without a global name, such as lambdas.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +28,10 @@ from engine.mapreduce.loading.object_codec import Encoder, Purpose
 from engine.mapreduce.loading.recipes import Recipe
 
 _EARLY = (type(None), bool, int, float, str, Pattern, BuiltinFunctionType, FunctionType, ModuleType)
-"""Types of the globals that are set with their function, which decoding may call. The others follow
-when all classes are complete."""
+"""Types of the globals that are set together with a function, since decoding may already call it.
+Its other globals follow when all classes are complete."""
 _IMMUTABLE_TYPE = 1 << 8
+"""`Py_TPFLAGS_IMMUTABLETYPE`, a flag of compiled classes."""
 
 
 class CannotSend(Exception):
@@ -62,10 +67,8 @@ class DefinitionEncoder(Encoder):
     def space_of(self, function: FunctionType) -> Any:
         """Return the module of a function, or the dict that stands for its globals."""
         space = function.__globals__
-        empty: dict[str, Any] = {
-            name: space[name] for name in space if name in ("__name__", "__package__")
-        }
-        return module_of(function) or self._spaces.setdefault(id(space), empty)
+        stand_in = {name: space[name] for name in space if name in ("__name__", "__package__")}
+        return module_of(function) or self._spaces.setdefault(id(space), stand_in)
 
     def has_sent(self, function: FunctionType) -> bool:
         """Return whether a function was encoded."""
@@ -123,6 +126,7 @@ class DefinitionEncoder(Encoder):
         return not is_compiled and not global_name(cls, [module, "types"])
 
     def _early_globals(self, function: FunctionType) -> list[str]:
+        """Return the names of the globals that are set together with a function; see `_EARLY`."""
         module, space = module_of(function), function.__globals__
         if module is not None and not self._is_rebuilt(module.__name__):
             return []
@@ -135,28 +139,29 @@ class DefinitionEncoder(Encoder):
         ]
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
+        """Also find a sentinel `object()` by its name in any module that workers import."""
         if type(value) is not object:
             return super()._singleton(value)
         others = (name for name in sorted(sys.modules) if name not in ("__mp_main__", "__main__"))
-        found = global_name(value, (name for name in others if not self._is_rebuilt(name)))
-        if found and is_user_module(found[0]):
-            self._on_reference(sys.modules[found[0]])
-        return found
+        location = global_name(value, (name for name in others if not self._is_rebuilt(name)))
+        if location and is_user_module(location[0]):
+            self._on_reference(sys.modules[location[0]])
+        return location
 
     def _copy(self, value: Any) -> Recipe | str:
-        if is_random_generator(value) and not self._library_depth():
+        if is_random_generator(value) and not self._is_in_library():
             if self._for_digest:
                 raise TypeError("it may have another state in each run")
             self.generators.append(self._label)
         lock = recipes.lock_recipe(value)
-        if lock and not self._library_depth():
+        if lock and not self._is_in_library():
             return lock
         return self._data_recipe(value)
 
     def _on_failure(self, error: Exception) -> None:
         if self._for_digest:
             return super()._on_failure(error)
-        value = self._stack[self._library_depth() or -1].value
+        value = self._stack[self._library_depth() or -1].value  # a library object fails as a whole
         self._undo(0)
         raise CannotSend(value, self._label) from error
 

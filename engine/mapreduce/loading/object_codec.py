@@ -1,13 +1,17 @@
 """Codec for the Python objects that a job's workers need, with shared objects and cycles.
 
 A value is a sequence of msgpack items for a stack machine: an array is an `Op` with its operands,
-and any other item is pushed. Equal objects have equal bytes in every process, so two processes can
-compare their values by bytes. Decoding follows `recipes`, and so calls constructors: the bytes must
-be as trustworthy as the user's source files.
+and any other item is an *atom* that is pushed. `Fraction(1, 3)` becomes these items:
 
-The identity that the bytes do not show is restored by `shared_objects`.
+    [NAME, "fractions", "Fraction", ""]  1  3  [CALL, 2]
 
-`Encoder` gives functions and classes by name, for a worker that imports their module.
+The *memo* numbers the objects that operations have made, so that later ones can refer to them. A
+*local object* is one that cannot be sent, such as an open file; the decoder uses its own instead.
+`Encoder` refers to functions and classes by name, for a worker that imports their module.
+
+Equal objects have equal bytes in every process, so two processes can compare their values by bytes.
+The identity that the bytes do not show is restored by `shared_objects`. Decoding follows `recipes`,
+and so calls constructors: the bytes must be as trustworthy as the user's source files.
 """
 
 from __future__ import annotations
@@ -72,31 +76,35 @@ class Purpose(Enum):
     THIS_HOST = 0
     """They are decoded by workers that can map the program's files."""
     OTHER_HOSTS = 1
+    """They are decoded by workers that cannot."""
     DIGEST = 2
     """They are only hashed. Pipelines store such digests, so the bytes must not change."""
 
 
 class Op:
-    """Operations of the stack machine. Those that make an object also add it to the memo."""
+    """Operations of the stack machine, with their operands in brackets.
+
+    Those that make an object push it and add it to the memo. A `kind` indexes `_CONTAINERS`.
+    """
 
     FLAT = 0
-    """Makes the container with this index in `_CONTAINERS` of the operand's items."""
+    """(kind, atoms): makes a container of atoms."""
     COLLECT = 1
-    """Makes such a container of a number of items from the stack."""
+    """(kind, count): pops items, and makes a container of them."""
     FILL = 2
-    """Moves a number of items from the stack into the container below them."""
+    """(count): pops items, and adds them to the container below them."""
     CALL = 3
-    """Makes the result of a function with a number of arguments, all from the stack."""
+    """(count): pops a function and its arguments, and makes an object by calling it."""
     STEP = 4
-    """Calls such a function with the object below it as its first argument."""
+    """(count): pops a function and its arguments, and calls it on the object below them."""
     GET = 5
-    """Drops a number of items, and pushes the object with an index of the memo."""
+    """(count, index): drops items, and pushes an object of the memo."""
     NAME = 6
-    """Makes the object with a module, a qualified name and a `definition_place`."""
+    """(module, qualified name, `definition_place`): makes an object by importing it."""
     LOCAL = 7
-    """Makes the worker's own object with a place and an index, for one that cannot be sent."""
+    """(`definition_place`, index): makes a local object by looking it up in `LocalObjects`."""
     TREE = 8
-    """Makes the container of `pack_tree`."""
+    """(bytes of `pack_tree`): makes a large nested container."""
 
 
 class _Unfinished(Record):
@@ -132,20 +140,22 @@ class Encoder:
         """Index and object by `id`. The reference keeps the `id` from being used again."""
         self._chunks: list[Any] = []
         self._stack: list[_Unfinished] = []
+        """Replaces recursion, for deeply nested values. Index 0 is a placeholder for the caller."""
         self._label = ""
+        """The `Step.label` of the innermost variable that is being written."""
         self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
         self._globals_of = cache(_globals_of)
         self._is_library_type: Callable[[Any], bool] = cache(self._is_of_library)
 
     def encode(self, value: Any) -> list[bytes]:
-        """Return the bytes of a value in pieces, since they may be gigabytes."""
+        """Return the bytes of a value in chunks, since they may be gigabytes."""
         self._chunks, self._label = [], ""
         stack = self._stack
         self._push(iter([value]), None)
         while stack:
             try:
                 for part in stack[-1].parts:
-                    if self._begin(part):
+                    if self._begin(part):  # the outer generator resumes when this part is written
                         break
                 else:
                     stack.pop()
@@ -154,8 +164,7 @@ class Encoder:
         return self._chunks
 
     def _begin(self, value: Any) -> bool:
-        """Start to encode a value. Returns True if it was pushed on the stack because its contents
-        must still be encoded, and False if it is completely written."""
+        """Write a simple value and return False, or push it on the stack and return True."""
         kind = type(value)
         if kind in ATOMS and (kind is not int or value.bit_length() < 64):
             self._write_atom(value)
@@ -182,8 +191,8 @@ class Encoder:
         self._chunks.append(self._pack(operation))
 
     def _write_atom(self, value: Any) -> None:
-        if value != value and nan_modules([value]):
-            self._made(value, 0, Op.NAME, nan_modules([value])[0], "nan")
+        if value != value and nan_modules([value]):  # such as `math.nan`, which keeps its identity
+            self._write_new(value, 0, Op.NAME, nan_modules([value])[0], "nan")
             return
         if type(value) is bytes and len(value) >= _LARGE_BYTES:
             self._write_buffer(value)
@@ -195,9 +204,11 @@ class Encoder:
         """Write msgpack's `bin 32` without copying the data."""
         self._chunks += b"\xc6" + len(data).to_bytes(4), data
 
-    def _made(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
-        """Write the operation that creates an object, and return True. If a reference cycle has
-        already created it, write a reference to it instead, and return False."""
+    def _write_new(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
+        """Write the operation that makes an object from `pushed` items, and return True.
+
+        If a reference cycle has already made the object, refer to that instead, and return False.
+        """
         if id(value) in self._memo:
             self._write(Op.GET, pushed, self._memo[id(value)][0])
             return False
@@ -220,7 +231,8 @@ class Encoder:
             self._write(Op.FLAT, _CONTAINERS.index(kind), value if kind is dict else atoms)
         except OverflowError:
             return False
-        # Python shares some equal tuples, which must not change the bytes.
+        # The compiler may merge equal tuples. So that this does not change the bytes, a placeholder
+        # takes the place of a short one in the memo.
         key = object() if kind is tuple and len(value) < _SHORT_TUPLE else value
         self._memo[id(key)] = len(self._memo), key
         self.objects.add_cells(atoms)
@@ -234,7 +246,7 @@ class Encoder:
         data, levels = tree
         for level in levels:
             self.objects.add_cells(level)
-        return self._made(value, 0, Op.TREE, data)
+        return self._write_new(value, 0, Op.TREE, data)
 
     def _container(self, value: Any) -> Parts:
         kind = type(value)
@@ -242,9 +254,9 @@ class Encoder:
         items = sorted_set(value) if kind in (set, frozenset) else list(items)
         if kind in (tuple, frozenset):
             yield from items
-            self._made(value, len(items), Op.COLLECT, _CONTAINERS.index(kind), len(items))
-        else:
-            self._made(value, 0, Op.COLLECT, _CONTAINERS.index(kind), 0)
+            self._write_new(value, len(items), Op.COLLECT, _CONTAINERS.index(kind), len(items))
+        else:  # it is made first, since its items may refer to it
+            self._write_new(value, 0, Op.COLLECT, _CONTAINERS.index(kind), 0)
             yield from items
             self._write(Op.FILL, len(items))
 
@@ -258,26 +270,27 @@ class Encoder:
         yield recipe.make
         yield from recipe.arguments
         count = len(recipe.arguments)
-        if self._made(value, count + 1, Op.CALL, count, may_share=self._may_share(value)):
-            outer = self._label
+        if self._write_new(value, count + 1, Op.CALL, count, may_share=self._may_share(value)):
+            outer_label = self._label
             for step in recipe.steps:
-                self._label = step.label or outer
+                self._label = step.label or outer_label
                 yield step.function
                 yield from step.arguments
                 self._write(Op.STEP, len(step.arguments))
-            self._label = outer
+            self._label = outer_label
 
     def _write_name(self, value: Any, module: str, path: str) -> None:
         inner = unwrap_cache(value)
-        is_own = type(inner) is FunctionType and is_user_module(module)
-        place = definition_place(inner) if is_own else ""
+        is_user_function = type(inner) is FunctionType and is_user_module(module)
+        place = definition_place(inner) if is_user_function else ""
         module = "" if module == self._own_module else module
-        self._made(value, 0, Op.NAME, module, path, place, may_share=False)
+        self._write_new(value, 0, Op.NAME, module, path, place, may_share=False)
 
     def _may_share(self, value: Any) -> bool:
+        """Return whether an object may join a group of `shared_objects`."""
         if not is_array(value):
             return True
-        return not is_copied_on_write(one.value for one in self._stack[-_FRAME_DEPTH_MAX:])
+        return not is_copied_on_write(outer.value for outer in self._stack[-_FRAME_DEPTH_MAX:])
 
     def _recipe(self, value: Any) -> Recipe | tuple[str, str]:
         """Return the recipe of an object, or its module and its name there."""
@@ -296,7 +309,8 @@ class Encoder:
         return self._name(value, recipe) if isinstance(recipe, str) else recipe
 
     def _copy(self, value: Any) -> Recipe | str:
-        if (type(value) is object or is_random_generator(value)) and not self._library_depth():
+        """Return the recipe that copies an object, or its global name. Raises if there is none."""
+        if (type(value) is object or is_random_generator(value)) and not self._is_in_library():
             raise TypeError("each import makes its own")
         return self._data_recipe(value)
 
@@ -316,6 +330,7 @@ class Encoder:
         return (module, name) if name else None
 
     def _name(self, value: Any, path: str, module: str = "") -> tuple[str, str]:
+        """Return the module and name under which a worker finds an object. Raises LookupError."""
         self._on_reference(value)
         module = module or getattr(value, "__module__", None) or type(value).__module__
         found = find_by_name(module, path) if path else sys.modules.get(module)
@@ -323,7 +338,7 @@ class Encoder:
             return module, path
         if getattr(found, "__func__", None) is value:
             return module, f"{path}.__func__"
-        if not is_user_module(module):
+        if not is_user_module(module):  # a library may export it under another name
             others = () if isinstance(value, FunctionType | type) else sorted(sys.modules)
             libraries = (name for name in others if not is_user_module(name))
             if name := global_name(value, chain([module, "types"], libraries)):
@@ -337,26 +352,31 @@ class Encoder:
         return module not in _TRANSPARENT and module in sys.modules and not is_user_module(module)
 
     def _library_depth(self) -> int:
-        """Return the stack index of the outermost instance of a library's class, or 0."""
-        for depth, (_, value, *_) in enumerate(self._stack[:-1]):
-            is_object = not isinstance(value, type) and not is_namespace(value)
-            if is_object and self._is_library_type(type(value)):
+        """Return the stack index of the outermost library object around the current one, or 0."""
+        for depth, outer in enumerate(self._stack[:-1]):
+            is_instance = not isinstance(outer.value, type) and not is_namespace(outer.value)
+            if is_instance and self._is_library_type(type(outer.value)):
                 return depth
         return 0
 
+    def _is_in_library(self) -> bool:
+        """Return whether the current object is a part of an instance of a library's class."""
+        return self._library_depth() > 0
+
     def _undo(self, depth: int) -> Any:
         """Discard the output for the unfinished object at this stack index; return the object."""
-        _, value, chunks, memo, objects = self._stack[depth]
-        del self._stack[depth:], self._chunks[chunks:]
-        self.objects.truncate(objects)
-        while len(self._memo) > memo:
+        start = self._stack[depth]
+        del self._stack[depth:], self._chunks[start.chunks :]
+        self.objects.truncate(start.objects)
+        while len(self._memo) > start.memo:
             self._memo.popitem()
-        return value
+        return start.value
 
     def _on_failure(self, error: Exception) -> None:
-        """Replace an object that cannot be encoded by a reference to the worker's own instance. If
-        it is inside a library's object, replace that whole object, unless the failure was in a
-        function or class of the user."""
+        """Write the current object, which cannot be encoded, as a local object.
+
+        A library object around it becomes local as a whole, unless it is the user's code.
+        """
         failed = self._stack[-1].value
         if isinstance(error, MemoryNotShared):
             self.unshared_memory.append(type(failed))
@@ -364,9 +384,9 @@ class Encoder:
         library_depth = 0 if is_code else self._library_depth()
         value = self._undo(library_depth or len(self._stack) - 1)
         place = definition_place(value)
-        same = self.local_objects.setdefault(place, [])
-        self._made(value, 0, Op.LOCAL, place, len(same), may_share=type(value) is object)
-        same.append(value)
+        at_place = self.local_objects.setdefault(place, [])
+        self._write_new(value, 0, Op.LOCAL, place, len(at_place), may_share=type(value) is object)
+        at_place.append(value)
 
 
 def _globals_of(module: str) -> dict[int, str]:
@@ -411,7 +431,8 @@ class Decoder:
 
     def _run(self, operation: int, *operands: Any) -> None:
         if operation == Op.GET:
-            self._stack[len(self._stack) - operands[0] :] = [self._memo[operands[1]]]
+            dropped, index = operands
+            self._stack[len(self._stack) - dropped :] = [self._memo[index]]
         elif operation == Op.STEP:
             function, *arguments = self._pop(operands[0] + 1)
             if id(self._stack[-1]) not in self._linker.complete:
@@ -421,25 +442,28 @@ class Decoder:
             if id(self._stack[-1]) not in self._linker.complete:
                 _fill(self._stack[-1], items)
         else:
-            made = self._linker.link(self._make(operation, *operands))
+            made = self._linker.link(self._make(operation, operands))
             self._stack.append(made)
             self._memo.append(made)
 
-    def _make(self, operation: int, first: Any, second: Any = None, place: str = "") -> Any:
+    def _make(self, operation: int, operands: tuple[Any, ...]) -> Any:
         if operation == Op.FLAT:
-            return self._make_flat(_CONTAINERS[first], second)
+            kind, atoms = operands
+            return self._make_flat(_CONTAINERS[kind], atoms)
         if operation == Op.TREE:
-            return unpack_tree(first, self._linker.link_all)
+            return unpack_tree(operands[0], self._linker.link_all)
         if operation == Op.COLLECT:
-            return _CONTAINERS[first](self._pop(second))
+            kind, count = operands
+            return _CONTAINERS[kind](self._pop(count))
         if operation == Op.CALL:
-            function, *arguments = self._pop(first + 1)
+            function, *arguments = self._pop(operands[0] + 1)
             return function(*arguments)
         if operation == Op.NAME:
-            return self._find(first, second, place)
-        if second >= len(self._local_objects.get(first, ())):
-            raise LocalObjectMissing(first)
-        return self._local_objects[first][second]
+            return self._find(*operands)
+        place, index = operands  # of Op.LOCAL
+        if index >= len(self._local_objects.get(place, ())):
+            raise LocalObjectMissing(place)
+        return self._local_objects[place][index]
 
     def _make_flat(self, kind: type, content: Any) -> Any:
         if kind is not dict:
@@ -450,10 +474,12 @@ class Decoder:
             return content
         return dict(zip(atoms[: len(content)], atoms[len(content) :], strict=True))
 
-    def _find(self, module: str, path: str, place: str) -> Any:
+    def _find(self, module: str, path: str, place: str = "") -> Any:
+        """Import an object. Raises LookupError if it is missing, or defined at another place."""
         found: Any = import_module(module) if module else self._job
         for name in filter(None, path.split(".")):
-            if (found := getattr(found, name, MISSING)) is MISSING:
+            found = getattr(found, name, MISSING)
+            if found is MISSING:
                 raise LookupError(f"{path} is not defined when {module or 'the file'} is imported")
         if place and definition_place(unwrap_cache(found)) != place:
             raise LookupError(f"{path} is different when the file is imported")

@@ -2,14 +2,15 @@
 
 A module of the user reaches a worker in one of two ways, which `capture` chooses:
 
-* It is *imported*. The worker then has the values of its top level, without those that the program
-  has set since, such as `MyJob.least = 3`. So it encodes its own value of each variable that the
-  job uses. If the bytes are equal, it keeps its own object, so `x is MISSING` still holds; else it
-  sets the program's value. Objects that cannot be sent, such as open files, stay its own.
+* It is *imported*. The import lacks what the program has set since, such as `MyJob.least = 3`. So
+  the worker encodes its own value of each variable that the job uses, and compares the bytes with
+  the program's. If they are equal, it keeps its own object, so `x is MISSING` still holds; else it
+  sets the program's value. It also keeps the objects that cannot be sent, such as open files.
 * It is *rebuilt*, as a notebook is: the worker fills an empty module with the functions, classes
   and values that the job uses. All of them must be sent.
 
-While the job runs, `.job/state` in the output directory has the msgpack of a `ProgramState`.
+`collector` defines the terms for variables: *home*, *path*, *optional* and *lazy*. While the job
+runs, `.job/state` in the output directory has the msgpack of a `ProgramState`.
 """
 
 from __future__ import annotations
@@ -47,8 +48,10 @@ from engine.record import Record
 
 SENT_BYTES_MAX = 64 << 20
 """A larger value of an imported module is not sent; the worker must create an equal one."""
-SHARING = "objects that its variables share"
-"""Name of the first item of `ProgramState.assignments`, and key of the links of the others."""
+HEADER_NAME = "objects that its variables share"
+"""Name of the first item of `ProgramState.assignments` in error messages."""
+ASSIGNMENTS_KEY = HEADER_NAME
+"""Key of the assignments in `Sharing.links`. It differs from every `variable_key`."""
 _classes: list[type] = []
 """Keeps dataclasses alive that only the pairs of an input refer to."""
 
@@ -67,11 +70,11 @@ class Variable(Record):
     kind: str
     """Name of its type."""
     data: bytes
-    """Empty if it is too large, or if its attributes follow one by one."""
+    """The encoded value; empty if it is too large, or if its attributes follow one by one."""
     digest: bytes = b""
-    """In place of data that is too large."""
-    is_lazy: bool = False
-    """True if it cannot be sent, and the job's code creates it when it needs it."""
+    """Hash of the encoded value, if that is too large to send."""
+    is_optional: bool = False
+    """True if a worker that cannot set it goes on without it: it is optional or lazy."""
 
     @property
     def has_content(self) -> bool:
@@ -121,8 +124,9 @@ class ProgramState(Record):
     rebuilt: Mapping[str, dict[str, str]] = {}
     """The modules that are rebuilt, with their `__file__` and `__package__`."""
     assignments: Sequence[tuple[str, bytes]] = ()
-    """Names for messages, and (module or dict, dotted name, value) from one `DefinitionEncoder`.
-    The module of the job's class itself is None. The `Purpose` and the `Sharing` come first."""
+    """Pairs of a name for error messages and encoded bytes. The first is the header, with
+    (`Purpose`, `Sharing`). The others have (home, path, value), all from one `DefinitionEncoder`;
+    a home of None marks the job's class."""
     runs_file: bool = False
     """True if the job's file is imported for its effects on libraries, although it is rebuilt."""
     imports: Sequence[str] = ()
@@ -130,7 +134,7 @@ class ProgramState(Record):
     warnings: Sequence[str] = ()
 
     def write(self, path: str) -> None:
-        """Write the values for the workers of a job, which may be secrets."""
+        """Write the state to a file that only its owner can read, since it may hold secrets."""
         with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(encode_state(self))
 
@@ -150,23 +154,25 @@ class ProgramState(Record):
                 apply_settings(Decoder(job).decode(self.settings))
         purpose, sharing = Purpose.THIS_HOST, Sharing()
         if self.assignments:
-            with _setting(SHARING):
-                purpose, sharing = Decoder(job).decode(self.assignments[0][1])
+            _, header = self.assignments[0]
+            with _setting(HEADER_NAME):
+                purpose, sharing = Decoder(job).decode(header)
         shared = SharedObjects(sharing)
         _ImportedVariables(job, purpose, shared).set_all(self.values)
-        return self._assign_all(Decoder(job, linker=Linker(shared, SHARING)))
+        return self._assign_all(Decoder(job, linker=Linker(shared, ASSIGNMENTS_KEY)))
 
     def _assign_all(self, decoder: Decoder) -> type[Job] | None:
+        """Perform the assignments; return the job's class if it is among them."""
         cls = None
         for label, data in self.assignments[1:]:
             with _setting(label):
-                owner, path, value = decoder.decode(data)
+                home, path, value = decoder.decode(data)
                 if isinstance(value, type):
                     _classes.append(value)
-                if owner is None:
+                if home is None:
                     cls = value
                 else:
-                    set_attribute(*_find_owner(owner, path), value)
+                    set_attribute(*_find_owner(home, path), value)
         return cls
 
 
@@ -176,32 +182,27 @@ class _ImportedVariables:
     def __init__(self, job: ModuleType, purpose: Purpose, shared: SharedObjects) -> None:
         self._job, self._purpose, self._shared = job, purpose, shared
         self._different: dict[str, LocalObjects] = {}
-        """The variables whose own value differs, with its objects that cannot be sent."""
+        """For each variable that differs, by key: the local objects in the worker's own value."""
 
     def set_all(self, values: dict[str, dict[str, Variable]]) -> None:
         """Set the variables that differ. Raises NotForWorkers."""
-        # The values that stay come first, so that the others can refer to their objects.
+        # Compare all variables before setting any, so that new values can share the kept objects.
         changed = {module: self._changed(module, variables) for module, variables in values.items()}
         for module, variables in changed.items():
-            left_out: tuple[str, ...] = ()
+            skipped_prefixes: tuple[str, ...] = ()
             for path, variable in variables.items():
-                if path.startswith(left_out) or self._set(module, path, variable):
+                if path.startswith(skipped_prefixes):
                     continue
-                if variable.digest:
-                    raise NotForWorkers(
-                        f"uses {path}, a value of type {variable.kind} and over "
-                        f"{SENT_BYTES_MAX >> 20} MB that its program has set; load it in the "
-                        "job's setup"
-                    )
-                if not variable.is_lazy:
-                    raise not_sendable(path, variable.kind)
-                left_out += (f"{path}.",)
+                if not self._set(module, path, variable):
+                    _check_optional(path, variable)
+                    skipped_prefixes += (f"{path}.",)
 
     def _changed(self, module: str, variables: dict[str, Variable]) -> dict[str, Variable]:
-        """Return the variables that differ, and the attributes of those."""
-        changed, prefixes = {}, tuple[str, ...]()
+        """Keep the variables that are equal; return the others, and their attributes."""
+        changed = {}
+        prefixes: tuple[str, ...] = ()
         for path, fields in variables.items():
-            variable = Variable(*fields)
+            variable = Variable(*fields)  # msgpack has decoded it as a list
             with _setting(path):
                 if path.startswith(prefixes) or not self._keep(module, path, variable):
                     changed[path] = variable
@@ -212,21 +213,25 @@ class _ImportedVariables:
         return _find_owner(import_module(module) if module else self._job, path)
 
     def _keep(self, module: str, path: str, variable: Variable) -> bool:
-        """Keep the worker's own value if it is like the program's; return whether it is."""
-        key, value = variable_key(module, path), get_attribute(*self._owner(module, path))
+        """Keep the worker's own value if it can stand for the program's; return whether it can."""
+        key = variable_key(module, path)
+        value = get_attribute(*self._owner(module, path))
         if value is MISSING:
             return False
         if not variable.has_content and variable.kind == type(value).__qualname__:
             self._shared.adopt(key, [value])
             return True
-        if is_namespace(value) and variable.equals(encode_variable(type(value)(), "")[0]):
-            return True  # the attributes that the job uses follow
+        if is_namespace(value):
+            empty, _ = encode_variable(type(value)(), "")
+            if variable.equals(empty):  # the attributes that the job uses follow one by one
+                return True
         own, encoder = encode_variable(value, self._job.__name__, purpose=self._purpose)
-        is_equal = variable.equals(own)
-        if is_equal and (self._shared.adopt(key, encoder.objects.items) or not variable.data):
-            if self._purpose is Purpose.OTHER_HOSTS:
-                _forbid_writes(encoder.objects.items)
-            return True
+        if variable.equals(own):
+            has_same_sharing = self._shared.adopt(key, encoder.objects.items)
+            if has_same_sharing or not variable.data:  # without data, nothing could replace it
+                if self._purpose is Purpose.OTHER_HOSTS:
+                    _forbid_writes(encoder.objects.items)
+                return True
         self._different[key] = encoder.local_objects
         return False
 
@@ -234,6 +239,7 @@ class _ImportedVariables:
         """Give a variable the program's value; return False if that is impossible."""
         key = variable_key(module, path)
         with _setting(path):
+            # An attribute of a changed variable is compared only now that its owner is set.
             if key not in self._different and self._keep(module, path, variable):
                 return True
             if not variable.data:
@@ -248,25 +254,40 @@ class _ImportedVariables:
         return True
 
 
+def _check_optional(path: str, variable: Variable) -> None:
+    """Raise NotForWorkers unless the job can run although this variable could not be set."""
+    if variable.digest:
+        raise NotForWorkers(
+            f"uses {path}, a value of type {variable.kind} and over {SENT_BYTES_MAX >> 20} MB "
+            "that its program has set; load it in the job's setup"
+        )
+    if not variable.is_optional:
+        raise not_sendable(path, variable.kind)
+
+
 def _forbid_writes(objects: list[Any]) -> None:
     """Make the mapped arrays read-only: on this host, their file may not be the program's."""
     regions = Regions()
     for array in filter(is_array, objects):
-        if regions.find(array)[0]:
+        region, _ = regions.find(array)
+        if region:
             array.flags.writeable = False
 
 
-def _find_owner(found: Any, path: str) -> tuple[Any, str]:
-    """Return the object that has the attribute or closure variable `path`, and its last name."""
+def _find_owner(home: Any, path: str) -> tuple[Any, str]:
+    """Return the object `a.b` and the name "c" for the path `a.b.c`. Raises LookupError."""
     *outer, last = path.split(".")
+    owner = home
     for name in outer:
-        if (found := get_attribute(found, name)) is MISSING:
+        owner = get_attribute(owner, name)
+        if owner is MISSING:
             raise LookupError(f"{path} is not defined when the file is imported")
-    return found, last
+    return owner, last
 
 
 @contextmanager
 def _setting(name: str) -> Iterator[None]:
+    """Turn any error in the block into NotForWorkers that names this variable."""
     try:
         yield
     except (Exception, SystemExit) as error:  # the user's constructors may raise anything
@@ -277,7 +298,7 @@ def _setting(name: str) -> Iterator[None]:
 
 
 def encode_state(program_state: ProgramState) -> bytes:
-    """Return the content of the file; equal for equal values."""
+    """Return the content of the state file. Equal states have equal bytes."""
     data: bytes = msgpack.packb(list(program_state), unicode_errors="surrogateescape")
     return data
 

@@ -1,12 +1,16 @@
-"""Restores the identity of objects that were encoded more than once.
+"""Sharing: restores the identity of objects that were encoded more than once.
 
 The bytes of a value do not show which of its strings, numbers or table rows are the same object,
 nor what it shares with a variable that another encoder has written. So an encoder lists every
 object in the order in which a decoder makes it; an index in that list is a *position*. The
-positions of one object form a *group*. A worker uses the first object of a group for all of them.
+positions of one object form a *group*, and a *link* is a position with the number of its group.
+A worker uses the first object of a group for all of its positions.
 
-A string or number that occurs only in very large tables gets no group: it is no sentinel, since the
-job has no name for it, and its groups would take ten times as long as the encoding.
+For example, `a = [1.5]` and `b = (2.5, a)` in an imported module have the lists `1.5, a` and
+`2.5, 1.5, a, b`. The group of `a` has position 1 of the first list and position 2 of the second.
+
+A string or number that occurs only in very large tables gets no group. The job has no name for it,
+so it cannot be a sentinel, and finding such groups would take ten times as long as the encoding.
 """
 
 from __future__ import annotations
@@ -55,15 +59,17 @@ class ObjectList:
         self._bulk = [span for span in self._bulk if span.start < size]
 
     def candidates(self) -> tuple[list[int], list[int]]:
-        """Return the positions of objects with several references: outside of very large tables,
-        and inside them."""
+        """Return the positions that may need a group, since their objects have several references:
+        those outside of very large tables, and those inside."""
         is_shared = map(gt, map(sys.getrefcount, self.items), repeat(_UNSHARED_REFERENCES))
-        outside, inside = list(compress(count(), is_shared)), []
+        outside = list(compress(count(), is_shared))
+        inside = []
         for span in self._bulk:
             cells = slice(bisect_left(outside, span.start), bisect_left(outside, span.stop))
             inside += outside[cells]
             del outside[cells]
-        return [one for one in outside if id(self.items[one]) not in _SINGLETONS], inside
+        outside = [position for position in outside if id(self.items[position]) not in _SINGLETONS]
+        return outside, inside
 
     def at(self, positions: list[int]) -> Iterator[Any]:
         """Return the objects at these positions."""
@@ -74,43 +80,49 @@ class Sharing(Record):
     """The groups of all values of a program."""
 
     links: Mapping[str, tuple[bytes, bytes]] = {}
-    """For each encoder, arrays of the positions that have a group, and of those groups."""
+    """The links of each encoder, as two arrays: the positions, and their groups."""
     views: array_views.Views = {}  # noqa: RUF012
-    """The groups that are arrays with a common base."""
+    """The base and layout of each group that is a view of an array."""
 
 
 def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
     """Return the groups in the objects of several encoders."""
-    arrays = {key: array_views.array_positions(one.items) for key, one in lists.items()}
-    views = array_views.find_views(one for key in lists for one in lists[key].at(arrays[key]))
-    candidates = {key: one.candidates() for key, one in lists.items()}
-    named = {id(one): one for key in lists for one in lists[key].at(candidates[key][0])}
+    arrays = {key: array_views.array_positions(lists[key].items) for key in lists}
+    views = array_views.find_views(view for key in lists for view in lists[key].at(arrays[key]))
+    outside, inside = {}, {}
+    for key, objects in lists.items():
+        outside[key], inside[key] = objects.candidates()
+    named = {id(value): value for key in lists for value in lists[key].at(outside[key])}
     positions, ids = {}, {}
-    for key, (outside, inside) in candidates.items():
-        cells = _cells_with_identity(lists[key], inside, named)
-        positions[key] = sorted([*{*outside, *arrays[key]}, *cells])
-        ids[key] = list(map(id, lists[key].at(positions[key])))
+    for key, objects in lists.items():
+        cells = _cells_with_identity(objects, inside[key], named)
+        positions[key] = sorted([*{*outside[key], *arrays[key]}, *cells])
+        ids[key] = list(map(id, objects.at(positions[key])))
 
     occurrences = Counter(chain.from_iterable(ids.values()))
-    shared = (key for key, times in occurrences.items() if times > 1 or key in views)
+    shared = (id_ for id_, times in occurrences.items() if times > 1 or id_ in views)
     groups = dict(zip(shared, count(_INTERNED + 1)))
-    groups |= {key: _INTERNED for key, one in named.items() if _is_interned(one)}
+    groups |= {id_: _INTERNED for id_, value in named.items() if _is_interned(value)}
     links = {key: _links(positions[key], list(map(groups.get, ids[key]))) for key in lists}
-    return Sharing(links, {groups[key]: view for key, view in views.items()})
+    return Sharing(links, {groups[id_]: view for id_, view in views.items()})
 
 
 def _cells_with_identity(objects: ObjectList, cells: list[int], named: dict[int, Any]) -> list[int]:
-    """Return the cells with a container, with an object that is `named` elsewhere, or with NaN."""
+    """Return the cells of very large tables whose identity matters: those with a container, with
+    NaN, or with an object that also occurs outside of such tables (`named`, by `id`)."""
     return [
         position
-        for position, one in zip(cells, objects.at(cells), strict=True)
-        if type(one) not in ATOMS or id(one) in named or one != one
+        for position, value in zip(cells, objects.at(cells), strict=True)
+        if type(value) not in ATOMS or id(value) in named or value != value
     ]
 
 
 def _is_interned(value: Any) -> bool:
-    """Return whether a value is an interned string. A copy is interned to test that."""
-    return type(value) is str and len(value) < 256 and sys.intern((value + " ")[:-1]) is value
+    """Return whether a value is a short interned string."""
+    if type(value) is not str or len(value) >= 256:
+        return False
+    copy = (value + " ")[:-1]  # interning the value itself would make the answer True
+    return sys.intern(copy) is value
 
 
 def _links(positions: list[int], groups: list[int | None]) -> tuple[bytes, bytes]:
@@ -126,6 +138,7 @@ class SharedObjects:
         self._sharing = sharing
         self.by_group: dict[int, Any] = {}
         self._bases: dict[int, Any] = {}
+        """The arrays that hold the memory of views, by their number in `Sharing.views`."""
 
     def links(self, key: str) -> tuple[array[int], array[int]]:
         """Return the positions of one encoder that have a group, and those groups."""
@@ -133,7 +146,7 @@ class SharedObjects:
         return array("I", positions), array("I", groups)
 
     def resolve(self, group: int, made: Any) -> Any:
-        """Return the object of a group. If it has none yet, it gets the one that was just made."""
+        """Return the object of a group. The first object that is `made` for it becomes that."""
         if group == _INTERNED:
             return sys.intern(made)
         if group in self._sharing.views and group not in self.by_group:
@@ -144,7 +157,7 @@ class SharedObjects:
         return self.by_group.setdefault(group, made)
 
     def adopt(self, key: str, objects: list[Any]) -> bool:
-        """Give the groups of a variable the objects of the worker's own, equal value.
+        """Use the `objects` of the worker's own, equal value for the groups of a variable.
 
         Returns False, and changes nothing, if that value lacks some of the program's sharing.
         """
@@ -157,6 +170,10 @@ class SharedObjects:
         return True
 
     def _adopt(self, group: int, own: Any, *, is_whole: bool) -> None:
+        """Use the worker's own object for a group; `is_whole` if it is the variable's value.
+
+        Raises _NotShared if the group already has another object, or its view another base.
+        """
         if group == _INTERNED:
             return
         # Which equal constants inside a value are one object is up to the compiler.
@@ -194,32 +211,32 @@ class Linker:
 
     def __init__(self, shared: SharedObjects | None = None, key: str = "") -> None:
         self.complete: set[int] = set()
-        """The `id`s of earlier objects that replace new ones, and must not be filled again."""
+        """The `id`s of the groups' objects that were reused, which must not be filled again."""
         self._shared = shared or SharedObjects(Sharing())
         self._positions, self._groups = self._shared.links(key)
         self._position = 0
-        self._next = 0
+        self._next_link = 0
         """Index of the first link at or after `_position`."""
 
     def link(self, made: Any) -> Any:
-        """Return the object for the next position."""
+        """Return the object for the next position: that of its group, or else the one `made`."""
         position = self._position
         self._position += 1
-        if self._next == len(self._positions) or self._positions[self._next] != position:
+        if self._next_link == len(self._positions) or self._positions[self._next_link] != position:
             return made
-        group = self._groups[self._next]
-        self._next += 1
+        group = self._groups[self._next_link]
+        self._next_link += 1
         if group in self._shared.by_group:
             self.complete.add(id(self._shared.by_group[group]))
         return self._shared.resolve(group, made)
 
     def link_all(self, items: list[Any]) -> bool:
         """Replace the objects for the next positions in place; return whether any has changed."""
-        start, first = self._position, self._next
+        start, first = self._position, self._next_link
         self._position += len(items)
-        self._next = bisect_left(self._positions, self._position, first)
+        self._next_link = bisect_left(self._positions, self._position, first)
         has_changed = False
-        for link in range(first, self._next):
+        for link in range(first, self._next_link):
             index = self._positions[link] - start
             shared = self._shared.resolve(self._groups[link], items[index])
             if shared is not items[index]:

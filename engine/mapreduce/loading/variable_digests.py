@@ -12,6 +12,7 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from hashlib import sha256
+from itertools import chain
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -85,7 +86,7 @@ def _qualified(module: str, path: str, own_module: str) -> str:
 
 
 class _DigestCollector(Collector):
-    """Hashes each variable instead of keeping its bytes."""
+    """Hashes each variable instead of keeping its bytes. The user's modules count as rebuilt."""
 
     encoder: _VariableEncoder
 
@@ -101,11 +102,11 @@ class _DigestCollector(Collector):
             name, value = self.encoder.variables.popleft()
             self.digests[name] = self.encoder.digest(value, self.digests.get(name, ""))
 
-    def _is_users(self, module: str) -> bool:
+    def _is_user_code(self, module: str) -> bool:
         return self.is_rebuilt(module)
 
     def _needs_registration(self, base: type, cls: type) -> bool:
-        return self._is_own_registration(base, cls)
+        return self._is_user_registration(base, cls)
 
     def _add_attribute(self, module: ModuleType, name: str, *rest: str) -> None:
         super()._add_attribute(module, name, *rest)
@@ -113,8 +114,8 @@ class _DigestCollector(Collector):
         if value is sys.argv:
             value = repr(program_arguments())
         # A program may set a constant of a library, such as `string.punctuation`.
-        is_constant = type(value) in ATOMS and not self._is_users(module.__name__)
-        if is_constant and self._is_new(module, name):
+        is_constant = type(value) in ATOMS and not self._is_user_code(module.__name__)
+        if is_constant and self._first_time("variable", module, name):
             self._assign(module, name, value)
 
     def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
@@ -139,7 +140,7 @@ class _VariableEncoder(DefinitionEncoder):
         self.variables: deque[tuple[str, Any]] = deque()
         """Names and values of the parts that were left out, and are still to be hashed."""
         self._named: dict[str, dict[int, tuple[int, Any]]] = {}
-        """The definitions and closure cells of each name, with their numbers, by `id`."""
+        """For each name, its definitions and closure cells: (number, object) by `id`."""
         self._functions: set[FunctionType] = set()
         self._is_in_table = False
 
@@ -151,7 +152,7 @@ class _VariableEncoder(DefinitionEncoder):
         digest = sha256(earlier.encode())
         for chunk in self.encode(value):
             digest.update(chunk)
-        described = (one for same in self.local_objects.values() for one in same)
+        described = chain.from_iterable(self.local_objects.values())
         is_unreadable = earlier.startswith(UNREADABLE) or any(map(_is_unreadable, described))
         return (UNREADABLE if is_unreadable else "") + digest.hexdigest()[:_DIGITS]
 
@@ -162,11 +163,12 @@ class _VariableEncoder(DefinitionEncoder):
 
     def _reference(self, name: str, key: Any, content: Callable[[], Any]) -> tuple[str, str]:
         """Return the name and number of a definition or cell. The first call queues its content."""
-        same = self._named.setdefault(name, {})
-        if id(key) not in same:
-            same[id(key)] = len(same), key
+        namesakes = self._named.setdefault(name, {})
+        if id(key) not in namesakes:
+            namesakes[id(key)] = len(namesakes), key
             self.variables.append((name, content()))
-        return name, str(same[id(key)][0])
+        number, _ = namesakes[id(key)]
+        return name, str(number)
 
     def _function_recipe(self, function: FunctionType) -> Recipe | tuple[str, str]:
         self._functions.add(function)
@@ -192,6 +194,7 @@ class _VariableEncoder(DefinitionEncoder):
         return self._is_rebuilt(module.__name__)
 
     def _without_cell(self, step: Step) -> Step:
+        """Return a step in which a closure variable is only named; its value is queued."""
         if step.function is not recipes.set_cell or step.label == "__class__":
             return step
         cell, value = step.arguments
@@ -211,16 +214,20 @@ class _VariableEncoder(DefinitionEncoder):
 
     # --- data ---
 
+    def _is_table(self, container: Any) -> bool:
+        """Return whether a container gets a `TableDigest`. Inside a table none does, since the
+        objects there may refer back to it, and would each hash it again."""
+        return len(container) >= ITEMS_MIN and not self._is_in_table
+
     def _write_flat(self, value: Any) -> bool:
-        return (len(value) < ITEMS_MIN or self._is_in_table) and super()._write_flat(value)
+        return not self._is_table(value) and super()._write_flat(value)
 
     def _container(self, value: Any) -> Parts:
-        # Objects in a table may refer back to it, and must not each hash it again.
-        if len(value) < ITEMS_MIN or self._is_in_table:
+        if not self._is_table(value):
             yield from super()._container(value)
             return
         table = TableDigest(value)
-        self._made(value, 0, table.hash.digest())
+        self._write_new(value, 0, table.hash.digest())
         self._is_in_table = True
         try:
             yield from table.others
