@@ -19,13 +19,13 @@ class References(Record):
     """The names in a function and in those that it defines."""
 
     chains: list[tuple[str, ...]]
-    """Each global that it reads, with the attributes that are then accessed."""
+    """Each global that it reads, with the attributes that follow: `("os", "path", "join")`."""
     names: list[str]
     """Names of all its globals and attributes."""
     imports: list[str]
     """Modules that it imports; relative ones begin with dots."""
     in_queries: list[str]
-    """Words in its texts that may name a global."""
+    """Words in its string constants that may name a global, such as `sales` in `from sales`."""
     lazily_set: list[str]
     """Names that it reads and then sets, or whose items it sets, like those of a cache."""
 
@@ -49,21 +49,27 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 @lru_cache(4096)
 def references_of(outer: CodeType) -> References:
     """Return the references of a function's code."""
-    found = References([], [], [], [], [])
+    references = References([], [], [], [], [])
     for code in nested_code(outer):
         steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-        found.chains.extend(_chains(steps))
-        found.names.extend(code.co_names)
-        found.lazily_set.extend(_lazily_set(steps))
-        for level, step in zip(steps, steps[2:], strict=False):
-            if step.opname == "IMPORT_NAME":
-                found.imports.append("." * level.argval + step.argval)
         texts = [text for text in code.co_consts if isinstance(text, str)]
+        references.chains.extend(_chains(steps))
+        references.names.extend(code.co_names)
+        references.lazily_set.extend(_lazily_set(steps))
+        references.imports.extend(_imports(steps))
         if not {"import_module", "__import__"}.isdisjoint(code.co_names):
-            found.imports.extend(text for text in texts if text.replace(".", "_").isidentifier())
+            dotted_names = (text for text in texts if text.replace(".", "_").isidentifier())
+            references.imports.extend(dotted_names)
         if not {"query", "eval", "sql", "execute"}.isdisjoint(code.co_names):
-            found.in_queries.extend(re.findall(_IN_QUERY, " ".join(texts)))
-    return found
+            references.in_queries.extend(re.findall(_IN_QUERY, " ".join(texts)))
+    return references
+
+
+def _imports(steps: list[dis.Instruction]) -> Iterator[str]:
+    """Yield the modules of `import` statements. Their number of dots is loaded two steps before."""
+    for level, step in zip(steps, steps[2:], strict=False):
+        if step.opname == "IMPORT_NAME":
+            yield "." * level.argval + step.argval
 
 
 def _chains(steps: list[dis.Instruction]) -> Iterator[tuple[str, ...]]:

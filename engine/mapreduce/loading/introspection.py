@@ -42,7 +42,7 @@ def wrapped_functions(value: Any) -> list[Any]:
     if isinstance(value, (staticmethod, classmethod)):
         return [value.__func__]
     if isinstance(value, property):
-        return [one for one in (value.fget, value.fset, value.fdel) if one is not None]
+        return [method for method in (value.fget, value.fset, value.fdel) if method is not None]
     attributes = instance_attributes(value)
     return [attributes[name] for name in ("__wrapped__", "func") if name in attributes]
 
@@ -147,14 +147,14 @@ def _last_column(function: FunctionType) -> int:
 def definition_place(value: Any) -> str:
     """Return a description of an object that is equal in all processes.
 
-    For a function, it has the position in its source file, and for a file or a SQLite database that
-    holds data for the job, which one it is.
+    It has the object's type, and the source position of a function, as in `function clean:12:11`,
+    or the name of a file that is open for reading or of a SQLite database.
     """
     functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
     places = [
-        f"{one.__qualname__}:{one.__code__.co_firstlineno}:{_last_column(one)}"
-        for one in functions
-        if isinstance(one, FunctionType)
+        f"{function.__qualname__}:{function.__code__.co_firstlineno}:{_last_column(function)}"
+        for function in functions
+        if isinstance(function, FunctionType)
     ]
     if isinstance(value, io.IOBase) and getattr(value, "mode", "") in ("r", "rb"):
         places.append(os.path.basename(str(getattr(value, "name", ""))))

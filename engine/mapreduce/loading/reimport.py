@@ -1,4 +1,9 @@
-"""Decides whether a worker can import one of the user's modules, and whether it has to."""
+"""Source analysis of the user's modules: what would happen if a worker imported one again.
+
+The top level of a file has *definitions* (`def`, `class`), *guards* (an `if` that tests `__name__`)
+and other *statements*. An *effect* is a statement that may configure a library, such as
+`pandas.set_option(...)`. No variable shows its result, so a worker gets that only by an import.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from engine.mapreduce.loading.job_sources import is_user_file, read_source
 
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _WITHOUT_EFFECTS = ("engine", "logging", "os", "pathlib", "shutil", "subprocess", "sys", "warnings")
-"""Modules that work outside of the process, or whose settings workers get anyway."""
+"""Modules whose calls are no effects: they act outside the process, or their settings are sent."""
 
 
 def is_importable(module: ModuleType) -> bool:
@@ -31,18 +36,20 @@ def is_importable(module: ModuleType) -> bool:
     if type(spec.loader).__module__.startswith("_pytest"):
         return False  # the import of a test would take far longer than its job
     path = getattr(sys.modules.get(spec.parent), "__path__", None)
-    found = next(filter(None, (finder.find_spec(name, path) for finder in sys.meta_path)), None)
-    return found is not None and found.origin == spec.origin and not _is_edited(module)
+    for finder in sys.meta_path:
+        if new_spec := finder.find_spec(name, path):
+            return new_spec.origin == spec.origin and not _is_edited(module)
+    return False
 
 
 def _is_edited(module: ModuleType) -> bool:
-    """Return whether the file has other code than when it was imported, as beside a notebook."""
+    """Return whether a function of the module was changed in its file after the import."""
     if type(module.__loader__) is not SourceFileLoader:
         return False
     values = list(vars(module).values())
-    values += [one for cls in values if type(cls) is type for one in vars(cls).values()]
-    loaded = [one.__code__ for one in values if type(one) is FunctionType]
-    loaded = [code for code in loaded if code.co_filename == module.__file__]
+    members = [member for cls in values if type(cls) is type for member in vars(cls).values()]
+    codes = [value.__code__ for value in values + members if type(value) is FunctionType]
+    loaded = [code for code in codes if code.co_filename == module.__file__]
     return not _compiled(read_source(module)).issuperset(loaded)
 
 
@@ -57,88 +64,96 @@ class Script:
     """The top level of the file of a module, which an import runs."""
 
     def __init__(self, module: ModuleType) -> None:
-        self._module, self._body = module, _parsed(read_source(module))
-        self._guards = [one for one in self._body if _is_guard(one)]
-        self.statements = [
-            one for one in self._body if one not in self._guards and type(one) not in _DEFINITIONS
+        self._module = module
+        self._body = _parsed(read_source(module))
+        self._guards = list(filter(_is_guard, self._body))
+        self._statements = [
+            node
+            for node in self._body
+            if node not in self._guards and type(node) not in _DEFINITIONS
         ]
-        """The file's statements, without definitions and `if __name__ == "__main__"`."""
 
     @property
     def can_run_in_worker(self) -> bool:
-        """Return whether there is a file, whose import would not use Spark."""
-        names, space = _names(self.statements), vars(self._module)
-        kinds = (type(space.get(name)).__module__ for name in names)
-        return (
-            bool(self._body)
-            and os.path.isfile(self._module.__file__ or "")
-            and names.isdisjoint(("SparkSession", "SparkContext"))
-            and not any(kind.startswith(("pyspark", "py4j")) for kind in kinds)
-        )
+        """Return whether the module has a file, and its import would not use Spark."""
+        if not self._body or not os.path.isfile(self._module.__file__ or ""):
+            return False
+        names = _names(self._statements)
+        if "SparkSession" in names or "SparkContext" in names:
+            return False
+        values = map(vars(self._module).get, names)
+        return not any(type(value).__module__.startswith(("pyspark", "py4j")) for value in values)
 
     @property
     def is_guarded(self) -> bool:
-        """Return whether a `__main__` guard, or the like, keeps an import from starting the job."""
-        lines = [
+        """Return whether a guard keeps an import from starting the job."""
+        running_lines = [
             frame.f_lineno
             for frame in _all_frames()
             if frame.f_globals is vars(self._module) and frame.f_code.co_name == "<module>"
         ]
-        if not lines:
+        if not running_lines:  # the top level has finished
             return self._module.__name__ != "__main__" or bool(self._guards)
-        spans = [range(one.lineno, (one.end_lineno or 0) + 1) for one in self._guards]
-        return any(line in span for span in spans for line in lines)
+        spans = [range(guard.lineno, (guard.end_lineno or 0) + 1) for guard in self._guards]
+        return any(line in span for span in spans for line in running_lines)
 
     @property
     def effects(self) -> list[ast.stmt]:
-        """Return the statements that may configure a library, which no variable would show."""
-        return [one for one in self.statements if any(map(self._has_effect, ast.walk(one)))]
+        """Return the statements that may configure a library."""
+        return [node for node in self._statements if any(map(self._has_effect, ast.walk(node)))]
 
     def _has_effect(self, node: ast.AST) -> bool:
+        """Return whether a node is like `a.b()` or `a.b[c] = d`, with a module or callable `a`."""
         is_call = isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)
         is_store = isinstance(node, ast.Attribute | ast.Subscript) and type(node.ctx) is ast.Store
         if not is_call and not is_store:
             return False
-        while isinstance(node, ast.Expr | ast.Call | ast.Attribute | ast.Subscript):
-            node = node.func if isinstance(node, ast.Call) else node.value
-        root = vars(self._module).get(getattr(node, "id", ""))
+        root = vars(self._module).get(_root_name(node))
         if isinstance(root, ModuleType):
             return root.__name__.partition(".")[0] not in _WITHOUT_EFFECTS
         module = str(getattr(root, "__module__", ""))
         return callable(root) and module.partition(".")[0] not in _WITHOUT_EFFECTS
 
     def origins_of(self, variables: Iterable[str]) -> list[ast.stmt]:
-        """Return the statements that make these variables, and all that those use."""
-        wanted, found = set(variables), list[ast.stmt]()
-        while more := [one for one in self._body if one not in found and _bound(one) & wanted]:
-            found += more
+        """Return the top-level code that makes these variables, and the variables that it uses."""
+        wanted = set(variables)
+        origins: list[ast.stmt] = []
+        while True:
+            more = [node for node in self._body if node not in origins and _changes(node) & wanted]
+            if not more:
+                return origins
+            origins += more
             wanted |= _names(more)
-        return found
 
     def defines(self, path: str) -> bool:
         """Return whether an import would define the class with this qualified name."""
-        nodes = (node for one in self.statements for node in ast.walk(one))
-        classes = {one.name for one in (*self._body, *nodes) if isinstance(one, ast.ClassDef)}
-        return path.partition(".")[0] in classes | _names(self.statements) and "<" not in path
+        if "<" in path:  # as in `main.<locals>.Count`
+            return False
+        nodes = (*self._body, *_walk(self._statements))
+        classes = {node.name for node in nodes if isinstance(node, ast.ClassDef)}
+        return path.partition(".")[0] in classes | _names(self._statements)
 
     def names_outside_import(self, *, is_imported: bool) -> set[str]:
-        """Return the variables and attributes in those statements that no worker runs."""
-        own = self._guards + ([] if is_imported else self.statements)
-        nodes = [node for one in own for node in ast.walk(one)]
+        """Return the variables and attributes in the top-level code that no worker runs."""
+        skipped = self._guards if is_imported else self._guards + self._statements
+        nodes = list(_walk(skipped))
         renamed = {node.name for node in nodes if isinstance(node, ast.alias) and node.asname}
-        return _names(own) | renamed | {one.attr for one in nodes if isinstance(one, ast.Attribute)}
+        attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+        return _names(skipped) | renamed | attributes
 
 
 def names_of_program(
     modules: Iterable[str], is_of_job: Callable[[Any], bool], *, imports_script: bool
 ) -> set[str]:
-    """Return the names in the code that only the program runs, and through which it may have
-    changed an object: its script, the callers of the job, and the functions that these name."""
+    """Return the names in the code that only the program runs; it may have changed their objects.
+
+    That code is its script, the user's running functions, and the functions that these name.
+    """
     names = Script(sys.modules["__main__"]).names_outside_import(is_imported=imports_script)
     for frame in _all_frames():
         module = frame.f_globals.get("__name__", "")
-        is_own = is_user_module(module) and not module.startswith("engine_cmd")
-        if is_own and frame.f_code.co_name != "<module>":
+        is_user_code = is_user_module(module) and not module.startswith("engine_cmd")
+        if is_user_code and frame.f_code.co_name != "<module>":
             names.update(frame.f_code.co_names)
     spaces = list(_user_namespaces(("__main__", *modules)))
     pending = list(names)
@@ -176,18 +191,32 @@ def _parsed(source: bytes) -> list[ast.stmt]:
     return []
 
 
-def _names(statements: Iterable[ast.AST]) -> set[str]:
-    return {node.id for one in statements for node in ast.walk(one) if isinstance(node, ast.Name)}
+def _walk(trees: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    return (node for tree in trees for node in ast.walk(tree))
 
 
-def _bound(statement: ast.stmt) -> set[str]:
+def _names(trees: Iterable[ast.AST]) -> set[str]:
+    return {node.id for node in _walk(trees) if isinstance(node, ast.Name)}
+
+
+def _root_name(node: ast.AST) -> str:
+    """Return "a" for an expression like `a.b[0].c()`, or "" if it begins with no name."""
+    while isinstance(node, ast.Expr | ast.Call | ast.Attribute | ast.Subscript):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _changes(statement: ast.stmt) -> set[str]:
     """Return the variables that a statement sets, or whose method it calls."""
     if isinstance(statement, _DEFINITIONS):
         return {statement.name}
-    nodes = list(ast.walk(statement))
-    stores = [one for one in nodes if isinstance(getattr(one, "ctx", None), ast.Store)]
-    calls = (one.value for one in nodes if isinstance(one, ast.Expr))
-    return _names([*stores, *(one.func for one in calls if isinstance(one, ast.Call))])
+    targets: list[ast.AST] = []
+    for node in ast.walk(statement):
+        if isinstance(getattr(node, "ctx", None), ast.Store):
+            targets.append(node)
+        elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
+            targets.append(node.value.func)
+    return _names(targets)
 
 
 def _is_guard(statement: ast.stmt) -> bool:
