@@ -1,4 +1,7 @@
-"""Recipes for NumPy arrays and shared memory, which keep mappings and read-only flags."""
+"""Recipes for NumPy arrays and shared memory, which keep mappings and read-only flags.
+
+A worker maps the same file as a mapped array of the program, if it can. Other arrays are copied.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def is_plain_array(value: Any) -> bool:
 
 
 def sent_recipe(value: Any, regions: Regions, *, can_map: bool) -> Recipe | str:
-    """Return the recipe of any object for workers, which `can_map` files on this host.
+    """Return the recipe of any object for workers; `can_map` if they can map this host's files.
 
     Raises MemoryNotShared, or any exception of the object.
     """
@@ -52,6 +55,7 @@ def sent_recipe(value: Any, regions: Regions, *, can_map: bool) -> Recipe | str:
 
 
 def _is_raw_array(value: Any) -> bool:
+    """Return whether a value is a `RawArray` or `RawValue` of `multiprocessing`."""
     return hasattr(type(value), "_b_base_") and hasattr(value, "_wrapper")
 
 
@@ -63,7 +67,7 @@ def _array_recipe(array: Any, regions: Regions, can_map: bool) -> Recipe | str:
         return _mapping_recipe(array, region, offset)
     if array.flags.writeable and can_map:
         raise MemoryNotShared
-    # Many jobs only read a writable mapping. With a read-only copy, the others fail at their write.
+    # Many jobs only read a writable mapping. The copy is read-only, so that no write gets lost.
     return _copy_recipe(array, is_writable=False)
 
 

@@ -1,7 +1,8 @@
 """Lets arrays that share a base in the program share one in a worker.
 
-Each view is sent with its own items, so one row of a large array stays small. A worker allocates an
-empty base, and fills only the parts that its views show.
+A *view* such as `table[3]` shows a part of the memory of its *base*, here `table`. Each view is
+sent with its own items, so one row of a large array stays small. A worker allocates an empty base,
+and fills only the parts that its views show.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class ViewLayout(Record):
 
 
 Views = dict[int, tuple[int, ViewLayout]]
-"""The number of each view's base, and its layout."""
+"""For each view, by its `id` or its group: the number of its base, and its layout."""
 
 
 def array_positions(objects: list[Any]) -> list[int]:
@@ -38,7 +39,9 @@ def array_positions(objects: list[Any]) -> list[int]:
     if numpy is None:
         return []
     kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, numpy.ndarray)}
-    return list(compress(count(), map(kinds.__contains__, map(type, objects)))) if kinds else []
+    if not kinds:
+        return []
+    return list(compress(count(), map(kinds.__contains__, map(type, objects))))
 
 
 def is_copied_on_write(owners: Iterable[Any]) -> bool:
@@ -49,11 +52,10 @@ def is_copied_on_write(owners: Iterable[Any]) -> bool:
     pandas = sys.modules.get("pandas")
     if pandas is None:
         return False
-    if not any(issubclass(type(one), pandas.Series | pandas.DataFrame) for one in owners):
+    if not any(issubclass(type(owner), pandas.Series | pandas.DataFrame) for owner in owners):
         return False
-    return int(pandas.__version__.partition(".")[0]) >= 3 or (
-        getattr(pandas.options.mode, "copy_on_write", False) is True
-    )
+    major_version = int(pandas.__version__.partition(".")[0])
+    return major_version >= 3 or getattr(pandas.options.mode, "copy_on_write", False) is True
 
 
 def find_views(arrays: Iterable[Any]) -> Views:
@@ -72,7 +74,7 @@ def find_views(arrays: Iterable[Any]) -> Views:
 
 
 def base_of(array: Any) -> Any:
-    """Return the array that has all the memory of which this one shows a part."""
+    """Return the base of a view, or the array itself if it is no view."""
     return next(filter(is_array, reversed(owners_of(array))))
 
 
@@ -82,7 +84,7 @@ def layout_of(array: Any) -> ViewLayout | None:
     if not is_plain_array(array) or not is_plain_array(base):
         return None
     offset = address_of(array) - address_of(base)
-    if base.flags.forc:
+    if base.flags.forc:  # contiguous, in Fortran's or C's order
         order = "F" if base.flags.fnc else "C"
         return ViewLayout(base.shape, base.dtype, order, offset, array.strides, array is base)
     if base.flags.owndata:  # it has no gaps, but its axes are in another order

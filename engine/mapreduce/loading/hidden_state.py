@@ -1,4 +1,5 @@
-"""Recipes for the state that `functools` and `abc` keep outside of any variable."""
+"""Recipes for the state that `functools` and `abc` keep outside of any variable: registrations with
+`singledispatch` and `ABC.register`, and the result of a cached function without parameters."""
 
 from __future__ import annotations
 
@@ -14,6 +15,7 @@ from engine.mapreduce.loading.introspection import CACHED_FUNCTION, is_user_modu
 from engine.mapreduce.loading.recipes import Recipe
 
 _DISPATCHER: Any = functools.singledispatch(len)
+"""A sample by which `singledispatch` functions are recognized: they all have the same code."""
 
 
 def hidden_state(value: Any) -> Iterator[Recipe]:
@@ -41,6 +43,7 @@ def virtual_subclasses() -> Iterator[tuple[type, type]]:
 
 
 def _has_one_result(cached: Any) -> bool:
+    """Return whether a cached function is the user's, has no inputs, and was already called."""
     function = cached.__wrapped__
     if type(function) is not FunctionType or not is_user_module(function.__module__):
         return False
@@ -53,7 +56,9 @@ def _has_one_result(cached: Any) -> bool:
 def fill_cache(cached: Any, result: Any) -> None:
     """Let a cached function without parameters return this object, without running its code."""
     function = cached.__wrapped__
-    code, function.__code__ = function.__code__, (lambda given: given).__code__
+    code = function.__code__
+    # A cache has no setter, so it is called once around a stub that returns the result.
+    function.__code__ = (lambda given: given).__code__
     function.__defaults__ = (result,)
     cached.cache_clear()
     cached()

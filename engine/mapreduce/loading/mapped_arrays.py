@@ -1,4 +1,4 @@
-"""Finds the file behind a mapped NumPy array."""
+"""Lookup of the `Region` behind a NumPy array: the mapped file or shared memory that holds it."""
 
 from __future__ import annotations
 
@@ -50,9 +50,10 @@ class Regions:
 
     def __init__(self) -> None:
         self._by_owner: dict[int, tuple[Region | None, Any]] = {}
+        """The region and an array of all its bytes, by the `id` of the memory's owner."""
 
     def find(self, array: Any) -> tuple[Region | None, int]:
-        """Return the region of an array and its offset there, or None for private memory."""
+        """Return the region of an array, which is None for private memory, and its offset there."""
         *views, owner = owners_of(array)
         is_borrowed_by_ctypes = not getattr(owner, "_b_needsfree_", True)
         if not array.size or not (isinstance(owner, mmap.mmap) or is_borrowed_by_ctypes):
@@ -85,7 +86,7 @@ def _listed_region(memory: Any) -> Region | None:
 def _declared_region(memory: Any, array: Any) -> Region | None:
     """Return the region of an array of bytes, from the attributes of a `numpy.memmap` over it."""
     path, offset = "", 0
-    with suppress(AttributeError):  # it is another array
+    with suppress(AttributeError):  # the array is no `memmap`
         if array.mode == "c":  # copy on write
             return None
         if array.filename and os.path.isfile(array.filename):

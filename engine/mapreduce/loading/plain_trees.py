@@ -1,4 +1,8 @@
-"""Encodes a large table of plain containers, such as parsed JSON, with one call of msgpack."""
+"""Codec for a large table of plain containers, such as parsed JSON, with one call of msgpack.
+
+A *tree* has only dicts, lists, tuples and *atoms*, and no container twice. A *level* lists all its
+objects at one depth: below `[{"a": 1}, {"a": 2}]` come the two dicts, and then `1, 2, "a"`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ _TUPLE = msgpack.ExtType(0, b"")
 
 
 def nan_modules(items: Collection[Any]) -> list[str]:
-    """Return the modules whose `nan` is among these atoms: only its identity makes it equal."""
+    """Return the modules whose `nan` is among these atoms. A lookup finds NaN only by identity."""
     return [
         name for name in ("math", "numpy") if getattr(sys.modules.get(name), "nan", ...) in items
     ]
@@ -37,8 +41,10 @@ def sorted_set(items: Collection[Any]) -> list[Any]:
 def _sort_key(value: Any, depth: int = 3) -> str:
     """Return the `repr` of a value, or a description of its parts if that differs between runs."""
     text = repr(value)
+    if type(value) in ATOMS:
+        return text
     is_set = isinstance(value, set | frozenset)
-    if type(value) in ATOMS or not (is_set or " at 0x" in text or "frozenset({" in text):
+    if not is_set and " at 0x" not in text and "frozenset({" not in text:
         return text
     name = getattr(value, "__qualname__", type(value).__qualname__)
     if depth == 0:
@@ -65,18 +71,19 @@ def pack_tree(value: Any, known: KeysView[int]) -> tuple[bytes, list[list[Any]]]
     """
     if len(value) < ITEMS_MIN:
         return None
-    levels, seen = [[value]], set[int]()
+    levels = [[value]]
+    seen: set[int] = set()
     while len(levels) <= DEPTH_MAX and is_plain(levels[-1], _KINDS):
         containers = _containers_in(levels[-1])
         if not containers:
             try:
-                return _pack(value), levels[:0:-1]
+                return _pack(value), list(reversed(levels[1:]))
             except TypeError:  # an int beyond 64 bits
                 return None
         ids = [id(c) for c in containers if type(c) is not tuple or len(c) > SHARED_TUPLE_MAX]
         expected = len(seen) + len(ids)
         seen.update(ids)
-        if len(seen) < expected or not known.isdisjoint(ids):
+        if len(seen) < expected or not known.isdisjoint(ids):  # a container occurs twice
             return None
         levels.append(_values_of(containers) + _keys_of(containers))
     return None
@@ -102,7 +109,10 @@ def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
 
 
 def _link_contents(level: list[Any], link_all: Callable[[list[Any]], bool]) -> bool:
-    """Link the objects below a level; return whether its containers had to be replaced."""
+    """Replace the objects below a level by their shared ones; return whether any has changed.
+
+    In that case the level gets new containers, since tuples and keys cannot change in place.
+    """
     containers = _containers_in(level)
     if not containers:
         return False
@@ -116,25 +126,25 @@ def _link_contents(level: list[Any], link_all: Callable[[list[Any]], bool]) -> b
     values = iter(below)
     for index, old in enumerate(level):
         if type(old) is dict:
-            own_keys = map(new_keys.get, map(id, old), old) if new_keys else old
-            level[index] = dict(zip(own_keys, values))  # noqa: B905
+            linked_keys = map(new_keys.get, map(id, old), old) if new_keys else old
+            level[index] = dict(zip(linked_keys, values))  # noqa: B905
         elif type(old) not in ATOMS:
             level[index] = type(old)(islice(values, len(old)))
     return True
 
 
 def _containers_in(level: list[Any]) -> list[Any]:
-    return [one for one in level if type(one) not in ATOMS]
+    return [value for value in level if type(value) not in ATOMS]
 
 
 def _values_of(containers: list[Any]) -> list[Any]:
-    parts = (one.values() if type(one) is dict else one for one in containers)
+    parts = (items.values() if type(items) is dict else items for items in containers)
     return list(chain.from_iterable(parts))
 
 
 def _keys_of(containers: list[Any]) -> list[Any]:
     """Return the keys of the dicts. A column name counts once, since msgpack makes it once."""
-    dicts = [one for one in containers if type(one) is dict]
+    dicts = [container for container in containers if type(container) is dict]
     keys = list(chain.from_iterable(dicts))
     are_column_names = len(dicts) > 1 and set(map(type, keys)) == {str}
     return list(dict.fromkeys(keys)) if are_column_names else keys

@@ -1,5 +1,8 @@
 """Recipes: the calls with which another process makes an equal object.
 
+A recipe is one call that *makes* the object, and *steps* that complete it. For example, an instance
+is made empty and a step sets its attributes, which may therefore refer back to it.
+
 Most objects provide theirs through `__reduce_ex__`, as they do for `copy.deepcopy`. This module
 adds the types of Python that lack it, and makes functions and classes from their parts.
 
@@ -89,23 +92,24 @@ def object_recipe(value: Any) -> Recipe | str:
     if kind.__module__.startswith("pyspark") and kind.__name__ in _OF_SESSIONS:
         raise TypeError("it needs its session")
     reduce = copyreg.dispatch_table.get(kind)
-    made: Any = reduce(value) if reduce else kind.__reduce_ex__(value, 4)
-    if isinstance(made, str):
-        return made
-    make, arguments, state, items, pairs, setter = made + (None,) * (6 - len(made))
+    reduced: Any = reduce(value) if reduce else kind.__reduce_ex__(value, 4)
+    if isinstance(reduced, str):
+        return reduced
+    make, arguments, state, items, pairs, setter = reduced + (None,) * (6 - len(reduced))
     steps = [] if state is None else [Step(setter or set_state, (state,))]
     if items is not None or pairs is not None:
-        flat = [one for pair in pairs or () for one in pair]
-        steps.append(Step(add_items, (list(items or ()), flat)))
+        keys_and_values = [part for pair in pairs or () for part in pair]
+        steps.append(Step(add_items, (list(items or ()), keys_and_values)))
     return Recipe(make, tuple(arguments), steps)
 
 
 def sharing_recipe(value: Any) -> Recipe | str:
-    """Return a recipe in which a view of a dict, or an object, keeps that dict and not a copy."""
+    """Return a recipe like `object_recipe`, but one that keeps the identity of the dict behind a
+    view or of an object's `__dict__`, since other variables may refer to it."""
     kind = type(value)
     if kind in _DICT_VIEWS:
         (viewed,) = gc.get_referents(value)
-        if type(viewed) is dict and "__module__" not in viewed:  # unlike that of a class
+        if type(viewed) is dict and "__module__" not in viewed:  # not the `__dict__` of a class
             return Recipe(_DICT_VIEWS[kind], (viewed,))
     recipe = object_recipe(value)
     if isinstance(recipe, str) or hasattr(kind, "__setstate__"):
@@ -131,12 +135,13 @@ def set_dict(made: Any, attributes: dict[str, Any]) -> None:
 
 
 def _has_resource(kind: type) -> bool:
-    """Return whether objects free something at their end, and do not say how they are copied."""
+    """Return whether a class has a finalizer, but no method that defines how it is copied."""
     names = ("__reduce_ex__", "__reduce__", "__getstate__")
     return hasattr(kind, "__del__") and all(getattr(kind, n) is getattr(object, n) for n in names)
 
 
 def set_state(made: Any, state: Any) -> None:
+    """Apply the state that `__reduce_ex__` has returned, as `copy.deepcopy` does."""
     if hasattr(type(made), "__setstate__"):
         made.__setstate__(state)
         return
@@ -157,6 +162,7 @@ def add_items(made: Any, items: list[Any], pairs: list[Any]) -> None:
 
 
 def _with_attributes(value: Any, make: Callable[..., Any], *arguments: Any) -> Recipe:
+    """Return the recipe `make(*arguments)`, with a step that copies the attributes of `value`."""
     attributes = instance_attributes(value)
     for name in ("lock", "cache_parameters", "__annotations__", "__annotate__"):
         attributes.pop(name, None)
@@ -179,8 +185,8 @@ _RECIPES: dict[type, Callable[[Any], Recipe]] = {
     type({}.items()): lambda view: Recipe(dict.items, (dict(view),)),
     staticmethod: lambda method: _with_attributes(method, staticmethod, method.__func__),
     classmethod: lambda method: _with_attributes(method, classmethod, method.__func__),
-    property: lambda one: Recipe(property, (one.fget, one.fset, one.fdel, one.__doc__)),
-    functools.cached_property: lambda one: _with_attributes(one, type(one), one.func),
+    property: lambda prop: Recipe(property, (prop.fget, prop.fset, prop.fdel, prop.__doc__)),
+    functools.cached_property: lambda prop: _with_attributes(prop, type(prop), prop.func),
     typing.ForwardRef: lambda name: Recipe(type(name), (name.__forward_arg__,)),
     **dict.fromkeys(
         (typing.ParamSpecArgs, typing.ParamSpecKwargs),
@@ -245,14 +251,14 @@ def code_recipe(code: CodeType, *, has_positions: bool) -> Recipe:
     return Recipe(CodeType, tuple(getattr(code, f"co_{name}") for name in _CODE_FIELDS), steps)
 
 
-def add_lines(code: CodeType, own: list[str]) -> None:
+def add_lines(code: CodeType, source: list[str]) -> None:
     """Give tracebacks the lines of code that has no file here, such as a notebook's cell."""
     name = code.co_filename
     if not os.path.isfile(name):
         lines = linecache.cache.setdefault(name, (0, None, [], name))[2]  # type: ignore[misc]
         first = code.co_firstlineno - 1
-        lines += ["\n"] * (first + len(own) - len(lines))
-        lines[first : first + len(own)] = own
+        lines += ["\n"] * (first + len(source) - len(lines))
+        lines[first : first + len(source)] = source
 
 
 def function_recipe(function: FunctionType, space: Any, variables: Iterable[str]) -> Recipe:
@@ -263,7 +269,7 @@ def function_recipe(function: FunctionType, space: Any, variables: Iterable[str]
     steps = [Step(set_global, (name, function.__globals__[name]), name) for name in variables]
     code, closure = function.__code__, function.__closure__
     for name, cell in zip(code.co_freevars, closure or (), strict=True):
-        if cell != CellType():  # which is empty
+        if cell != CellType():  # the cell is not empty
             steps.append(Step(set_cell, (cell, cell.cell_contents), name))
     fields = {name: getattr(function, f"__{name}__") for name in _FUNCTION_FIELDS}
     fields["annotations"] = _annotations(function)
@@ -316,10 +322,8 @@ def class_attributes(cls: type, *, for_digest: bool) -> dict[str, Any]:
 
 def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
     """Return the recipe of a class; `module` is the one that has it under its name, or None."""
-    own = vars(cls)
-    head = {
-        name: own[name] for name in ("__module__", "__slots__", "__orig_bases__") if name in own
-    }
+    needed_first = ("__module__", "__slots__", "__orig_bases__")
+    head = {name: vars(cls)[name] for name in needed_first if name in vars(cls)}
     head["__qualname__"] = cls.__qualname__
     attributes = class_attributes(cls, for_digest=for_digest)
     # Methods such as `__hash__` come first, since the other attributes may be objects of the class.
@@ -331,15 +335,16 @@ def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
 
 
 def make_class(meta: Any, name: str, bases: tuple[type, ...], head: Any, module: Any) -> type:
-    """Return an empty class. The work of its metaclass and of `__init_subclass__` is not repeated,
-    since its attributes have their results."""
-    found = {base: vars(base).get("__init_subclass__") for one in bases for base in one.__mro__}
-    hooks = {base: hook for base, hook in found.items() if isinstance(hook, classmethod)}
+    """Return a class with only the attributes in `head`. The Python code of its metaclass and of
+    `__init_subclass__` does not run, since the attributes that follow have its results."""
+    ancestors = (ancestor for base in bases for ancestor in base.__mro__)
+    methods = {base: vars(base).get("__init_subclass__") for base in ancestors}
+    hooks = {base: hook for base, hook in methods.items() if isinstance(hook, classmethod)}
     for base in hooks:
         type.__setattr__(base, "__init_subclass__", classmethod(lambda cls: None))
     try:
-        makers = (vars(one).get("__new__") for one in meta.__mro__)
-        compiled: Any = next(one for one in makers if isinstance(one, types.BuiltinFunctionType))
+        makers = (vars(base).get("__new__") for base in meta.__mro__)
+        compiled: Any = next(new for new in makers if isinstance(new, types.BuiltinFunctionType))
         make = ABCMeta.__new__ if issubclass(meta, ABCMeta) else compiled
         cls: type = make(meta, name, bases, head)
     finally:

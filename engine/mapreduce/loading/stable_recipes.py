@@ -30,10 +30,10 @@ def _automaton_parts(automaton: Any) -> tuple[Any, ...]:
 _PARTS: dict[tuple[str, str], Callable[[Any], tuple[Any, ...]]] = {
     ("spacy.vocab", "Vocab"): _vocabulary_parts,
     ("ahocorasick", "Automaton"): _automaton_parts,
-    ("multiprocessing.shared_memory", "SharedMemory"): lambda one: (sha256(one.buf).digest(),),
+    ("multiprocessing.shared_memory", "SharedMemory"): lambda block: (sha256(block.buf).digest(),),
     ("loguru._logger", "Logger"): lambda logger: (),
 }
-"""The state of classes whose own recipes differ between runs."""
+"""Functions that return the state of an object whose own recipe differs between runs, by class."""
 
 
 def stable_recipe(value: Any, regions: Regions) -> Recipe | str:

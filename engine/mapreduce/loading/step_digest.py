@@ -1,7 +1,7 @@
 """Digest of the code, values and options that one step of a pipeline uses.
 
-A file with steps counts only as far as this step uses it, wherever that stands in the file, so that
-the correction of one step leaves the others as they are. The user's other modules count as a whole.
+Of a file that defines steps, only the code that this step uses counts, without its line numbers. So
+an edit of one step keeps the digests of the others. The user's other modules count as a whole.
 """
 
 from __future__ import annotations
@@ -24,42 +24,51 @@ from engine.mapreduce.loading.process_settings import program_arguments
 from engine.mapreduce.loading.reimport import Script
 from engine.mapreduce.loading.step_classes import place_of
 
+_ARGUMENTS_KEY = " "
+"""Key of the program's arguments among the hashed options. No option has this name."""
+_OF_ALL_STEPS = ("options", "_engine_place", "_engine_earlier")
+"""Attributes of a step that also describe other steps, and so are left out."""
+
 
 def step_digest(pipeline: type[Pipeline], step: type[Job], given: Mapping[str, str]) -> str:
     """Return the digest of a class of `step_classes`; `given` has the options of the request."""
-    place, written = place_of(step), step.__mro__[1]
+    place = place_of(step)
     assert place is not None
-    homes = {one.__module__ for one in (pipeline, *place.written)}
+    homes = {cls.__module__ for cls in (pipeline, *place.written)}
     homes = {name for name in homes if is_user_module(name) and not is_built_in(sys.modules[name])}
-    found = Collector(
+    collector = Collector(
         pipeline.__module__, lambda name: name in homes or must_rebuild(name), for_digest=True
     )
-    found.add_class(written, by_name=False)
-    code = [chunk for _, chunks in found.assignments for chunk in chunks]
+    collector.add_class(_written_class(step), by_name=False)
+    code = [chunk for _, chunks in collector.assignments for chunk in chunks]
     options = _used_options(pipeline, step, given, code)
-    if "argv" in found.names:
-        options[" "] = program_arguments()
-    of_others = ("options", "_engine_place", "_engine_earlier")
-    inherited = {name: value for name, value in vars(step).items() if name not in of_others}
-    statements = list(map(ast.dump, _statements(found)))
-    files = module_sources(name for name in found.modules if not found.is_rebuilt(name))
-    own = {getattr(sys.modules[name], "__file__", "") for name in homes}
-    checksum = shipped_checksum([*sorted(files - own), *shipped_paths(step).values()])
+    if "argv" in collector.names:
+        options[_ARGUMENTS_KEY] = program_arguments()
+    inherited = {name: value for name, value in vars(step).items() if name not in _OF_ALL_STEPS}
+    statements = list(map(ast.dump, _statements(collector)))
+    files = module_sources(name for name in collector.modules if not collector.is_rebuilt(name))
+    home_files = {getattr(sys.modules[name], "__file__", "") for name in homes}
+    checksum = shipped_checksum([*sorted(files - home_files), *shipped_paths(step).values()])
     digest = sha256()
-    rest = options, inherited, statements, checksum, found.values
-    for chunk in (*code, *found.encoder.encode(rest)):
+    rest = options, inherited, statements, checksum, collector.values
+    for chunk in (*code, *collector.encoder.encode(rest)):
         digest.update(chunk)
     return digest.hexdigest()
+
+
+def _written_class(step: type[Job]) -> type:
+    """Return the class that the user wrote, from which `step_classes` has derived a step."""
+    return step.__mro__[1]
 
 
 def _used_options(
     pipeline: type[Pipeline], step: type[Job], given: Mapping[str, str], code: list[bytes]
 ) -> dict[str, Any]:
     """Return the options of a step, without those of other steps that its code does not name."""
-    place, written = place_of(step), step.__mro__[1]
+    place = place_of(step)
     assert place is not None
-    declared = {*step.options} - {name for one in place.written for name in one.options}
-    declared |= {*getattr(written, "options", ()), *pipeline.own_options}
+    declared = {*step.options} - {name for cls in place.written for name in cls.options}
+    declared |= {*getattr(_written_class(step), "options", ()), *pipeline.own_options}
     return {
         name: value
         for name, value in sorted({**step.options, **given}.items())
@@ -69,10 +78,10 @@ def _used_options(
     }
 
 
-def _statements(found: Collector) -> Iterator[ast.stmt]:
+def _statements(collector: Collector) -> Iterator[ast.stmt]:
     """Yield the statements that configure libraries, or make objects that cannot be encoded."""
-    for name in filter(found.is_rebuilt, found.modules):
+    for name in filter(collector.is_rebuilt, collector.modules):
         script = Script(sys.modules[name])
         if script.is_guarded:
             yield from script.effects
-        yield from script.origins_of(found.described)
+        yield from script.origins_of(collector.described)

@@ -1,4 +1,8 @@
-"""Hashes a large container column by column, which is far faster than object by object."""
+"""Digest of a large container, column by column, which is far faster than object by object.
+
+A *column* lists objects at the same depth. The rows `[{"a": 1}, {"a": 2}]` form one column, their
+keys `"a", "a"` a second, and their values `1, 2` a third.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ _COPY_METHODS = ("__reduce_ex__", "__reduce__", "__new__")
 
 
 class TableDigest:
-    """Digest of a container. A column has objects at the same depth, such as all keys of rows."""
+    """Digest of one container, which the constructor computes."""
 
     def __init__(self, table: Any) -> None:
         self.hash = sha256()
@@ -32,6 +36,7 @@ class TableDigest:
         self._numbers: dict[int, int] = {}
         """Number of the first occurrence of each mutable object, by `id`."""
         self._numbered: list[Any] = []
+        """Keeps those objects alive, so that no `id` is used again."""
         self._columns = deque([[table]])
         while self._columns:
             self._add_column(self._columns.popleft())
@@ -41,6 +46,7 @@ class TableDigest:
             self.hash.update(self._pack(atoms[start : start + _SLICE_ITEMS]))
 
     def _add_column(self, column: list[Any]) -> None:
+        """Hash the type of each object, and then the objects of each type together."""
         if ATOMS.issuperset(map(type, column)):
             self._add_atoms(column)
             return
@@ -79,6 +85,7 @@ class TableDigest:
             self._columns.append(states)
 
     def _add_items(self, containers: list[Any], *readers: Callable[[Any], Iterable[Any]]) -> None:
+        """Hash the lengths of containers, and queue one column of their items for each reader."""
         self._add_atoms(list(map(len, containers)))
         for read in readers:
             self._columns.append(list(chain.from_iterable(map(read, containers))))
@@ -98,7 +105,7 @@ def _is_named_tuple(kind: type) -> bool:
 
 def _has_time_zones(objects: list[Any]) -> bool:
     """Return whether there is a time zone of another library, whose `repr` may have an address."""
-    kinds = {type(getattr(one, "tzinfo", None)) for one in objects}
+    kinds = {type(getattr(value, "tzinfo", None)) for value in objects}
     return any(kind.__module__ not in ("builtins", "datetime", "zoneinfo") for kind in kinds)
 
 
