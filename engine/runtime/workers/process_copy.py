@@ -44,6 +44,7 @@ def fork_copy(title: str, run: Callable[[], None]) -> Fork:
     def run_in_copy() -> None:
         gc.freeze()  # or a collection would run the finalizers of the program's garbage
         _use_own_streams()
+        _display_as_text()
         _log_without_buffers()
         _leave_event_loop()
         _leave_multiprocessing()
@@ -67,13 +68,18 @@ def _collection_paused() -> Iterator[None]:
 @contextmanager
 def _history_paused() -> Iterator[None]:
     """Keep IPython from saving a cell, since its thread holds the locks of SQLite meanwhile."""
-    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)
-    history = getattr(get_shell(), "history_manager", None)
+    history = getattr(_ipython_shell(), "history_manager", None)
     with ExitStack() as stack:
         for name in ("db_input_cache_lock", "db_output_cache_lock"):
             if hasattr(history, name):
                 stack.enter_context(getattr(history, name))
         yield
+
+
+def _ipython_shell() -> Any:
+    """Return the running shell of IPython or Jupyter, or None."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    return get_shell() if get_shell else None
 
 
 def _use_own_streams() -> None:
@@ -87,6 +93,14 @@ def _use_own_streams() -> None:
             setattr(sys, name, original)
             with suppress(AttributeError):  # handlers of `logging` refer to the old stream
                 stream.write, stream.flush = original.write, original.flush
+
+
+def _display_as_text() -> None:
+    """Let IPython's `display` print its text, since only the program can send to the notebook."""
+    if shell := _ipython_shell():
+        _replaced.append(shell.display_pub)
+        publisher = sys.modules["IPython.core.displaypub"].DisplayPublisher
+        shell.display_pub = publisher(shell)
 
 
 def _log_without_buffers() -> None:
