@@ -12,6 +12,7 @@ from engine.mapreduce import messages
 from engine.mapreduce.apps.text_job import TextJob
 from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
+from engine.mapreduce.execution.job_files import flush_job_files
 from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
 from engine.mapreduce.outputs.output_formats import OutputFormat
 
@@ -59,17 +60,22 @@ class TaskRunner:
         elif isinstance(task, messages.Commit):
             self._commit()
         elif isinstance(task, messages.Reduce):
-            self.send(executor.reduce(task))
+            self._send_result(executor.reduce(task))
         elif isinstance(task, messages.TearDown):
             executor.tear_down()
-            self.send(messages.TornDown(task.last_attempt))
+            self._send_result(messages.TornDown(task.last_attempt))
         else:
             raise ConnectionFailed(f"The coordinator sent {type(task).__name__}: other version?")
 
     def _commit(self) -> None:
         committed = self.executor.commit()
         if committed is not None:
-            self.send(committed)
+            self._send_result(committed)
+
+    def _send_result(self, report: messages.Report) -> None:
+        """Send a report after which the worker may be ended."""
+        flush_job_files()
+        self.send(report)
 
 
 def configure_job(job: Job, config: messages.JobConfig) -> None:

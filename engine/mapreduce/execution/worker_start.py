@@ -8,7 +8,9 @@ import os
 
 from engine.errors import EngineError
 from engine.mapreduce import messages, progress
+from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.execution.executor import Executor
+from engine.mapreduce.execution.job_files import flush_job_files, watch_job_files
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.worker_job import create_in_worker
@@ -41,7 +43,10 @@ def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folde
     raise_descriptor_limit()
     limit_new_pools(threads)
     gc.disable()
+    if config.app not in BUILT_IN:
+        watch_job_files()
     job = create_in_worker(config, node, folder)
+    flush_job_files()  # this finds the files of `__init__`, before `tune_gc` freezes them
     if not job.native:
         tune_gc()
     return job

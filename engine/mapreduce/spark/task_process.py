@@ -21,6 +21,7 @@ from engine.errors import EngineError
 from engine.mapreduce.execution import python_executor  # noqa: F401  # once for all tasks
 from engine.mapreduce.execution.debuggers import debuggers_refused
 from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_traceback
+from engine.mapreduce.execution.job_files import flush_job_files
 from engine.mapreduce.execution.shuffle_reader import ShuffleReader
 from engine.mapreduce.execution.task_runner import make_executor
 from engine.mapreduce.execution.worker_start import start_job, tune_gc
@@ -105,6 +106,7 @@ class _Work:
             raise
         if self._executor is not None:
             self._executor.tear_down()
+        flush_job_files()
         return fields
 
     def map(self, argument: Any) -> tuple[Any, ...]:

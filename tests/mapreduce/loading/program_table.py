@@ -14,7 +14,7 @@ NOT_COPIES = "workers are not copies of this program"
 ONE_PROCESS = "the job runs on one core"
 THREAD = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
 LINES = ["red fish", "blue fish", "one", "two old hats"]
-CLOSE_FILES = "if 'log' in globals(): log.close()"
+CLOSE_FILES = "if globals().get('log'): log.close()"
 
 JOB = """
 from engine.mapreduce import Job, main, run
@@ -189,6 +189,12 @@ FILES = {
         log = open(f"{FILES}/log", "a")
         print("started", file=log)
         def f(line): print(line, file=log)""", obstacle="log", unsendable="log"),
+    "file that a worker opens": Program("""
+        log = None
+        def f(line):
+            global log
+            log = log or open(f"{FILES}/log", "a")
+            log.write(f"{line}\\n")"""),
     "database file": Program("""
         import sqlite3
         base = sqlite3.connect(f"{FILES}/../words.db", isolation_level=None)

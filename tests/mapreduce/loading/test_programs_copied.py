@@ -245,6 +245,24 @@ def test_buffered_log_has_each_record_once():
     assert sorted(Path("log").read_text().split()) == ["a", "b", "program"]
 
 
+@pytest.mark.parametrize("start", STARTS)
+@pytest.mark.parametrize("method", ["__init__", "setup", "start_split"])
+def test_file_that_a_job_leaves_open_has_all_its_lines(start, method):
+    job = f"""
+        class Work(Job):
+            {"" if method == "__init__" else "@hook"}
+            def {method}(self):
+                {"super().__init__()" if method == "__init__" else ""}
+                self.log = open("log", "a")
+            def map(self, document, line):
+                yield line, self.log.write("map ")
+            def reduce(self, line, sizes):
+                yield line, self.log.write("reduce ")
+    """
+    script(job, STARTS[start])
+    assert Path("log").read_text() == "map map reduce reduce "
+
+
 def test_job_runs_in_the_worker_of_a_pool():
     pool = """
         import multiprocessing
@@ -282,6 +300,8 @@ def test_notebook_shows_what_its_copies_print_and_log(cell):
     for _ in range(10):  # each cell wakes the thread that saves the history
         shown = cell("run(Work, 'in');")
         assert (shown.count("said"), shown.count("logged"), "engine" in shown) == (2, 2, False)
+    cell(dedent(SHOW.format("display('displayed')")))
+    assert cell("run(Work, 'in');").count("displayed") == 2
     cell(THREAD)
     assert NOT_COPIES in cell("run(Work, 'in');")
     assert NOT_COPIES not in cell("run(Work, 'in');")
