@@ -133,8 +133,9 @@ def hand_to_new_processes(request: Request, reason: str) -> Handover:
     if not _has_explained:
         _has_explained = True
         print_notice(
-            f"workers are not copies of this program, since {reason}; they get the job's "
-            "variables, but settings inside libraries and the hash seed stay behind."
+            f"workers are not copies of this program, since {reason}; new processes get the "
+            "job's variables, but settings and data inside libraries stay behind, as does the hash "
+            "seed."
         )
     variables = digest_variables(request)
     return Handover(FIXED_SEED, variables, state=state, warnings=tuple(state.warnings))

@@ -205,6 +205,8 @@ class JobConfig(Record):
     """The `engine.mapreduce.inputs.join_sides.Sides` of a join as JSON; "" for other jobs."""
     earlier: str = ""
     """The steps before this one in a pipeline; see `engine.mapreduce.earlier_steps`."""
+    can_run_inline: bool = False
+    """True if the program runs the job itself when a worker reports `NOT_CREATED`."""
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]

@@ -134,6 +134,7 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         stop_words=stop_words_text(plan.job),
         join_sides=dict(planned.extra).get("sides", ""),
         earlier=getattr(plan.job._engine_earlier, "text", ""),
+        can_run_inline=request.can_run_inline,
     )
 
 

@@ -101,6 +101,11 @@ class Request(Record):
         """Return whether the job runs on Spark."""
         return self.on == "spark" or self.on.startswith(("spark://", "sc://"))
 
+    @property
+    def can_run_inline(self) -> bool:
+        """Return whether the job's program can run it instead if workers cannot."""
+        return self.record_timeout is None and self.listen is None and not self.is_on_spark
+
 
 class Summary(Record):
     """Result of a finished job. `words` is the number of records for jobs that are not native."""

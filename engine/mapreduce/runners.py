@@ -131,7 +131,7 @@ def _run_on_workers(
 
 def _allow_inline(request: Request, error: NotForWorkers) -> None:
     """Say that a job runs in this process, or raise the reason if only workers would do."""
-    if request.record_timeout is not None or request.listen is not None:
+    if not request.can_run_inline:
         raise error
     print_notice(f"the job runs on one core, in this process, since it {error.cause}.")
 

@@ -51,7 +51,7 @@ def capture_state(
     if changed and not is_command and not on_spark:
         raise NotForWorkers(
             f"uses {changed[0]}, which cannot be sent to workers, and which the program may have "
-            "changed; create it in the job's setup"
+            f"changed; create {changed[0]} in the job's setup"
         )
     if found.generators and not seeds_variables(cls):
         _seed_in_workers(cls, found)

@@ -4,26 +4,34 @@ What the top level prints, or appends to a text file, is dropped. Any other chan
 process stops the import before it happens. Python's audit events show most of them. SQLite is
 read-only meanwhile, and `_WRITERS` has functions of other libraries that cause no such event.
 
+A thread or fork that runs the user's code may change anything later, so its start stops the import
+too, if the job can then run in its program. Otherwise it only causes a notice, since it may be
+harmless.
+
 This guards against mistakes, and is no sandbox.
 """
 
 from __future__ import annotations
 
 import builtins
+import fcntl
 import io
 import os
 import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from functools import wraps
+from functools import partial, wraps
+from threading import Thread
 from types import CodeType, FrameType
 from typing import Any, NoReturn
 
 from engine.mapreduce.loading.code_references import nested_code
+from engine.mapreduce.loading.job_errors import user_location
 from engine.mapreduce.loading.job_sources import is_user_file
 from engine.mapreduce.request import NotForWorkers
 from engine.runtime.system import path_of
+from engine.terminal import print_notice
 
 _CHANGES = {
     **dict.fromkeys(("os.remove", "os.rmdir"), "delete"),
@@ -33,6 +41,7 @@ _CHANGES = {
 _CREATIONS = {"os.mkdir": 0, "os.link": 1, "os.symlink": 1}
 """Events that create a file, with the index of its path among the arguments."""
 _COMMANDS = ("os.system", "os.exec", "os.posix_spawn", "subprocess.Popen")
+_POOL_MODULES = ("concurrent.futures.thread", "multiprocessing.pool")
 _HTTP_WRITES = (b"POST ", b"PUT ", b"PATCH ", b"DELETE ")
 _WRITERS = {
     "duckdb": r"(write|to)_(csv|parquet)",
@@ -56,10 +65,14 @@ class ImportGuard:
     `is_private` returns whether a path is of no concern to the program.
     """
 
-    def __init__(self, is_private: Callable[[str], bool]) -> None:
+    def __init__(self, is_private: Callable[[str], bool], *, can_run_inline: bool) -> None:
         self._is_private = is_private
+        self._can_run_inline = can_run_inline
         self._is_active = False
         self._cause = ""
+        self._notices: list[str] = []
+        """Printed at the end, since output is dropped until then."""
+        self._has_read_only_database = False
         self._temporary: list[str] = []
         """The paths that `tempfile` has created."""
         self._names: set[str] = set()
@@ -73,6 +86,7 @@ class ImportGuard:
             self._drop_writes(stream)
         for module in (builtins, io):
             self._replace(module, "open", self._open)
+        self._replace(Thread, "start", self._start_thread)
         with suppress(ImportError):  # a Python without SQLite
             import sqlite3
 
@@ -82,19 +96,19 @@ class ImportGuard:
         self._is_active = True
         sys.addaudithook(self._on_event)
 
-    def __exit__(self, *error: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self._is_active = False
         self._undo.close()
+        if error and self._has_read_only_database and "readonly database" in str(error):
+            place = user_location(error.__context__ or error)
+            self._cause = self._cause or _explain(place, "write to a database")
         if self._cause:
             raise NotForWorkers(self._cause) from None
+        for notice in dict.fromkeys(self._notices):
+            print_notice(notice)
 
     def _stop(self, action: str) -> NoReturn:
-        frame = next(one for one in _frames() if is_user_file(one.f_code.co_filename))
-        self._cause = self._cause or (
-            f"would make workers import your files, and {frame.f_code.co_filename}, line "
-            f"{frame.f_lineno} would {action} again; move that into the job's setup if the job "
-            'needs it, or else under `if __name__ == "__main__":`'
-        )
+        self._cause = self._cause or _explain(_user_line(), action)
         raise _Stopped
 
     # --- functions that work differently during the import ---
@@ -109,8 +123,8 @@ class ImportGuard:
                 return guarded(original, *arguments, **keywords)
             return original(*arguments, **keywords)
 
-        # Like the compiled original, a `staticmethod` is not bound as the attribute of a class.
-        setattr(owner, name, staticmethod(call))
+        # Like a compiled original, a `staticmethod` is not bound as the attribute of a class.
+        setattr(owner, name, call if isinstance(owner, type) else staticmethod(call))
         self._undo.callback(setattr, owner, name, original)
 
     def _drop_writes(self, stream: Any) -> None:
@@ -124,7 +138,7 @@ class ImportGuard:
             stream = original(file, mode, *more, **keywords)
         finally:
             self._appended = ""
-        stream.reconfigure(line_buffering=True)  # a worker ends without closing its files
+        stream.reconfigure(line_buffering=True)  # so that the lines of workers do not mix
         self._drop_writes(stream)
         return stream
 
@@ -139,8 +153,14 @@ class ImportGuard:
         path = sqlite3.Cursor(connection).execute("pragma database_list").fetchall()[0][2]
         if path and not self._may_change(path):
             connection.execute("pragma query_only = on")
+            self._has_read_only_database = True
             self._undo.callback(allow_writes)
         return connection
+
+    def _start_thread(self, original: Any, thread: Thread) -> None:
+        if _runs_user_code(thread):
+            self._on_start("a thread")
+        original(thread)
 
     # --- audit events ---
 
@@ -155,9 +175,16 @@ class ImportGuard:
             self._stop("run a command")
         elif _is_sent_change(event, arguments) and _is_in_user_import():
             self._stop("send data to a server")
+        elif event == "os.fork" and _is_in_user_import():
+            self._on_start("a process")
         for verb, path in _file_changes(event, arguments):
             if not self._may_change(path) and _is_in_user_import():
                 self._stop(f"{verb} {path}")
+
+    def _on_start(self, what: str) -> None:
+        if self._can_run_inline:
+            self._stop(f"start {what}")
+        self._notices.append(f"{_user_line()} starts {what} again in a worker that imports it.")
 
     def _may_change(self, path: str) -> bool:
         is_device = path.startswith(("/dev/", "/proc/")) and not path.startswith("/dev/shm/")
@@ -184,6 +211,30 @@ class ImportGuard:
             self._stop(f"call {name}")
 
 
+def _explain(place: str, action: str) -> str:
+    """Return the cause of a `NotForWorkers` for an effect of the line at `place`."""
+    return (
+        f"would make workers import your files, and {place} would {action} again; move that into "
+        'the job\'s setup if the job needs it, or else under `if __name__ == "__main__":`'
+    )
+
+
+def _user_line() -> str:
+    """Return the innermost line of the user's code that is running, as in "job.py, line 3"."""
+    frame = next(frame for frame in _frames() if is_user_file(frame.f_code.co_filename))
+    return f"{frame.f_code.co_filename}, line {frame.f_lineno}"
+
+
+def _runs_user_code(thread: Thread) -> bool:
+    """Return whether a thread has the user's code as its target, its `run` or a timer's call."""
+    for name in ("_target", "run", "function"):
+        target: Any = getattr(thread, name, None)
+        function = target.func if isinstance(target, partial) else target
+        if hasattr(function, "__code__") and is_user_file(function.__code__.co_filename):
+            return True
+    return False
+
+
 def _is_writer(module: str, name: str) -> bool:
     return any(
         module.lstrip("_").startswith(package) and re.fullmatch(pattern, name)
@@ -198,6 +249,8 @@ def _file_changes(event: str, arguments: tuple[Any, ...]) -> Iterator[tuple[str,
             yield "write", _resolve(arguments[0])
     elif event == "os.truncate" and not isinstance(arguments[0], int):
         yield "write", _resolve(arguments[0])
+    elif event in ("fcntl.flock", "fcntl.lockf") and arguments[1] & fcntl.LOCK_EX:
+        yield "lock", _resolve(arguments[0])  # it would wait forever if the program has the lock
     elif event == "os.rename":
         yield "move", _resolve(arguments[0], arguments[2])
         yield "replace", _resolve(arguments[1], arguments[3])
@@ -240,13 +293,18 @@ def _is_in_user_import() -> bool:
     """Return whether the top level of a user's file has caused the current call.
 
     What a library does during its own import, and what `tempfile` does, is not the user's effect.
+    A function of the user in a pool of threads is, since only the top level can have submitted it.
     """
+    has_user_code = False
     for frame in _frames():
-        if frame.f_globals.get("__name__") in ("tempfile", "importlib._bootstrap"):
+        module, path = frame.f_globals.get("__name__"), frame.f_code.co_filename
+        if module in ("tempfile", "importlib._bootstrap"):
             return False
-        path = frame.f_code.co_filename
+        if module in _POOL_MODULES and has_user_code:
+            return True
         if frame.f_code.co_name == "<module>" and not path.startswith("<"):
-            return is_user_file(path) and frame.f_globals.get("__name__") != "__main__"
+            return is_user_file(path) and module != "__main__"
+        has_user_code = has_user_code or is_user_file(path)
     return False
 
 

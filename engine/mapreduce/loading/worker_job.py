@@ -41,7 +41,7 @@ def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
         from engine.mapreduce.loading.import_guard import ImportGuard
         from engine.mapreduce.loading.random_states import RandomStates
 
-        with ImportGuard(is_private):
+        with ImportGuard(is_private, can_run_inline=config.can_run_inline):
             cls = load_class(config.app, config.state_path, config.earlier)
         if config.state_path:  # the import has repeated the program's call of `random.seed`
             RandomStates(cls, ()).enter_worker(node)

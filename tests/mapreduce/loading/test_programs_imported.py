@@ -36,6 +36,12 @@ EFFECTS = {
     "system": "os.system('rm reports/monday')",
     "subprocess": "subprocess.run(['tee', 'reports/monday'], input=b'')",
     "SQLite": "sqlite3.connect('a.db').execute(f'create table t{os.getpid()} (n)')",
+    "lock": "import fcntl; held = open('in'); fcntl.flock(held, fcntl.LOCK_EX)",
+    "thread": "threading.Thread(target=lambda: None).start()",
+    "timer": "threading.Timer(0, lambda: None).start()",
+    "process": "import multiprocessing as m; m.get_context('fork').Process().start()",
+    "pool of threads": "import concurrent.futures as f; "
+    "f.ThreadPoolExecutor().submit(lambda: open('reports/monday', 'w').close()).result()",
     "polars": "import polars; polars.DataFrame({'a': [1]}).write_csv('reports/monday')",
     "pyarrow": "import pyarrow.parquet as p, pyarrow; "
     "p.write_table(pyarrow.table({'a': [1]}), 'reports/monday')",
@@ -48,6 +54,9 @@ HARMLESS = {
     "log": "import logging; logging.basicConfig(filename='reports/monday'); logging.error('x')",
     "existing table": "sqlite3.connect('a.db').execute('create table if not exists t (n)')",
     "filter": "subprocess.Popen('cat', stdin=subprocess.PIPE).communicate()",
+    "shared lock": "import fcntl; held = open('in'); fcntl.flock(held, fcntl.LOCK_SH)",
+    "pool that reads": "import concurrent.futures as f; "
+    "f.ThreadPoolExecutor().submit(lambda: open('in').read()).result()",
     "command of a library": "import ctypes.util; ctypes.util.find_library('c')",
 }
 
@@ -74,7 +83,7 @@ def test_job_with_an_effect_runs_in_one_process(effect, flags):
     ran = run_job(EFFECTS[effect], *flags)
     assert (ran.code, output_lines()) == (0, ["a 1"])
     assert ONE_PROCESS in ran.err
-    assert "job.py, line 2" in ran.err
+    assert "job.py, line 2 would" in ran.err
 
 
 @pytest.mark.parametrize("statement", HARMLESS)
@@ -103,6 +112,12 @@ def test_request_to_a_server_is_sent_once(monkeypatch):
 def test_job_that_needs_workers_is_refused():
     ran = run_job(EFFECTS["rmtree"], "--record-timeout=1000")
     assert (ran.code, "job.py, line 2 would delete" in ran.err) == (2, True)
+
+
+def test_job_that_needs_workers_may_start_a_thread():
+    ran = run_job(EFFECTS["thread"], "--record-timeout=1000")
+    assert (ran.code, output_lines()) == (0, ["a 1"])
+    assert "job.py, line 2 starts a thread again in a worker" in ran.err
 
 
 def test_joined_worker_refuses_the_job(tmp_path, start):

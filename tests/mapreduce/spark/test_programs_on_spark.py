@@ -43,7 +43,7 @@ REFUSED = {
     "prepared folder": "script.py, line 4 would delete",
     "mapped array": "read-only",
     "written file": "script.py, line 2 would write",
-    "database file": "script.py, line 5",
+    "database file": "script.py, line 5 would write to a database",
 }
 
 
