@@ -201,7 +201,7 @@ FILES = {
         base.execute("create table if not exists starts (n)")
         base.execute("insert into starts values (1)")
         def f(line): return base.execute("select count(*) from starts").fetchone()""",
-        obstacle="cannot be", unsendable="base"),
+        obstacle=" base", unsendable="base"),  # the space excludes "database"
 }  # fmt: skip
 
 THREADS = {
