@@ -30,7 +30,7 @@ class ViewLayout(Record):
 
 
 Views = dict[int, tuple[int, ViewLayout]]
-"""For each view, by its `id` or its group: the number of its base, and its layout."""
+"""Maps the `id` or the group of a view to the number of its base and to its layout."""
 
 
 def array_positions(objects: list[Any]) -> list[int]:

@@ -178,6 +178,8 @@ class ImportGuard:
         elif event == "os.fork" and _is_in_user_import():
             self._on_start("a process")
         for verb, path in _file_changes(event, arguments):
+            if verb == "lock" and not self._can_run_inline:
+                continue  # a lock that is released again is no reason to refuse the job
             if not self._may_change(path) and _is_in_user_import():
                 self._stop(f"{verb} {path}")
 
@@ -293,7 +295,7 @@ def _is_in_user_import() -> bool:
     """Return whether the top level of a user's file has caused the current call.
 
     What a library does during its own import, and what `tempfile` does, is not the user's effect.
-    A function of the user in a pool of threads is, since only the top level can have submitted it.
+    A user's function in a pool of threads counts, since only the top level can have submitted it.
     """
     has_user_code = False
     for frame in _frames():

@@ -182,7 +182,7 @@ class _ImportedVariables:
     def __init__(self, job: ModuleType, purpose: Purpose, shared: SharedObjects) -> None:
         self._job, self._purpose, self._shared = job, purpose, shared
         self._different: dict[str, LocalObjects] = {}
-        """For each variable that differs, by key: the local objects in the worker's own value."""
+        """Maps the key of a differing variable to the local objects in the worker's value."""
 
     def set_all(self, values: dict[str, dict[str, Variable]]) -> None:
         """Set the variables that differ. Raises NotForWorkers."""

@@ -140,7 +140,7 @@ class _VariableEncoder(DefinitionEncoder):
         self.variables: deque[tuple[str, Any]] = deque()
         """Names and values of the parts that were left out, and are still to be hashed."""
         self._named: dict[str, dict[int, tuple[int, Any]]] = {}
-        """For each name, its definitions and closure cells: (number, object) by `id`."""
+        """Maps a name to its definitions and closure cells, as {`id`: (number, object)}."""
         self._functions: set[FunctionType] = set()
         self._is_in_table = False
 

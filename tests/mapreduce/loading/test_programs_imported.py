@@ -120,6 +120,12 @@ def test_job_that_needs_workers_may_start_a_thread():
     assert "job.py, line 2 starts a thread again in a worker" in ran.err
 
 
+def test_job_that_needs_workers_may_hold_a_lock_briefly():
+    statement = "with open('in') as file: import fcntl; fcntl.flock(file, fcntl.LOCK_EX)"
+    ran = run_job(statement, "--record-timeout=1000")
+    assert (ran.code, ran.err, output_lines()) == (0, "", ["a 1"])
+
+
 def test_joined_worker_refuses_the_job(tmp_path, start):
     write_job(EFFECTS["rmtree"])
     address = f"ipc://{tmp_path}/join"
