@@ -23,10 +23,18 @@ class Metric(Record):
     better: Literal["higher", "lower", ""] = ""
     """Direction of an improvement. Without one, `bench compare` ignores the metric: it is derived
     from another one, or too noisy to judge."""
+    overall: float | None = None
+    """The figure of all rounds together, such as a percentile of all requests, if the median of the
+    rounds would misrepresent it."""
 
     @property
     def median(self) -> float:
         return statistics.median(self.samples)
+
+    @property
+    def value(self) -> float:
+        """The figure to report: `overall`, or else the median."""
+        return self.median if self.overall is None else self.overall
 
     @property
     def spread(self) -> float | None:
@@ -36,7 +44,9 @@ class Metric(Record):
         return (max(self.samples) - min(self.samples)) / 2 / abs(self.median)
 
     def text(self) -> str:
-        """Return the median and the spread, such as `412 ±3%`."""
+        """Return the median and the spread, such as `412 ±3%`, or only `overall`."""
+        if self.overall is not None:
+            return format_number(self.overall)
         spread = f" ±{self.spread:.0%}" if self.spread is not None else ""
         return f"{format_number(self.median)}{spread}"
 
@@ -59,7 +69,7 @@ class Report(Record):
     """Everything that one run of a benchmark has found."""
 
     kind: str
-    """`mr` or `kv`."""
+    """`mr`, `count`, `run` or `kv`."""
     title: str
     settings: dict[str, Any]
     """Plain values that define the work, such as the job and the size of its input. `bench compare`
@@ -126,7 +136,9 @@ def _case_json(case: Case) -> dict[str, Any]:
     metrics = {
         metric.key: {
             "label": metric.label,
-            "median": metric.median,
+            # Scripts read the figure of the table under this key.
+            "median": metric.value,
+            "overall": metric.overall,
             "spread": metric.spread,
             "samples": metric.samples,
             "better": metric.better,
@@ -139,7 +151,7 @@ def _case_json(case: Case) -> dict[str, Any]:
 def from_json(value: Any, name: str) -> Report:
     """Return a report without its plots, tables and details. Raises UsageError; `name` is that of
     the file."""
-    advice = "save the output of `engine bench mr --json` or `engine bench kv --json`"
+    advice = "save the output of `engine bench … --json`"
     if isinstance(value, dict) and value.get("error"):
         raise UsageError(f"{name} is from a benchmark that failed: run it again.")
     try:
@@ -161,9 +173,10 @@ def _parse_case(case: dict[str, Any]) -> Case:
     metrics = []
     for key, metric in case["metrics"].items():
         samples = [float(sample) for sample in metric["samples"]]
-        if not samples or not all(abs(sample) < 1e100 for sample in samples):
+        overall = None if metric.get("overall") is None else float(metric["overall"])
+        if not samples or not all(abs(number) < 1e100 for number in [*samples, overall or 0]):
             raise ValueError(key)
         if metric["better"] not in ("higher", "lower", ""):
             raise ValueError(key)
-        metrics.append(Metric(key, str(metric["label"]), samples, metric["better"]))
+        metrics.append(Metric(key, str(metric["label"]), samples, metric["better"], overall))
     return Case(str(case["name"]), metrics)
