@@ -2,6 +2,9 @@
 
 Figures of different hours cannot be compared, but those of the same rounds can. In each *round*
 every competitor runs once, after one run of each that warms byte code and page cache.
+
+In a *duet*, commands run at once on one core. Whatever slows that core slows all of them, so the
+ratio of their CPU times varies far less than in turns.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,7 +24,12 @@ import psutil
 
 from engine.errors import EngineError
 from engine.record import Record
-from engine.runtime.system import descendants_of, is_in_disk_wait, proportional_memory_of
+from engine.runtime.system import (
+    allowed_cores,
+    descendants_of,
+    is_in_disk_wait,
+    proportional_memory_of,
+)
 
 T = TypeVar("T")
 Watch = Callable[[psutil.Process], float | None]
@@ -56,10 +64,26 @@ class Measurement(Record):
     left_behind: int
     started_at: float = 0.0
     """Time of `time.monotonic`."""
+    read: int | None = None
+    written: int | None = None
+    """Bytes of all calls that read and write files and pipes; None on macOS."""
+    inherited: int = 0
+    """Peak RSS of the launcher, below which `largest` never is."""
+    lingered: float = 0.0
+    """Time by which the last orphan has outlived the command."""
 
     @property
     def cpu(self) -> float:
         return self.user + self.system
+
+
+class ProcessSample(Record):
+    """The CPU seconds that one process has used so far, and its bytes of memory."""
+
+    pid: int
+    name: str
+    cpu: float
+    resident: int
 
 
 class TreeSample(Record):
@@ -69,10 +93,11 @@ class TreeSample(Record):
     resident: int
     in_disk_wait: frozenset[int]
     """Processes with a thread in an uninterruptible wait."""
+    processes: tuple[ProcessSample, ...] = ()
 
 
 class TreeSampler:
-    """`Watch` that samples the memory of a command's processes, and optionally their states.
+    """`Watch` that samples CPU time and memory of a command's processes, and optionally states.
 
     It sums their RSS, or with `proportional` their PSS, which counts shared pages once.
     """
@@ -83,18 +108,31 @@ class TreeSampler:
 
     def __call__(self, launcher: psutil.Process) -> float:
         cpu_before, now = time.thread_time(), time.monotonic()
-        resident, waiting = 0, set()
+        processes, waiting = [], set()
         for pid in descendants_of(launcher.pid):
             with suppress(psutil.Error, OSError):  # the process has ended meanwhile
                 pss = proportional_memory_of(pid) if self._proportional else 0
-                resident += pss or psutil.Process(pid).memory_info().rss
+                process = psutil.Process(pid)
+                with process.oneshot():
+                    cpu, memory = sum(process.cpu_times()[:2]), pss or process.memory_info().rss
+                    processes.append(ProcessSample(pid, process.name(), cpu, memory))
                 if self._states and is_in_disk_wait(pid):
                     waiting.add(pid)
-        self.samples.append(TreeSample(now, resident, frozenset(waiting)))
+        resident = sum(process.resident for process in processes)
+        self.samples.append(TreeSample(now, resident, frozenset(waiting), tuple(processes)))
         cost, elapsed = time.thread_time() - cpu_before, now - self.samples[0].at
         share = 5 * SAMPLE_SHARE if self._states else SAMPLE_SHARE
         # The first samples are the most costly, and must not make a short run go unobserved.
         return max(SAMPLE_SECONDS, min(cost / share, elapsed / 2), elapsed / SAMPLES_PER_RUN)
+
+
+class Launch(Record):
+    """A command to measure. Its output goes to `folder`/stdout and `folder`/stderr."""
+
+    command: Sequence[str]
+    folder: Path
+    environment: Mapping[str, str]
+    watches: Sequence[Watch] = ()
 
 
 def measure(
@@ -106,29 +144,88 @@ def measure(
     watch: Watch | None = None,
 ) -> Measurement:
     """Run a command to its end, and leave its output in `folder`/stdout and `folder`/stderr."""
-    streams = [str(folder / "stdout"), str(folder / "stderr")]
-    launch = [sys.executable, "-I", "-S", str(LAUNCHER), str(timeout), *streams, *command]
+    return measure_alone(Launch(command, folder, environment, [watch] if watch else []), timeout)
+
+
+def measure_alone(launch: Launch, timeout: float = 0.0) -> Measurement:
+    """Run a command on all cores; a timeout of 0 is none."""
+    return _measure([launch], None, timeout)[0]
+
+
+def measure_duet(launches: Sequence[Launch], turn: int, timeout: float = 0.0) -> list[Measurement]:
+    """Run commands at once on one core. The core and the order of the starts change with `turn`."""
+    return rotated(_measure(rotated(launches, turn), duet_core(turn), timeout), -turn)
+
+
+def duet_core(turn: int) -> int:
+    """Return the core of a duet. Benchmarks that run side by side begin on different ones."""
+    return rotated(sorted(allowed_cores()), os.getpid() + turn)[0]
+
+
+def _measure(launches: Sequence[Launch], core: int | None, timeout: float) -> list[Measurement]:
     before, begin = _foreign_seconds(), time.monotonic()
-    with subprocess.Popen(launch, stdout=subprocess.PIPE, env=environment) as launcher:
-        assert launcher.stdout is not None
+    with ExitStack() as stack:
+        launchers = []
         try:
-            process, pause, result = psutil.Process(launcher.pid), 0.0, select.poll()
-            result.register(launcher.stdout, select.POLLIN)
-            while watch is not None and not result.poll(1000 * pause):
-                pause = watch(process) or 0.0
-            text = launcher.stdout.read()
+            for launch in launches:
+                launchers.append(stack.enter_context(_start(launch, core, timeout)))
+            texts = _watch_until_done(launches, launchers)
         except BaseException:
-            launcher.terminate()
-            launcher.wait()
+            for launcher in launchers:
+                launcher.terminate()
+            for launcher in launchers:
+                launcher.wait()
             raise
-    if not text:
-        raise EngineError(f"{command[0]} could not be started and measured: see the lines above.")
-    cost = json.loads(text)
     foreign = max(0.0, _foreign_seconds() - before) / (time.monotonic() - begin)
-    samples = watch.samples if isinstance(watch, TreeSampler) else []
+    return [_measurement(*pair, foreign) for pair in zip(launches, texts, strict=True)]
+
+
+def _start(launch: Launch, core: int | None, timeout: float) -> subprocess.Popen[bytes]:
+    """Start a launcher outside this process's group, so that it survives a kill of the group and
+    ends its command. In a duet it gets a session, since Linux may divide a core among sessions."""
+    settings = [str(timeout), "" if core is None else str(core)]
+    streams = [str(launch.folder / "stdout"), str(launch.folder / "stderr")]
+    return subprocess.Popen(
+        [sys.executable, "-I", "-S", str(LAUNCHER), *settings, *streams, *launch.command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env=launch.environment,
+        process_group=0 if core is None else None,
+        start_new_session=core is not None,
+    )
+
+
+def _watch_until_done(
+    launches: Sequence[Launch], launchers: Sequence[subprocess.Popen[bytes]]
+) -> list[bytes]:
+    """Call each watch when it is due, until all launchers have printed; return their texts."""
+    pipes = [launcher.stdout for launcher in launchers if launcher.stdout]
+    processes = [psutil.Process(launcher.pid) for launcher in launchers]
+    running = {pipe.fileno(): index for index, pipe in enumerate(pipes)}
+    due = {(index, watch): 0.0 for index, one in enumerate(launches) for watch in one.watches}
+    results = select.poll()
+    for fd in running:
+        results.register(fd, select.POLLIN)
+    while due:
+        index, watch = min(due, key=due.__getitem__)
+        ready = results.poll(1000 * max(0.0, due[index, watch] - time.monotonic()))
+        for fd, _ in ready:
+            results.unregister(fd)
+            due = {key: at for key, at in due.items() if key[0] != running[fd]}
+        if not ready:
+            due[index, watch] = (watch(processes[index]) or 0.0) + time.monotonic()
+    return [pipe.read() for pipe in pipes]
+
+
+def _measurement(launch: Launch, text: bytes, foreign: float) -> Measurement:
+    if not text:
+        program = launch.command[0]
+        raise EngineError(f"{program} could not be started and measured: see the lines above.")
+    cost = json.loads(text)
+    samplers = [watch for watch in launch.watches if isinstance(watch, TreeSampler)]
     return Measurement(
         **cost,
-        tree=max((sample.resident for sample in samples), default=0),
+        tree=max((sample.resident for one in samplers for sample in one.samples), default=0),
         foreign=foreign if cost["wall"] >= FOREIGN_WALL_MIN else None,
     )
 

@@ -4,9 +4,12 @@ This is a separate process because Linux passes a parent's peak memory on to its
 `-I -S` it takes 11 MB, which is the minimum of every reported peak. It adopts orphans of the
 command, so that a helper that outlives its parent is counted, and none is left behind.
 
-usage: python -I -S stopwatch_process.py TIMEOUT_SECONDS STDOUT STDERR COMMAND [ARGUMENT …]
+The command is ended when the launcher's stdin is closed, which happens if its parent is killed.
+
+usage: python -I -S stopwatch_process.py TIMEOUT_SECONDS CORE STDOUT STDERR COMMAND [ARGUMENT …]
 """
 
+import _thread
 import json
 import os
 import resource
@@ -15,7 +18,6 @@ import sys
 import time
 from contextlib import suppress
 
-PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 GRACE_SECONDS = 5.0
 """Time in which orphans, and a command that was interrupted, may end by themselves."""
@@ -24,13 +26,27 @@ INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
 def adopt_orphans() -> None:
-    """Adopt orphans of the command, and end with the parent. This needs Linux and `ctypes`."""
+    """Adopt orphans of the command. This needs Linux and `ctypes`."""
     with suppress(ImportError, OSError, AttributeError):
         import ctypes
 
-        prctl = ctypes.CDLL(None).prctl
-        prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-        prctl(PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def watch_parent() -> None:
+    """Interrupt this process at the end of its stdin."""
+    os.read(0, 1)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+def own_figures(name: str) -> dict[str, int]:
+    """Return the numbers in one of Linux's files about this process; none on macOS."""
+    try:
+        with open(f"/proc/self/{name}") as file:
+            rows = [line.split() for line in file]
+    except OSError:
+        return {}
+    return {row[0].rstrip(":"): int(row[1]) for row in rows if row[1:] and row[1].isdigit()}
 
 
 def start(stdout: str, stderr: str, command: list[str]) -> int:
@@ -47,6 +63,7 @@ def start(stdout: str, stderr: str, command: list[str]) -> int:
         ],
         setpgroup=0,
         setsigmask=[],
+        setsigdef=(signal.SIGPIPE, signal.SIGXFSZ),  # Python ignores them
     )
 
 
@@ -65,20 +82,27 @@ def kill_children(group: int) -> int:
     return len(children)
 
 
-def main(timeout: str, stdout: str, stderr: str, *command: str) -> None:
-    """Run the command; a timeout of 0 is none."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)
+def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> None:
+    """Run the command; a timeout of 0 is none, and an empty `core` allows all."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, (*INTERRUPTS, signal.SIGALRM))
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    _thread.start_new_thread(watch_parent, ())
     adopt_orphans()
+    if core and hasattr(os, "sched_setaffinity"):
+        os.sched_setaffinity(0, {int(core)})
+    io_before = own_figures("io")
     begin = time.monotonic()
     pid = start(stdout, stderr, list(command))
-    killed = 0
+    killed, interrupted = 0, False
 
     def expire(*_: object) -> None:
         nonlocal killed
         killed += kill_children(pid)
 
     def interrupt(*_: object) -> None:
+        nonlocal interrupted
+        interrupted = True
         for number in INTERRUPTS:  # a second signal would interrupt the command's cleanup
             signal.signal(number, lambda *_: None)
         with suppress(ProcessLookupError):
@@ -95,13 +119,19 @@ def main(timeout: str, stdout: str, stderr: str, *command: str) -> None:
     wall = time.monotonic() - begin
     signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)
     timed_out, killed = killed > 0, 0
+    if interrupted:  # a shell does not pass the signal on
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(pid, signal.SIGTERM)
     signal.setitimer(signal.ITIMER_REAL, GRACE_SECONDS, KILL_INTERVAL_SECONDS)
+    lingered = 0.0
     with suppress(ChildProcessError):
         while True:
             os.wait()
+            lingered = time.monotonic() - begin - wall
     signal.setitimer(signal.ITIMER_REAL, 0)
     if sys.platform != "linux":  # the orphans were not adopted
         kill_children(pid)
+    io = {name: count - io_before[name] for name, count in own_figures("io").items()}
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     unit = 1 if sys.platform == "darwin" else 1024  # unit of ru_maxrss
     cost = {
@@ -113,6 +143,10 @@ def main(timeout: str, stdout: str, stderr: str, *command: str) -> None:
         "timed_out": timed_out,
         "left_behind": killed,
         "started_at": begin,
+        "read": io.get("rchar"),
+        "written": io.get("wchar"),
+        "inherited": own_figures("status").get("VmHWM", 0) * 1024,
+        "lingered": lingered,
     }
     with suppress(BrokenPipeError):  # the parent was killed
         os.write(1, json.dumps(cost).encode())

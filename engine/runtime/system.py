@@ -286,6 +286,8 @@ UNLIMITED = 1 << 62
 """Limits of this size or more mean "no limit": v1 then reports about 2**63 bytes."""
 OPEN_FILES_MAX = 1 << 62 if IS_LINUX else 10240
 """Highest soft limit of open files that is certain to be accepted below the hard one."""
+CAN_PIN = IS_LINUX
+"""Whether a process can be restricted to one core."""
 
 
 def allowed_cores() -> set[int]:
@@ -402,6 +404,48 @@ def read_activity(pid: int) -> tuple[str, int, int] | None:
         return None
     running, waiting = _read(f"/proc/{pid}/schedstat").split()[:2] or (b"0", b"0")
     return fields[0].decode(), int(running), int(waiting)
+
+
+def thread_clocks() -> tuple[float, float, float]:
+    """Return the monotonic time, and the seconds that this thread has spent on a core and waiting
+    for one. The last is 0 without scheduler statistics, as on macOS."""
+    from time import monotonic, thread_time
+
+    def queued() -> float:
+        fields = _read("/proc/thread-self/schedstat").split()
+        return int(fields[1]) / 1e9 if fields else 0.0
+
+    for _ in range(10):
+        waited, now, cpu = queued(), monotonic(), thread_time()
+        if waited == queued():  # otherwise the thread has lost its core between the readings
+            break
+    return now, cpu, waited
+
+
+def runnable_threads(pid: int) -> list[tuple[int, ...]]:
+    """Return the threads of a process's descendants that run or wait for a core; none on macOS.
+
+    Each is a path in the tree: the processes from a child of `pid` down, and then the thread.
+    """
+    found: list[tuple[int, ...]] = []
+    paths: list[tuple[int, ...]] = [()]
+    for path in paths:
+        for folder in _thread_folders(path[-1] if path else pid):
+            if path and _stat_fields(folder)[:1] == [b"R"]:
+                found.append((*path, int(os.path.basename(folder))))
+            paths += [(*path, int(child)) for child in _read(f"{folder}/children").split()]
+    return found
+
+
+def can_watch_threads() -> bool:
+    """Return whether the kernel has the files for `thread_clocks` and `runnable_threads`."""
+    has_statistics = any(map(int, _read("/proc/thread-self/schedstat").split()))
+    return has_statistics and os.path.exists("/proc/thread-self/children")
+
+
+def holds_write_lock(pid: int, fd: int) -> bool:
+    """Return whether a process has an exclusive lock on one of its open files; False on macOS."""
+    return b" WRITE " in _read(f"/proc/{pid}/fdinfo/{fd}")
 
 
 def read_usage(pid: int) -> tuple[float, int, int] | None:
