@@ -31,7 +31,7 @@ from engine.mapreduce.inputs.splits import (
 from engine.mapreduce.job import Pipeline
 from engine.mapreduce.loading.job_loader import find_job_class
 from engine.mapreduce.outputs.output_committer import OutputDirectory, read_manifest
-from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary
+from engine.mapreduce.request import MEMORY_BYTES_MIN, Request, Summary, probed
 from engine.runtime.termination import Terminated, Termination
 from engine.static_typing import TYPE_CHECKING, Callable
 
@@ -114,7 +114,7 @@ def _run_steps(
     run_job = run_job or _run_job
     if request.app in BUILT_IN:
         return run_job(request)
-    cls = request.job or find_job_class(request.app)
+    cls = request.job or probed(find_job_class, "load")(request.app)
     request = request._replace(loaded=cls)
     if not issubclass(cls, Pipeline):
         return run_job(request)

@@ -208,6 +208,11 @@ class JobConfig(Record):
     can_run_inline: bool = False
     """True if the program runs the job itself when a worker reports `NOT_CREATED`."""
 
+    @property
+    def label(self) -> str:
+        """Return a text that differs between all steps and their samplers, whose `job` is 0."""
+        return f"{self.parts_path}:{self.job}"
+
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]
 """A file of a batch: `path`, `identity`, `location` and `display_name`, as in `Map`."""

@@ -26,7 +26,7 @@ from engine.mapreduce.loading.job_loader import absolute_job_name, create_job
 from engine.mapreduce.loading.step_classes import STEP_MARK, Place, place_of, step_classes
 from engine.mapreduce.manifest import inputs_text
 from engine.mapreduce.outputs.output_committer import RESULT_PREFIX
-from engine.mapreduce.request import ClusterFailed, Request, Summary
+from engine.mapreduce.request import ClusterFailed, Request, Summary, probed
 from engine.mapreduce.step_folder import FAILED, StepFolder
 from engine.mapreduce.step_inputs import divide_inputs
 from engine.mapreduce.step_records import StepRecords, inputs_digest
@@ -128,7 +128,7 @@ class _PipelineRun:
         for number in range(1, rounds + 1):
             for index in steps:
                 self._run_step(index)
-            if _has_ended(self._make_loop(cls), number):
+            if probed(_has_ended, "load")(self._make_loop(cls), number):
                 return
         if cls.until is not Loop.until:
             self._warnings.append(
@@ -138,7 +138,7 @@ class _PipelineRun:
 
     def _make_loop(self, cls: type[Loop]) -> Loop:
         cls._engine_earlier = EarlierSteps(cls, earlier_text(self._runs))
-        loop = create_job(cls, self._request.app, self._request.options)
+        loop = probed(create_job, "load")(cls, self._request.app, self._request.options)
         assert isinstance(loop, Loop)
         return loop
 

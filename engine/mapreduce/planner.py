@@ -42,7 +42,13 @@ from engine.mapreduce.manifest import describe_output
 from engine.mapreduce.messages import JobConfig, JobPlanned, Publish
 from engine.mapreduce.outputs.output_committer import SCRATCH_PREFIX, OutputDirectory
 from engine.mapreduce.outputs.output_formats import OutputFormat
-from engine.mapreduce.request import MEMORY_BYTES_MIN, NotForWorkers, Request, default_memory
+from engine.mapreduce.request import (
+    MEMORY_BYTES_MIN,
+    NotForWorkers,
+    Request,
+    default_memory,
+    probed,
+)
 from engine.mapreduce.scheduling.scheduler_types import RecoveredJob
 from engine.record import Record
 from engine.static_typing import TYPE_CHECKING, Any
@@ -321,7 +327,7 @@ def _plan_ranges(
 def _create_checked_job(
     cls: type[Job], app: str, options: tuple[tuple[str, str], ...], request: Request
 ) -> Job:
-    job = create_job(cls, app, options)
+    job = probed(create_job, "load")(cls, app, options)
     if not job.native:
         from engine.mapreduce.loading.job_errors import check_job
 

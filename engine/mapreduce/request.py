@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import os
+
 from engine.errors import JobFailed, UsageError
 from engine.record import Record
-from engine.static_typing import TYPE_CHECKING, Any, Mapping
+from engine.static_typing import TYPE_CHECKING, Any, Callable, Mapping
 
 if TYPE_CHECKING:
+    from typing import TypeVar
+
     from engine.mapreduce.job import Job
 
+    T = TypeVar("T")
+
+PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
+"""Environment variable with which `engine bench` attaches a probe; see `task_probes`."""
 MEMORY_BYTES = 512 << 20
 """Memory for the table and sort buffers of a worker: enough for five million distinct words."""
 MEMORY_BYTES_MIN = 1 << 20
@@ -141,3 +149,17 @@ def default_memory(workers: int) -> int:
 def memory_to_fill(memory: int) -> int:
     """Return the size for a buffer that uses all it gets, so that the process fits `memory`."""
     return max(memory - INTERPRETER_BYTES, memory // 2)
+
+
+def probed(
+    function: Callable[..., T], method: str, job: str = "", seconds: dict[str, float] | None = None
+) -> Callable[..., T]:
+    """Return `function`; in a run of `engine bench`, each of its calls is recorded as a task.
+
+    The other arguments are fields of `bench.job_limits.TaskTime`.
+    """
+    if not os.environ.get(PROBE_VARIABLE):
+        return function
+    from engine.mapreduce.task_probes import wrap_task
+
+    return wrap_task(PROBE_VARIABLE, function, method, job, seconds or {})

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from time import monotonic
 
-from engine.mapreduce.counting.table_tasks import Phase, run_task
+from engine.mapreduce.counting.table_tasks import Phase, Report, Task, run_task
+from engine.mapreduce.request import probed
 from engine.static_typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -30,9 +31,13 @@ class ThreadRunner:
 
     def __call__(self, phase: Phase) -> Generator[Any, None, None]:
         if phase.rows < PARALLEL_ROWS_MIN:
-            return (run_task(task, self._memory, lambda rows: None) for task in phase.tasks)
+            return (_run(task, self._memory, lambda rows: None) for task in phase.tasks)
         threads = min(self._workers, len(phase.tasks))
         return _Threads(phase, self._memory // threads, self._shows_progress).run(threads)
+
+
+def _run(task: Task, memory: int, report: Report) -> Any:
+    return probed(run_task, "table", f"{task['folder']}:{task['step']}")(task, memory, report)
 
 
 class _Threads:
@@ -74,7 +79,7 @@ class _Threads:
                 raise _Stopped
             self._rows_done[number] += rows
 
-        return run_task(self._phase.tasks[number], self._task_memory, report)
+        return _run(self._phase.tasks[number], self._task_memory, report)
 
     def _wait(self, future: Future[Any]) -> Any:
         from concurrent.futures import wait

@@ -13,9 +13,10 @@ from collections.abc import Iterable
 from engine.mapreduce import messages, progress
 from engine.mapreduce.environments.job_environment import JobEnvironment
 from engine.mapreduce.execution.executor import AttemptFailed
-from engine.mapreduce.execution.task_runner import TaskRunner, make_executor
+from engine.mapreduce.execution.task_runner import TaskRunner, attach_any_probe, make_executor
 from engine.mapreduce.outputs.output_committer import OutputDirectory
 from engine.mapreduce.planner import Plan
+from engine.mapreduce.request import probed
 from engine.sansio import Event, Link, Nanos, ProgressChanged, Received, Send
 from engine.storage.journal import Journal
 
@@ -40,7 +41,10 @@ class InlineEnvironment(JobEnvironment):
     def _handle_message(self, message: object) -> None:
         if isinstance(message, messages.JobConfig):
             self._drop_worker()
-            executor = make_executor(message, self.page, self.plan.job)
+            executor = probed(make_executor, "start", message.label)(
+                message, self.page, self.plan.job
+            )
+            attach_any_probe(executor)
             self._task_runner = TaskRunner(executor, self._on_report)
         elif isinstance(message, messages.Stop):
             self._drop_worker()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextvars import Context
 from functools import cache, partial
 from itertools import pairwise
@@ -31,6 +31,8 @@ ARROW_FACTOR = 4
 
 class BatchExecutor(PythonExecutor):
     """With `--skip-bad`, a batch that fails is halved until its bad records are found."""
+
+    stages: Mapping[str, str] = {}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
@@ -115,6 +117,8 @@ class BatchExecutor(PythonExecutor):
 
 class OrderedBatchExecutor(BatchExecutor, OrderedExecutor):
     """Executor of jobs with `map_batch` and without `reduce`."""
+
+    stages: Mapping[str, str] = {}
 
     def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
         is_valid = isinstance(yielded, Iterator | list)

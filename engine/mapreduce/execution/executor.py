@@ -12,7 +12,7 @@ and the tests use the same one.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from time import monotonic_ns
@@ -54,6 +54,9 @@ record, and one more file to open when a partition is reduced."""
 UNCOMMITTED_NS_MAX = 10_000_000_000
 """Commit after this much work, whatever it costs."""
 
+READING, MAP, SHUFFLE, REDUCE = STAGES = ("reading", "map", "shuffle", "reduce")
+"""The stages into which `engine bench` divides the time of a task."""
+
 Segments = list[tuple[int, int, int]]
 """(offset, length, records) of each partition, as kernels return them."""
 MergedPart = tuple[int, int, int, int]
@@ -61,7 +64,7 @@ MergedPart = tuple[int, int, int, int]
 
 
 class Executor:
-    """Base class of both executors.
+    """Base class of all executors.
 
     It decides when to commit or to spill the table, opens the current run, and updates the progress
     page.
@@ -73,6 +76,19 @@ class Executor:
     """Initial estimate of the time to write one key; updated by each commit."""
     merge_to_section: Callable[..., tuple[int, int, int]]
     """Function of the kernel that merges segments into one."""
+    stages: Mapping[str, str] = {"_spill": SHUFFLE, "_merge_partition": REDUCE, "_convert": REDUCE}
+    """Stage of the time in each of these methods, without that in the others and in the job's own.
+
+    Every subclass declares what it adds to its bases, if only `{}`. The rest of `scan` counts as
+    reading, and the rest of `commit` and `reduce` as shuffle.
+    """
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an executor whose time `engine bench` would put into the wrong stage."""
+        if "stages" not in vars(cls):
+            raise TypeError(f"{cls.__name__} must declare the `stages` of its methods")
+        if missing := [name for name in cls.stages if not hasattr(cls, name)]:
+            raise TypeError(f"{cls.__name__} has no method {missing[0]}, which its `stages` name")
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         self.config, self.job, self.page = config, job, page

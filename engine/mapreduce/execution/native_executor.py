@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from engine.kernels import count_merge
 from engine.kernels.lines import is_utf8
 from engine.kernels.words import WordTable, WordTooLong
 from engine.mapreduce import progress
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.wordcount import stop_words_of
-from engine.mapreduce.execution.executor import AttemptFailed, Executor, MergedPart, Segments
+from engine.mapreduce.execution.executor import (
+    MAP,
+    READING,
+    AttemptFailed,
+    Executor,
+    MergedPart,
+    Segments,
+)
 from engine.mapreduce.execution.field_text import field_text
 from engine.mapreduce.execution.input_report import INSPECTED_BYTES
 from engine.mapreduce.inputs.blocks import Block
@@ -31,6 +40,7 @@ class CountExecutor(Executor):
 
     kind = COUNTS
     merge_to_section = staticmethod(count_merge.merge_to_section)
+    stages: Mapping[str, str] = {"_read_block": MAP}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
@@ -50,6 +60,8 @@ class CountExecutor(Executor):
 
 class NativeExecutor(CountExecutor):
     """Word count whose kernels find the words while they count them: one without a `WordRule`."""
+
+    stages: Mapping[str, str] = {"_read_range": MAP, "_text_of": READING}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)

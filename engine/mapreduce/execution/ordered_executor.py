@@ -10,13 +10,13 @@ these, the pieces have pairs, and the task of the file makes the rows.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
 from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
+from engine.mapreduce.execution.executor import REDUCE, SHUFFLE, AttemptFailed, MergedPart
 from engine.mapreduce.execution.python_executor import PythonExecutor
 from engine.mapreduce.execution.row_writer import RowWriter, join_rows
 from engine.mapreduce.job import Job
@@ -33,6 +33,13 @@ PIECE_BYTES = 256 << 10
 
 class OrderedExecutor(PythonExecutor):
     """Executor of a job without `reduce`. A value of its table is (rows, their bytes)."""
+
+    # The loop around `map` groups nothing: it formats the output, which counts as reduce.
+    stages: Mapping[str, str] = {
+        "_map_records": REDUCE,
+        "_end_split": REDUCE,
+        "_make_room": SHUFFLE,
+    }
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)

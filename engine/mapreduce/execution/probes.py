@@ -1,40 +1,29 @@
-"""Probes of `engine bench mr` in a worker: the time of each task by stage, or a profile.
+"""Attaches a probe of `task_probes` to an executor, and divides the time of its tasks into stages.
 
-A probe wraps the methods of one executor, so other jobs pay nothing for it. It writes its file
-before a task is reported, since workers are killed after the last report of a job.
+A probe wraps the methods of one executor and of its job, so other runs pay nothing for it. Each
+executor declares the stages of its own methods, in `Executor.stages`.
 """
 
 from __future__ import annotations
 
-import json
 import os
-import sys
-import sysconfig
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from copy import copy
+from functools import cache
 from itertools import chain, islice
 from time import monotonic
-from types import CodeType
-from typing import Any
 
-import engine
-from engine.mapreduce.execution.executor import Executor
-from engine.mapreduce.job import Job
-from engine.mapreduce.join import JoinJob
+from engine.mapreduce.execution.executor import MAP, READING, REDUCE, SHUFFLE, STAGES, Executor
+from engine.mapreduce.job import Aggregation, Job, has_method, hooks_of, takes_batches
+from engine.mapreduce.messages import JobConfig
 from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.mapreduce.request import PROBE_VARIABLE, probed
+from engine.mapreduce.task_probes import Function
+from engine.static_typing import Any
 
-Function = Callable[..., Any]
-
-READING, MAP, SHUFFLE, REDUCE = STAGES = ("reading", "map", "shuffle", "reduce")
-TASK_METHODS = {"scan": READING, "decode": READING, "commit": SHUFFLE, "reduce": REDUCE}
-INNER_METHODS = {
-    "Executor": {"_spill": SHUFFLE, "merge_to_section": SHUFFLE},
-    "NativeExecutor": {"_read_range": MAP, "_read_block": MAP, "_text_of": READING},
-    "PythonExecutor": {"_map_records": SHUFFLE, "_feed": SHUFFLE, "_reduce_groups": SHUFFLE},
-    "StreamExecutor": {"_map_records": MAP},
-    "_TextExecutor": {"_read_block": MAP, "_text_of": READING},
-}
-"""Stage of the time in a method of these classes, without that in other methods of the tables."""
-JOB_METHODS = {
+TASK_STAGES = {"scan": READING, "decode": READING, "commit": SHUFFLE, "reduce": SHUFFLE}
+"""Stage of the time of each task that no method in `Executor.stages` accounts for."""
+JOB_STAGES = {
     "map": MAP, "combine": MAP, "partition": MAP, "reduce": REDUCE, "secondary_sort": REDUCE,
 }  # fmt: skip
 BATCH_PAIRS = 256
@@ -42,65 +31,120 @@ BATCH_PAIRS = 256
 CALIBRATION_CALLS = 200
 
 
-def attach_probe(executor: Executor, setting: str) -> None:
-    """Attach the probe of a setting `stages:FOLDER` or `profile:FOLDER`."""
-    kind, _, folder = setting.partition(":")
-    path = os.path.join(folder, f"{os.getpid()}-{executor.config.job}.{kind}")
-    if kind == "stages":
-        StageTimer(executor, path)
-    elif not executor.job.native:
-        JobProfiler(executor, path)
+def attach_probe(executor: Executor) -> None:
+    """Record the tasks of an executor, and the hooks that run between them."""
+    config, hooks, methods = executor.config, hooks_of(type(executor.job)), vars(executor)
+    if timer := _timer_of(executor.job):
+        timer.time_executor(executor)
+    for name, stage in TASK_STAGES.items():
+        methods[name] = _task(getattr(executor, name), name, config, timer, stage)
+    if "setup" in hooks:
+        set_up_once = cache(probed(executor.set_up, "start", config.label))
+        for name in ("scan", "reduce"):
+            methods[name] = _after(set_up_once, methods[name])
+    for hook, name in (("teardown", "tear_down"), ("end_split", "abandon")):
+        if hook in hooks:
+            methods[name] = probed(getattr(executor, name), "teardown", config.label)
+
+
+def probed_sample(sample: Function, job: Job, config: JobConfig) -> Function:
+    """Return the task of a sampler, which reads records and calls the job for them."""
+    return _task(sample, "sample", config, _timer_of(job), READING)
+
+
+def _timer_of(job: Job) -> StageTimer | None:
+    return StageTimer(job) if os.environ[PROBE_VARIABLE].startswith("stages:") else None
+
+
+def _task(
+    function: Function, method: str, config: JobConfig, timer: StageTimer | None, stage: str
+) -> Function:
+    if timer is None:
+        return probed(function, method, config.label)
+    return probed(timer.timed_task(function, stage), method, config.label, timer.seconds)
+
+
+def _after(first: Function, method: Function) -> Function:
+    def both(*arguments: Any) -> Any:
+        first()
+        return method(*arguments)
+
+    return both
 
 
 class StageTimer:
-    """Appends a JSON line for each task: [pid, method, start, end, seconds by stage]."""
+    """Divides the time of a job's tasks into stages."""
 
-    def __init__(self, executor: Executor, path: str) -> None:
-        self._path = path
-        self._seconds = dict.fromkeys(STAGES, 0.0)
+    def __init__(self, job: Job) -> None:
+        self.seconds = dict.fromkeys(STAGES, 0.0)
+        """Time by stage of the current or last task."""
         self._stage, self._since = READING, 0.0
         self._in_job = False
         self._overhead = (0.0, 0.0)
         """Seconds that timing adds to a call of the job's code: inside and outside its clock."""
-        self._calibrate()
-        inner: dict[str, str] = {}
+        if not job.native:
+            self._calibrate()
+            self._time_job(job)
+
+    def _time_job(self, job: Job) -> None:
+        stages = {name: stage for name, stage in JOB_STAGES.items() if has_method(job, name)}
+        stages |= {name: MAP for name in hooks_of(type(job)) if name.endswith("_split")}
+        for name, stage in stages.items():
+            method: Any = getattr(job, name)
+            if isinstance(method, Aggregation):  # which executors recognise by its class
+                aggregation: Any = copy(method)
+                aggregation.reduce = self._timed_call(aggregation.reduce, stage)
+                vars(job)[name] = aggregation
+            elif callable(method):
+                vars(job)[name] = self._timed_call(method, stage)
+        if takes_batches(job):
+            vars(job)["map_batch"] = self._timed_batches(job.map_batch)
+
+    def time_executor(self, executor: Executor) -> None:
+        """Time the methods that an executor and its bases declare, and the rows of its output."""
+        stages: dict[str, str] = {}
         for cls in reversed(type(executor).__mro__):
-            inner |= INNER_METHODS.get(cls.__name__, {})
-        for name, stage in inner.items():
+            stages |= vars(cls).get("stages", {})
+        for name, stage in stages.items():
             setattr(executor, name, self._timed_part(getattr(executor, name), stage))
-        for name, stage in TASK_METHODS.items():
-            setattr(executor, name, self._timed_task(getattr(executor, name), name, stage))
+        form = executor.output_format
+
+        def row_function(_: OutputFormat, job: Job) -> Function:
+            row = form.row_function(job)
+            is_in_kernel = getattr(row, "__func__", None) is Job.line
+            return row if is_in_kernel else self._timed_call(row, REDUCE)
+
         if not executor.job.native:
-            self._time_job(executor)
+            timed_format = type("TimedFormat", (OutputFormat,), {"row_function": row_function})
+            executor.output_format = timed_format(*form)
 
-    def _time_job(self, executor: Executor) -> None:
-        job, form = executor.job, executor.output_format
-        for name, stage in JOB_METHODS.items():
-            vars(job)[name] = self._timed_call(getattr(job, name), stage)
+    def timed_task(self, method: Function, stage: str) -> Function:
+        """Return a task that begins in `stage`, and leaves its time in `seconds`."""
+        part = self._timed_part(method, stage)
 
-        def row_function(_: OutputFormat, job: Job) -> Any:
-            return self._timed_call(form.row_function(job), REDUCE)
+        def timed(*arguments: Any) -> Any:
+            self.seconds.update(dict.fromkeys(STAGES, 0.0))
+            self._stage, self._since = stage, monotonic()
+            return part(*arguments)
 
-        timed_format = type("TimedFormat", (OutputFormat,), {"row_function": row_function})
-        executor.output_format = timed_format(*form)
+        return timed
 
     def _switch(self, stage: str) -> str:
         """Begin a stage; return the one before."""
         before, now = self._stage, monotonic()
-        self._seconds[before] += now - self._since
+        self.seconds[before] += now - self._since
         self._stage, self._since = stage, now
         return before
 
-    def _timed_task(self, method: Function, name: str, stage: str) -> Function:
-        def timed(*arguments: Any) -> Any:
-            self._seconds.update(dict.fromkeys(STAGES, 0.0))
-            start = monotonic()
-            self._stage, self._since = stage, start
-            report = method(*arguments)
-            self._switch(stage)
-            with open(self._path, "a") as file:
-                print(json.dumps([os.getpid(), name, start, self._since, self._seconds]), file=file)
-            return report
+    def _timed_batches(self, map_batch: Function) -> Function:
+        """Return a timed `map_batch`. Its items are large, so they are taken one at a time."""
+        call, step = self._timed_part(map_batch, MAP), self._timed_part(next, MAP)
+
+        def timed(*arguments: Any, **named: Any) -> Any:
+            if self._in_job:
+                return map_batch(*arguments, **named)
+            result = call(*arguments, **named)
+            return _SteppedIterator(result, step) if isinstance(result, Iterator) else result
 
         return timed
 
@@ -114,12 +158,9 @@ class StageTimer:
 
         return timed
 
-    def _timed_call(self, function: Any, stage: str) -> Any:
+    def _timed_call(self, function: Function, stage: str) -> Function:
         """Return a function of the job that moves its time from the current stage to `stage`."""
-        defaults = (Job.map, Job.line)  # executors recognise these, and do not call them
-        if not callable(function) or getattr(function, "__func__", None) in defaults:
-            return function
-        seconds, (inside, outside) = self._seconds, self._overhead
+        seconds, (inside, outside) = self.seconds, self._overhead
 
         def timed(*arguments: Any, **named: Any) -> Any:
             if self._in_job:  # one method of the job calls another
@@ -150,62 +191,23 @@ class StageTimer:
             yield key, value
 
         def turn(function: Function) -> tuple[float, float]:
-            self._seconds[MAP], start = 0.0, monotonic()
+            self.seconds[MAP], start = 0.0, monotonic()
             for number in range(CALIBRATION_CALLS):
                 for _ in function(number, number):
                     pass
-            return (monotonic() - start) / CALIBRATION_CALLS, self._seconds[MAP] / CALIBRATION_CALLS
+            return (monotonic() - start) / CALIBRATION_CALLS, self.seconds[MAP] / CALIBRATION_CALLS
 
         bare, _ = min(turn(plain) for _ in range(5))
         whole, clocked = min(turn(self._timed_call(plain, MAP)) for _ in range(5))
         self._overhead = (max(0.0, clocked - bare), whole - clocked)
 
 
-class JobProfiler:
-    """Keeps a JSON list of the job's own functions: [name, file, line, calls, own, total seconds].
+class _SteppedIterator(Iterator[Any]):
+    """An iterator that `step` advances. It keeps a generator's `gi_frame`, which warnings need."""
 
-    The own time of a function includes that in the libraries that it calls.
-    """
+    def __init__(self, items: Iterator[Any], step: Function) -> None:
+        self._items, self._step = items, step
+        self.gi_frame = getattr(items, "gi_frame", None)
 
-    def __init__(self, executor: Executor, path: str) -> None:
-        from cProfile import Profile
-
-        self._path, self._profile = path, Profile(builtins=False)
-        classes = [cls for cls in type(executor.job).__mro__ if issubclass(cls, Job)]
-        own = [cls for cls in classes if cls not in (Job, JoinJob)]
-        self._job_paths = tuple(filter(None, map(_source_root, own)))
-        self._library_paths = (os.path.join(engine.__path__[0], ""), sysconfig.get_path("stdlib"))
-        for name in TASK_METHODS:
-            setattr(executor, name, self._profiled(getattr(executor, name)))
-
-    def _profiled(self, method: Function) -> Function:
-        def profiled(*arguments: Any) -> Any:
-            report = self._profile.runcall(method, *arguments)
-            with open(f"{self._path}-new", "w") as file:
-                json.dump(list(self._own_functions()), file)
-            os.replace(file.name, self._path)
-            return report
-
-        return profiled
-
-    def _own_functions(self) -> Iterator[tuple[str, str, int, int, float, float]]:
-        for entry in self._profile.getstats():
-            code = entry.code
-            if isinstance(code, CodeType) and self._is_own(code):
-                others = [call for call in entry.calls or () if not self._is_own(call.code)]
-                own = entry.inlinetime + sum(call.totaltime for call in others)
-                place = (code.co_qualname, code.co_filename, code.co_firstlineno)
-                yield *place, entry.callcount, min(own, entry.totaltime), entry.totaltime
-
-    def _is_own(self, code: CodeType | str) -> bool:
-        file = getattr(code, "co_filename", "<built-in>")
-        is_library = file.startswith(("<", *self._library_paths)) or "-packages/" in file
-        return not is_library or file.startswith(self._job_paths)
-
-
-def _source_root(cls: type[Job]) -> str:
-    """Return the folder of a class's top-level package; for built-in jobs and modules, the file."""
-    package = sys.modules.get(cls.__module__.partition(".")[0])
-    if package is not engine and (folders := list(getattr(package, "__path__", ()))):
-        return os.path.join(folders[0], "")
-    return getattr(sys.modules.get(cls.__module__), "__file__", None) or ""
+    def __next__(self) -> Any:
+        return self._step(self._items)

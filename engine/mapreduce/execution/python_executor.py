@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from typing import Any
 
 from engine.kernels.lines import is_utf8
 from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop, merge_to_section
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import AttemptFailed, Executor, MergedPart, Segments
+from engine.mapreduce.execution.executor import (
+    SHUFFLE,
+    AttemptFailed,
+    Executor,
+    MergedPart,
+    Segments,
+)
 from engine.mapreduce.execution.field_text import field_values
 from engine.mapreduce.execution.hook_runner import HookRunner
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
@@ -48,6 +54,12 @@ class PythonExecutor(Executor):
     kind = GROUPS
     merge_to_section = staticmethod(merge_to_section)
     key_cost_ns = 2000.0
+    stages: Mapping[str, str] = {
+        "_map_records": SHUFFLE,
+        "_end_split": SHUFFLE,
+        "_feed": SHUFFLE,
+        "_reduce_groups": SHUFFLE,
+    }
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         check_job(job)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from engine.errors import JobFailed
 from engine.kernels import record_sort, shuffle
 from engine.mapreduce import progress
-from engine.mapreduce.execution.executor import Executor, MergedPart, Segments
+from engine.mapreduce.execution.executor import SHUFFLE, Executor, MergedPart, Segments
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.input_files import check_unchanged
 from engine.mapreduce.job import Job
@@ -24,6 +26,8 @@ class SortExecutor(Executor):
 
     kind = GROUPS
     merge_to_section = staticmethod(shuffle.merge_to_section)
+    # A sort has no map and no reduce.
+    stages: Mapping[str, str] = {"_merge_partition": SHUFFLE}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)

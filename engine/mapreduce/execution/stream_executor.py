@@ -9,14 +9,14 @@ from __future__ import annotations
 import os
 import re
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
 from time import monotonic_ns
 from typing import IO, Any
 
 from engine.mapreduce import progress
 from engine.mapreduce.apps.stream import combine_command, split_line
-from engine.mapreduce.execution.executor import AttemptFailed, MergedPart
+from engine.mapreduce.execution.executor import MAP, AttemptFailed, MergedPart
 from engine.mapreduce.execution.python_executor import OBJECT_BYTES, PythonExecutor
 from engine.mapreduce.execution.row_writer import RowWriter
 from engine.mapreduce.inputs.blocks import Block
@@ -53,6 +53,8 @@ _OLD_VARIABLES = {
 
 class StreamExecutor(PythonExecutor):
     """Executor of `engine.mapreduce.apps.stream.Stream` and its subclasses."""
+
+    stages: Mapping[str, str] = {"_map_records": MAP}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)

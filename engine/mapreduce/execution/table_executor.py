@@ -45,6 +45,8 @@ class _Encoded:
 class TableExecutor(OrderedBatchExecutor):
     """Keeps tables in Arrow until they are Parquet, CSV or JSON lines."""
 
+    stages: Mapping[str, str] = {}
+
     # --- map ---
 
     def _make_loop(self, row: RowFunction) -> MapLoop:

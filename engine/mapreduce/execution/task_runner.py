@@ -5,6 +5,7 @@ The worker process receives tasks from a socket, the inline environment from a q
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 
 from engine.errors import ConnectionFailed, EngineError, UsageError
@@ -15,6 +16,7 @@ from engine.mapreduce.execution.executor import AttemptFailed, Executor, format_
 from engine.mapreduce.execution.job_files import flush_job_files
 from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
 from engine.mapreduce.outputs.output_formats import OutputFormat
+from engine.mapreduce.request import PROBE_VARIABLE
 
 
 class TaskRunner:
@@ -127,6 +129,14 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
 
         return make_text_executor(config, job, page)
     return PythonExecutor(config, job, page)
+
+
+def attach_any_probe(executor: Executor) -> None:
+    """Attach the probe of `engine bench`, if this run has one."""
+    if os.environ.get(PROBE_VARIABLE):
+        from engine.mapreduce.execution.probes import attach_probe
+
+        attach_probe(executor)
 
 
 def _native_executor_class(app: str, job: Job) -> type[Executor]:

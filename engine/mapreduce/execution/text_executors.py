@@ -6,7 +6,7 @@ They write the same runs as `PythonExecutor`, which runs a subclass with a `map`
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import repeat
 
 from engine.kernels.lines import LineFilter, count_lines
@@ -16,6 +16,7 @@ from engine.mapreduce.apps.grep import Grep, search_pattern
 from engine.mapreduce.apps.index import Index
 from engine.mapreduce.apps.text_job import TextJob, text_option
 from engine.mapreduce.apps.wordcount import stop_words_of
+from engine.mapreduce.execution.executor import MAP, READING, SHUFFLE
 from engine.mapreduce.execution.field_text import field_text
 from engine.mapreduce.execution.native_executor import word_too_long
 from engine.mapreduce.execution.python_executor import PythonExecutor
@@ -29,6 +30,8 @@ from engine.mapreduce.messages import JobConfig, Map
 
 class _TextExecutor(PythonExecutor):
     """Executor that takes the text of a block as a whole."""
+
+    stages: Mapping[str, str] = {"_read_block": MAP, "_text_of": READING}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
@@ -51,6 +54,8 @@ class _TextExecutor(PythonExecutor):
 class GrepExecutor(_TextExecutor):
     """Calls `map` only for the lines that contain one of the literals that the pattern needs."""
 
+    stages: Mapping[str, str] = {}
+
     def __init__(self, config: JobConfig, job: Job, page: memoryview, lines: LineFilter) -> None:
         super().__init__(config, job, page)
         self._filter = lines
@@ -68,6 +73,8 @@ class GrepExecutor(_TextExecutor):
 
 class IndexExecutor(_TextExecutor):
     """Collects the distinct words of a document in the kernel, and adds a pair for each."""
+
+    stages: Mapping[str, str] = {"_finish_map": SHUFFLE}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         share = config.memory // 4

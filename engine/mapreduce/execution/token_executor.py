@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import re
 from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from itertools import accumulate
 
 from engine.errors import UsageError
@@ -24,7 +25,13 @@ from engine.kernels.words import WordTable, WordTooLong, partition
 from engine.mapreduce import progress
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.apps.word_finder import DOCUMENT_END, WordFinder
-from engine.mapreduce.execution.executor import UNCOMMITTED_NS_MAX, MergedPart
+from engine.mapreduce.execution.executor import (
+    MAP,
+    READING,
+    SHUFFLE,
+    UNCOMMITTED_NS_MAX,
+    MergedPart,
+)
 from engine.mapreduce.execution.field_text import field_documents
 from engine.mapreduce.execution.native_executor import (
     RELEASE_BYTES,
@@ -56,6 +63,13 @@ _END = DOCUMENT_END + PADDING
 
 class TokenExecutor(CountExecutor):
     """Counts the words or n-grams that a `WordFinder` finds."""
+
+    stages: Mapping[str, str] = {
+        "_documents_of": READING,
+        "_end_document": MAP,
+        "_write_groups": MAP,
+        "_append": SHUFFLE,
+    }
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
@@ -154,8 +168,7 @@ class TokenExecutor(CountExecutor):
 
     def _read_records(self, task: Map, block: Block) -> Block:
         """Count each record as a document; return the block with their text."""
-        reader = self.documents.reader(block.document.format)
-        text, ends, values = field_documents(self.job, reader, block, self._report)
+        text, ends, values = self._documents_of(block)
         documents = self._finder.tokens(text, ends)
         if values is None:
             self._add_documents(self._group_of(task, block), documents)
@@ -164,6 +177,10 @@ class TokenExecutor(CountExecutor):
             for value, tokens in zip(values, documents.split(DOCUMENT_END), strict=False):
                 self._add_documents(groups[value], tokens + DOCUMENT_END)
         return block._replace(data=text)
+
+    def _documents_of(self, block: Block) -> tuple[bytes, Sequence[int], list[str] | None]:
+        reader = self.documents.reader(block.document.format)
+        return field_documents(self.job, reader, block, self._report)
 
     def _group_of(self, task: Map, block: Block) -> bytes:
         document = block.document

@@ -35,7 +35,7 @@ from engine.mapreduce.inputs.task_input import read_whole
 from engine.mapreduce.job import Job, bind_input, split_bytes_of
 from engine.mapreduce.loading.job_loader import create_job
 from engine.mapreduce.messages import JobConfig
-from engine.mapreduce.request import NotForWorkers
+from engine.mapreduce.request import PROBE_VARIABLE, NotForWorkers, probed
 from engine.mapreduce.scheduling.failure_tracker import was_killed
 from engine.record import Record
 from engine.runtime.interpreter import import_name
@@ -108,9 +108,12 @@ def sample_inline(config: JobConfig, places: list[Places], job: Job) -> tuple[by
     """Return the result of `sample_ranges` from another object of a job, in this process."""
     sample: Sample = []
     with open(os.devnull, "w") as null, redirect_stdout(null), redirect_stderr(null):
-        sampler = _Sampler(create_job(type(job), config.app, config.options), config, places)
-        with suppress(AttemptFailed):
-            sample = [key for keys in sampler.sample(0) for key in keys]
+        other = probed(create_job, "load")(type(job), config.app, config.options)
+        sampler = _Sampler(other, config, places)
+        try:
+            sampler.sample(0, sample.extend)
+        except AttemptFailed:
+            return ()
     return _quantiles(sorted(sample), config.partitions)
 
 
@@ -155,21 +158,31 @@ class _Sampler:
         beat: Callable[[], None] = lambda: None,
     ) -> None:
         configure_job(job, config)
+        self._config = config
         self._job, self._places, self._beat, self._hooks = job, places, beat, HookRunner(job)
         reading = reading_of(job, config.encoding)._replace(beat=beat)
         self._documents = DocumentReader(reading, config.several_inputs)
         total = sum(len(some.numbers) for some in places)
         self._limit = -(-RECORDS_PER_PARTITION * config.partitions // max(total, 1))
 
-    def sample(self, done: int) -> Iterator[Sample]:
-        """Yield the sample of each place after the first `done`. Raises AttemptFailed."""
-        self._hooks.set_up()
+    def sample(self, done: int, send: Callable[[Sample], None]) -> None:
+        """Send the sample of each place after the first `done`. Raises AttemptFailed."""
+        sample_places = self._sample_places
+        if os.environ.get(PROBE_VARIABLE):
+            from engine.mapreduce.execution.probes import probed_sample
+
+            sample_places = probed_sample(sample_places, self._job, self._config)
+        probed(self._hooks.set_up, "start", self._config.label)()
         self._beat()
+        sample_places(done, send)
+        probed(self._hooks.tear_down, "teardown", self._config.label)()
+
+    def _sample_places(self, done: int, send: Callable[[Sample], None]) -> None:
         for some in self._places:
             skipped, done = min(done, len(some.numbers)), max(0, done - len(some.numbers))
             if skipped < len(some.numbers):
-                yield from map(self._sample_blocks, self._read_places(some)[skipped:])
-        self._hooks.tear_down()
+                for blocks in self._read_places(some)[skipped:]:
+                    send(self._sample_blocks(blocks))
 
     def _read_places(self, places: Places) -> list[Iterable[Block]]:
         """Return the blocks of each place; none where its task will report an error."""
@@ -310,5 +323,4 @@ def _send_samples(
     except EngineError as error:
         send(cause_of(error))
         return
-    for keys in _Sampler(job, config, places, send).sample(done):
-        send(keys)
+    _Sampler(job, config, places, send).sample(done, send)

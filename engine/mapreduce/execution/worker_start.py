@@ -4,22 +4,20 @@ total order, and the tasks of Spark. All have the same limits, and the same guar
 from __future__ import annotations
 
 import gc
-import os
 
 from engine.errors import EngineError
 from engine.mapreduce import messages, progress
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.execution.job_files import flush_job_files, watch_job_files
-from engine.mapreduce.execution.task_runner import make_executor
+from engine.mapreduce.execution.task_runner import attach_any_probe, make_executor
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.worker_job import create_in_worker
-from engine.mapreduce.request import NotForWorkers
+from engine.mapreduce.request import PROBE_VARIABLE as PROBE_VARIABLE
+from engine.mapreduce.request import NotForWorkers, probed
 from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.workers.thread_pools import limit_new_pools
 
-PROBE_VARIABLE = "ENGINE_BENCH_PROBE"
-"""Environment variable with which `engine bench mr` attaches a probe to every worker."""
 HEARTBEAT_MS = 200
 HEARTBEAT_PHASES = sum(
     1 << phase
@@ -45,7 +43,7 @@ def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folde
     gc.disable()
     if config.app not in BUILT_IN:
         watch_job_files()
-    job = create_in_worker(config, node, folder)
+    job = probed(create_in_worker, "start", config.label)(config, node, folder)
     flush_job_files()  # this finds the files of `__init__`, before `tune_gc` freezes them
     if not job.native:
         tune_gc()
@@ -67,13 +65,10 @@ def start_worker(
     except EngineError as error:
         return messages.Failed(0, messages.NOT_CREATED, str(error), 0, cause_of(error))
     try:
-        executor = make_executor(config, page, job)
+        executor = probed(make_executor, "start", config.label)(config, page, job)
     except EngineError as error:
         return messages.Failed(0, "user", str(error), 0, "")
-    if probe := os.environ.pop(PROBE_VARIABLE, ""):
-        from engine.mapreduce.execution.probes import attach_probe
-
-        attach_probe(executor, probe)
+    attach_any_probe(executor)
     page[progress.PHASE] = progress.IDLE
     return executor
 

@@ -155,7 +155,8 @@ def test_error_of_one_task_stops_the_others(monkeypatch):
 
     monkeypatch.setattr(table_threads, "run_task", run_task)
     before = set(threading.enumerate())
-    phase = Phase("sort", [{"fails": True}, *[{"fails": False}] * 9], 10**9)
+    tasks = [{"step": "sort", "folder": "", "fails": number == 0} for number in range(10)]
+    phase = Phase("sort", tasks, 10**9)
     with pytest.raises(OSError, match="full"):
         list(ThreadRunner(2, 1 << 20, False)(phase))
     assert set(threading.enumerate()) <= before

@@ -1,0 +1,169 @@
+"""Diagnosis of a job for its report: where its time goes, and what would shorten it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+
+from engine.bench.job_limits import (
+    DISK,
+    METHOD_PARTS,
+    PLANNING,
+    START,
+    TABLE,
+    FunctionTime,
+    PartTime,
+    TaskTime,
+)
+from engine.bench.results import Table
+from engine.bench.stopwatch import Measurement
+from engine.mapreduce.execution.executor import MAP, READING, REDUCE, SHUFFLE, STAGES
+from engine.mapreduce.units import plural
+from engine.record import Record
+from engine.web.plots import Plot, Series, format_number
+
+PROFILE_ROWS = 10
+TIMELINE_POINTS = 150
+UNEVEN_SHARE = 0.7
+"""A limit with fewer busy workers than this share of all is unevenly distributed."""
+
+
+class PartText(Record):
+    """The words for a part of a run."""
+
+    name: str
+    content: str
+    advice: str
+    kernel_advice: str = ""
+    """Replaces the advice for a job that runs in a compiled kernel."""
+
+
+PART_TEXTS = {
+    PLANNING: PartText(
+        "planning",
+        "starting processes, listing inputs, scheduling",
+        "More workers do not shorten it; a larger input shows how the job scales.",
+    ),
+    START: PartText(
+        "the job's own start",
+        "the job's imports, __init__, setup and teardown",
+        "More workers do not shorten it: `__init__` runs in the first process and again in each "
+        "worker, a `setup` hook only in the workers.",
+        "More workers do not shorten it; a larger input shows how the job scales.",
+    ),
+    READING: PartText(
+        "reading",
+        "fetching, unpacking and parsing inputs",
+        "Local files, or formats that are cheaper to unpack and parse, shorten it.",
+    ),
+    MAP: PartText(
+        "the job's own map",
+        "the job's map and combine",
+        "",
+        "It is a compiled kernel, which finds and counts the words; more cores shorten it.",
+    ),
+    SHUFFLE: PartText(
+        "shuffle",
+        "grouping, sorting, writing and merging the pairs",
+        "Fewer or smaller pairs, or more --memory, shorten it; so may a `combine` in a job of your "
+        "own.",
+        "It is a compiled kernel; more cores shorten it, and more --memory if the keys do not fit.",
+    ),
+    REDUCE: PartText(
+        "reduce",
+        "the job's reduce, and the format of the output",
+        "It includes formatting and compressing the output.",
+        "It merges the workers' results and writes them; more cores and --reducers shorten it.",
+    ),
+    TABLE: PartText(
+        "the table",
+        "sorting, formatting and writing the table",
+        "Fewer rows (--top, --min-count), or a cheaper format or compression, shorten it.",
+    ),
+    DISK: PartText(
+        "the disk",
+        "waiting for reads, writes and syncs",
+        "--scratch names another disk for runs and outputs.",
+    ),
+}
+PARALLEL_PARTS = (*STAGES, TABLE)
+"""Parts whose work is divided among the workers."""
+TASK_NAMES = {MAP: "map", READING: "map", SHUFFLE: "commit"}
+"""Names in the plot for the tasks of these parts; others have the name of their part."""
+
+
+def parts_table(parts: Mapping[str, PartTime], workers: int) -> Table:
+    """Return the shares of a run's parts; only `engine count` has a row for its table."""
+    rows = [["", "share", "busy workers", ""]]
+    for name, part in parts.items():
+        if name != TABLE or part.share:
+            busy = f"{part.workers:.1f}" if part.share >= 0.005 and name in PARALLEL_PARTS else ""
+            rows.append([name, f"{part.share:.0%}", busy, PART_TEXTS[name].content])
+    return Table(f"Time of a run with {plural(workers, 'worker')}", rows)
+
+
+def profile_table(functions: Sequence[FunctionTime]) -> Table:
+    """Return the table of the first functions of a profile."""
+    rows = [["", "own s", "with callees s", "calls and yields", ""]]
+    for one in functions[:PROFILE_ROWS]:
+        figures = (f"{one.own_seconds:.3f}", f"{one.total_seconds:.3f}", format_number(one.calls))
+        rows.append([one.name, *figures, f"{os.path.basename(one.file)}:{one.line}"])
+    return Table("The job's hottest functions; own time includes libraries", rows)
+
+
+def limit_findings(
+    limit: str, part: PartTime, workers: int, *, is_kernel: bool, has_profile: bool
+) -> list[str]:
+    """Return the sentences that name the largest part of a run, with advice."""
+    text = PART_TEXTS[limit]
+    name = limit if is_kernel and limit == MAP else text.name
+    sentences = [
+        f"The limit is {name}: {part.share:.0%} of the time with {plural(workers, 'worker')}.",
+        text.kernel_advice if is_kernel and text.kernel_advice else text.advice,
+    ]
+    if limit in (START, MAP, REDUCE) and not is_kernel and not has_profile:
+        sentences.append("--profile shows the job's hottest Python functions.")
+    findings = [" ".join(filter(None, sentences))]
+    if limit in PARALLEL_PARTS and part.workers < UNEVEN_SHARE * workers:
+        cause = "one key or partition has" if limit == REDUCE else "few tasks have"
+        findings.append(
+            f"Only {part.workers:.1f} of {workers} workers were busy meanwhile: "
+            f"{cause} most of this work."
+        )
+    return findings
+
+
+def tasks_plot(measurement: Measurement, tasks: Sequence[TaskTime], workers: int) -> Plot:
+    """Return the number of running tasks over time, for each kind of task that the run has."""
+    step = measurement.wall / TIMELINE_POINTS
+    lines: dict[str, list[float]] = {}
+    for task in sorted(tasks, key=lambda task: task.start):
+        part = METHOD_PARTS[task.method]
+        busy = lines.setdefault(TASK_NAMES.get(part, part), [0.0] * TIMELINE_POINTS)
+        start, end = ((at - measurement.started_at) / step for at in (task.start, task.end))
+        for index in range(int(start), min(int(end) + 1, TIMELINE_POINTS)):
+            busy[index] += min(end, index + 1) - max(start, index)
+    series = [
+        Series(name, [(round((n + 0.5) * step, 4), round(one, 3)) for n, one in enumerate(busy)])
+        for name, busy in lines.items()
+    ]
+    title = f"Tasks of a run with {plural(workers, 'worker')}"
+    return Plot(title, "seconds", "busy workers", series)
+
+
+def serial_share(measurement: Measurement, tasks: Sequence[TaskTime]) -> float:
+    """Return Amdahl's serial fraction of a run with two or more workers.
+
+    A moment is serial if at most one task runs in it. The job's start and teardown are no tasks
+    here, since each worker repeats them.
+    """
+    work = [task for task in tasks if METHOD_PARTS[task.method] != START]
+    changes = sorted(change for task in work for change in ((task.start, 1), (task.end, -1)))
+    serial, parallel, running = measurement.wall, 0.0, 0
+    for (now, change), (later, _) in pairwise(changes):
+        running += change
+        if running > 1:
+            serial -= later - now
+            parallel += running * (later - now)
+    return serial / (serial + parallel)
