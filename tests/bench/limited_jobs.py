@@ -1,11 +1,13 @@
 """Jobs for `engine bench mr`, each of which spends nearly all its time in one part."""
 
 import os
+import subprocess
+import sys
 import time
 from pathlib import Path
 from typing import ClassVar
 
-from engine.mapreduce import Job, JoinJob, Pipeline
+from engine.mapreduce import Job, JoinJob, Mean, Pipeline, hook
 
 
 def burn(seconds):
@@ -116,6 +118,23 @@ class Summing(Lines):
 
     def reduce(self, key, values):
         yield key, sum(values)
+
+
+class Averaging(Lines):
+    reduce = Mean()
+
+    def map(self, document, line):
+        yield "length", len(line)
+
+
+class Delegating(Lines):
+    """Its `setup` waits for another job."""
+
+    @hook
+    def setup(self):
+        job = ["jobs.py:SlowMap", "lines.txt", f"--set=seconds={self.settings['seconds']}"]
+        command = [sys.executable, "-m", "engine_cmd.main", "mr", "run", "--on=inline", "--top=1"]
+        subprocess.run([*command, *job], check=True)
 
 
 class Joining(JoinJob):
