@@ -37,7 +37,7 @@ GROUPS = {
         "keys": "credentials for connections between hosts: new, allow, revoke, …",
     },
     "instruments": {
-        "bench": "measure a job or a store, and compare results: mr, kv, compare",
+        "bench": "measure and compare commands, jobs and stores",
         "chaos": "inject faults into a replicated store, and check its guarantees",
         "crash": "crash a program after each change to its files, and check them",
         "verify": "check a history or traces: engine verify HISTORY --model register",

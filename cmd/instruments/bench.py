@@ -1,9 +1,10 @@
-"""`engine bench`: measures a job or a store, and compares two results."""
+"""`engine bench`: measures a command, a job or a store, and compares two results."""
 
 from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import UsageError
@@ -13,6 +14,8 @@ from engine_cmd.instruments.bench_report import (
     EXIT_CODES,
     THRESHOLD,
     check_page_path,
+    format_flags,
+    print_markdown,
     print_warnings,
     report_flags,
     table_lines,
@@ -25,6 +28,8 @@ if TYPE_CHECKING:
 
 EXAMPLES = """\
 examples:
+  engine bench run 'python old.py' 'python new.py'
+  engine bench count texts --ngram 2
   engine bench mr  # word count with 1 to N workers
   engine bench mr my_job.py books --profile
   engine bench mr new.py books --against old.py
@@ -37,6 +42,20 @@ Say which figures of B differ from those of A by more than the noise of their ro
 
 Exit codes: 0 nothing is worse, 1 something is worse, 5 the noise could hide a loss beyond the
 threshold, 70 the comparison itself failed."""
+
+
+def run(argv: list[str]) -> int:
+    """measure any commands, and compare each with the first"""
+    from engine_cmd.instruments.bench_run import add_arguments, run
+
+    return run_check(partial(_measure, "run", add_arguments, run), argv)
+
+
+def count(argv: list[str]) -> int:
+    """measure `engine count` with 1 to N workers, and name what limits it"""
+    from engine_cmd.instruments.bench_count import add_arguments, run
+
+    return _measure("count", add_arguments, run, argv)
 
 
 def mr(argv: list[str]) -> int:
@@ -80,7 +99,7 @@ def _compare(argv: list[str]) -> int:
     parser.positional("before", "FILE", "A, the earlier output of --json; - is stdin")
     parser.positional("after", "FILE", "B, the later one; - is stdin")
     threshold_flag(parser, THRESHOLD)
-    parser.flag("--json", "print one JSON object, also for errors")
+    format_flags(parser, "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     if flags.before == flags.after == "-":
         parser.error("only one of the two results can come from stdin")
@@ -90,6 +109,8 @@ def _compare(argv: list[str]) -> int:
     print_warnings(comparison.warnings)
     if flags.json:
         print_json({**comparison.to_json(), "error": None})
+    elif flags.markdown:
+        print_markdown([], [comparison.table()], [comparison.summary()])
     else:
         print_lines(*table_lines(comparison.table()), "", comparison.summary())
     return EXIT_CODES[comparison.verdict]
@@ -110,5 +131,5 @@ def _read(path: str) -> Report:
             ) from None
 
 
-BENCH = CommandGroup("bench", EXAMPLES, (mr, kv, compare))
+BENCH = CommandGroup("bench", EXAMPLES, (run, count, mr, kv, compare))
 main = BENCH.main

@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import os
-from argparse import SUPPRESS, ArgumentTypeError, Namespace
-from typing import TYPE_CHECKING, Any
+import re
+from argparse import SUPPRESS, Namespace
+from typing import TYPE_CHECKING
 
-from engine.errors import UsageError
-from engine_cmd.flags import DASH_ADVICE, PATH_METAVARS, Parser, int_between
-from engine_cmd.instruments.bench_report import (
-    EXIT_CODES,
-    THRESHOLD,
-    print_report,
-    show_progress,
-    threshold_flag,
-)
+from engine.errors import NotFoundError, UsageError
+from engine_cmd.flags import Parser
+from engine_cmd.instruments import bench_jobs, bench_rounds
 from engine_cmd.mr.flags import APP_HELP, job_arguments
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
-    from engine.bench.job_runs import JobRuns
+    from engine.bench.job_runs import JobProgram
 
 DESCRIPTION = """\
 Run a job with 1 to N workers, in interleaved rounds after a warm-up, and name what limits it.
@@ -36,8 +29,14 @@ examples:
   engine bench mr wordcount 'c4/*.json.gz' --field text
   engine bench mr my_job.py pages --set depth=3 --workers 2,8 --profile
   engine bench mr new.py pages --against old.py  # is new.py slower?
+  engine bench mr my_job.py --size 8M,16M,32M    # does it grow linearly?
 """
-WORKERS_MAX = 512
+LEFT_OUT = (
+    *("--out", "--top", "--scratch", "--manifest", "--json"),
+    *("--status", "--status-port", "--report", "--progress", "--no-progress"),
+)
+COMMAND_ADVICE = "measure and compare other programs with `engine bench run 'COMMAND' 'COMMAND'`"
+SCRIPT_BYTES_MAX = 1 << 20
 
 
 def add_arguments(parser: Parser) -> None:
@@ -45,166 +44,55 @@ def add_arguments(parser: Parser) -> None:
     parser.usage = "%(prog)s [APP [INPUT …]] [OPTION …]"
     help_text = f"{APP_HELP}; default: wordcount"
     app = parser.add_argument("app", default="wordcount", metavar="APP", help=help_text)
-    help_text = "files, folders, archives, globs or URLs, as for `engine mr run`"
-    inputs = parser.add_argument("inputs", nargs="+", default=[], metavar="INPUT", help=help_text)
-    app.required = inputs.required = False  # with nargs ? and *, no flag could precede an INPUT
-    help_text = "1 to N workers (default: number of cores), or a list such as 2,8"
-    parser.option("--workers", "N", help_text, type=_worker_counts)
-    help_text = "runs for each number of workers (default: 5; with --against 10)"
-    parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
-    parser.option("--against", "APP", "compare with this version of the job, in alternating rounds")
-    threshold_flag(parser, None)
+    app.required = False  # with nargs ?, no flag could precede an INPUT
+    bench_jobs.add_arguments(parser, "5, or as many as --against needs")
+    parser.option("--against", "APP", "compare with this version of the job")
+    bench_rounds.comparison_flags(parser)
     parser.flag("--profile", "also show the job's own hottest functions")
-    help_text = "of the text (default: 256M to 1G to count words, by the cores; otherwise 16M)"
-    parser.option("--size", "SIZE", help_text)
-    parser.option("--books", "DIR", "make the text from copies of these Gutenberg books")
-    help_text = "folder for the text, runs and outputs, which are deleted (default: $TMPDIR)"
-    parser.option("--scratch", "DIR", help_text)
-    job_arguments(_JobFlags(parser), app=False)
-
-
-class _JobFlags:
-    """Receives the declarations of `job_arguments`. Flags that define the job are checked as in
-    `engine mr run`, and collected for it in `job_flags`; the others are left out."""
-
-    LEFT_OUT = (
-        *("--out", "--top", "--scratch", "--manifest", "--json"),
-        *("--status", "--status-port", "--report", "--progress", "--no-progress"),
-    )
-
-    def __init__(self, parser: Parser) -> None:
-        self._parser = parser
-        parser.set_defaults(job_flags=[])
-
-    def flag(self, name: str, help_text: str) -> None:
-        self._add(name, action="append_const", const=name, help=help_text)
-
-    def option(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
-        def checked(text: str) -> str:
-            details.get("type", str)(text)
-            if text == "-" and metavar in PATH_METAVARS:
-                raise ArgumentTypeError(f"- cannot be a standard stream: give {DASH_ADVICE}")
-            return f"{name}={text}"
-
-        self._add(name, action="append", type=checked, metavar=metavar, help=help_text)
-
-    repeatable = option
-
-    def switch(self, name: str, help_text: str) -> None:
-        self.flag(name, help_text)
-        self.flag(f"--no-{name[2:]}", f"the opposite of {name}")
-
-    def hidden_option(self, name: str) -> None:
-        self.option(name, "TEXT", SUPPRESS)
-
-    def _add(self, name: str, **details: Any) -> None:
-        if name not in self.LEFT_OUT:
-            self._parser.add_argument(name, dest="job_flags", **details)
-
-    def _leave_out(self, *declaration: object) -> None:
-        """Ignore the inputs, `--resume` and `--force`."""
-
-    positional = positionals = exclusive_flags = _leave_out
-
-
-def _worker_counts(text: str) -> list[int]:
-    """Parse a list, or N: all numbers up to 4, then the powers of two, and N."""
-    try:
-        counts = sorted(set(map(int_between(1, WORKERS_MAX), text.split(","))))
-    except ArgumentTypeError as error:
-        raise ArgumentTypeError(f"{error}; give N, or a list such as 2,8") from None
-    if "," in text:
-        return counts
-    fewer = (count for count in range(1, counts[0]) if count < 4 or count.bit_count() == 1)
-    return [*fewer, counts[0]]
+    parser.option("--top", "K", SUPPRESS)
+    job_arguments(bench_jobs.JobFlags(parser, LEFT_OUT), app=False)
 
 
 def run(flags: Namespace) -> int:
-    from pathlib import Path
+    from engine.bench.job_runs import JobProgram
 
-    from engine.bench.job_inputs import check_repeatable, find_books, write_text
-    from engine.bench.job_report import add_comparison, make_report
-    from engine.bench.machine import busy_warnings, describe_machine
-    from engine.mapreduce.inputs.input_files import public_name
-    from engine.mapreduce.outputs.output_committer import make_temporary_output
-    from engine.runtime.system import usable_cores
-    from engine.storage.files import remove_tree
+    if flags.top is not None:
+        raise UsageError(
+            "`bench mr` writes the whole output: measure --top with `engine bench count`, or with "
+            "`engine bench run 'COMMAND'`."
+        )
+    apps = {"": flags.app} if flags.against is None else {"A": flags.against, "B": flags.app}
+    for app in apps.values():
+        _check_job(app)
 
-    _check_versions(flags)
-    cores = min(usable_cores(), WORKERS_MAX)
-    size = _text_size(flags, cores)
-    books = [] if flags.books is None else find_books(flags.books)
-    check_repeatable(flags.inputs)
-    for name in () if flags.no_html else flags.inputs:
-        if Path(flags.page).resolve().is_relative_to(os.path.realpath(name)):
-            raise UsageError(
-                f"The page {flags.page} would become a part of the input {name}: name a file "
-                "elsewhere with --html, or give --no-html."
-            )
-    if flags.scratch is not None and not os.path.isdir(flags.scratch):
-        raise UsageError(f"--scratch {flags.scratch}: no such folder; make it first.")
-    counts = flags.workers or _worker_counts(str(cores))
-    text = f"copies of {flags.books}" if books else "a generated text"
-    names = [public_name(name) for name in flags.inputs] or [text]
-    busy, work = busy_warnings(), None
-    try:
-        work = Path(make_temporary_output(flags.scratch)).absolute()
-        if size:
-            show_progress(f"writing {text}")
-            write_text(work / "text", size, books)
-        runs = _run_rounds(flags, counts, work)
-        machine = describe_machine(work)
-    except OSError as error:
-        where = error.filename or work
-        advice = "" if Path(str(where)) in books else "; name another folder with --scratch"
-        raise UsageError(f"{where}: {error.strerror}{advice}.") from error
-    finally:
-        show_progress("")
-        if work is not None:
-            remove_tree(str(work))
-    title = f"{flags.app} on {names[0]}" + (f" and {len(names) - 1} more" if names[1:] else "")
-    settings = {"app": flags.app, "inputs": names, "flags": flags.job_flags}
-    report, verdict = make_report(title, settings, machine, runs, busy), "ok"
-    if flags.against is not None:
-        threshold = THRESHOLD if flags.threshold is None else flags.threshold
-        report, verdict = add_comparison(report, runs, flags.against, threshold / 100)
-    print_report(flags, report)
-    return 1 if runs.difference else EXIT_CODES[verdict]
+    def versions(row: bench_jobs.Row) -> list[JobProgram]:
+        return [
+            JobProgram(name, row.name, [*row.flags, "--", app, *row.inputs], row.workers, row.work)
+            for name, app in apps.items()
+        ]
+
+    return bench_jobs.run(flags, "mr", versions)
 
 
-def _check_versions(flags: Namespace) -> None:
+def _check_job(app: str) -> None:
+    """Refuse a name that cannot be that of a job. The user's code is imported only by the runs."""
     from engine.mapreduce.loading.job_loader import find_job_class
 
-    if flags.against is None and flags.threshold is not None:
-        raise UsageError("--threshold is for a comparison: name the other version with --against.")
-    for app in (flags.app, flags.against):
-        if app is not None and ":" not in app and not app.endswith(".py"):
-            find_job_class(app)  # the user's code is imported only by the runs
+    if app == "count":
+        raise NotFoundError("count is a command, not a job: measure it with `engine bench count`.")
+    if " " in app and not any(map(os.path.exists, (app, app.rpartition(":")[0]))):
+        raise NotFoundError(f"No job or file is called {app!r}; {COMMAND_ADVICE}.")
+    if app.endswith(".py") and _is_plain_script(app):
+        raise UsageError(f"{app} defines no Job; {COMMAND_ADVICE}.")
+    if ":" not in app and not app.endswith(".py"):
+        find_job_class(app)
 
 
-def _run_rounds(flags: Namespace, counts: list[int], work: Path) -> JobRuns:
-    from engine.bench.job_runs import JobRunner
-
-    def runner(app: str, label: str = "") -> JobRunner:
-        arguments = [*flags.job_flags, "--", app, *(flags.inputs or [str(work / "text")])]
-        return JobRunner(arguments, work, show_progress, label)
-
-    if flags.against is None:
-        return runner(flags.app).run_all(counts, flags.rounds or 5, profile=flags.profile)
-    old, new = runner(flags.against, " (A)"), runner(flags.app, " (B)")
-    return new.run_all(counts, flags.rounds or 10, profile=flags.profile, baseline=old)
-
-
-def _text_size(flags: Namespace, cores: int) -> int:
-    """Return the bytes of the text to write; 0 if the job has inputs of its own."""
-    from engine.corpora.generate import parse_size
-
-    if flags.inputs:
-        if flags.size is not None or flags.books is not None:
-            raise UsageError("--size and --books make a text for a job without INPUT: drop one.")
-        return 0
-    is_fast = flags.app == "wordcount" and not any("ngram" in one for one in flags.job_flags)
-    default = f"{64 * min(max(cores, 4), 16)}M" if is_fast else "16M"
-    if size := parse_size(default if flags.size is None else flags.size):
-        return size
-    raise UsageError(f"--size {flags.size} leaves nothing to measure: give a size such as 64M.")
+def _is_plain_script(path: str) -> bool:
+    """Return whether a file certainly defines no subclass of a job. Importing it would run it."""
+    if not os.path.isfile(path) or not os.access(path, os.R_OK):
+        return False
+    with open(path, "rb") as file:
+        source = file.read(SCRIPT_BYTES_MAX)
+    signs = rb"\bclass\s+\S+\s*\(|\btype\(.*,|\b(from|import) engine\b|\x00"
+    return len(source) < SCRIPT_BYTES_MAX and not re.search(signs, source)

@@ -1,4 +1,4 @@
-"""Output that all benchmarks share: progress, tables, JSON and the HTML page."""
+"""Output that all benchmarks share: progress, tables, Markdown, JSON and the HTML page."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from argparse import ArgumentTypeError, Namespace
 from typing import TYPE_CHECKING
 
 from engine.errors import OutcomeUnknown
-from engine.terminal import print_lines, print_notice, terminal_width
+from engine.terminal import print_data, print_lines, print_notice, terminal_width
 from engine_cmd import layout
 from engine_cmd.flags import Parser, print_json
 
@@ -21,13 +21,17 @@ THRESHOLD = 5.0
 
 
 def report_flags(parser: Parser, kind: str) -> None:
-    """Add `--json`, `--html` and `--no-html`."""
-    parser.flag("--json", "print one JSON object, which `engine bench compare` reads")
+    """Add `--json`, `--markdown`, `--html` and `--no-html`."""
+    format_flags(parser, "print one JSON object, which `engine bench compare` reads")
     page = f"bench-{kind}.html"
     help_text = f"the page with the plots; replaces only an earlier one (default: {page})"
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--html", metavar="FILE", help=help_text, dest="page", default=page)
     group.add_argument("--no-html", action="store_true", help="write no page")
+
+
+def format_flags(parser: Parser, json_help: str) -> None:
+    parser.exclusive_flags({"--json": json_help, "--markdown": "print the tables as Markdown"})
 
 
 def threshold_flag(parser: Parser, default: float | None) -> None:
@@ -75,11 +79,25 @@ def print_report(flags: Namespace, report: Report) -> None:
     machine = report.machine
     if terminal_width(sys.stdout):  # without the time of day, it fits two lines
         machine = machine | {"when": machine["when"].partition("T")[0]}
-    print_lines(report.title, machine_line(machine))
+    head, findings = [report.title, machine_line(machine)], list(report.findings)
+    if not (report.details or {}).get("outputs_equal", True):
+        head.insert(0, findings.pop(0))
+    if flags.markdown:
+        print_markdown(head, tables_of(report), findings)
+        return
+    print_lines(*head)
     for table in tables_of(report):
         print_lines("", *table_lines(table))
-    lines = ["", *report.findings, *([f"Plots: {page}"] if page else [])]
+    lines = ["", *findings, *([f"Plots: {page}"] if page else [])]
     print_lines(*lines)
+
+
+def print_markdown(head: list[str], tables: list[Table], findings: list[str]) -> None:
+    """Print tables between two lists of paragraphs."""
+    from engine.bench.markdown import escape_markdown, markdown_table
+
+    blocks = ["\n".join(markdown_table(table)) for table in tables]
+    print_data("\n\n".join([*map(escape_markdown, head), *blocks, *map(escape_markdown, findings)]))
 
 
 def _write_page(path: str, report: Report) -> str | None:

@@ -7,11 +7,15 @@ Yuen's test, or that of Tukey and McLaughlin if the rounds are pairs. Each metri
   since any of them can raise a false alarm.
 * It passes if the upper confidence bound of its loss is within the threshold. This level is not
   divided, since all metrics must pass.
+
+Duets are judged several times, so they pass only at a stricter level. Beside them, the noisier
+figures from turns are *cross-checks*: they need not pass, but count if they show a loss.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Collection, Sequence
 from statistics import fmean, variance
 from typing import Any
 
@@ -22,11 +26,28 @@ from engine.web.plots import format_number
 
 ERROR_RATE = 0.05
 """Probability of a false alarm, and that of passing a loss that just exceeds the threshold."""
+SEQUENTIAL_ERROR_RATE = 0.01
+"""Probability of passing such a loss at one look of a comparison that may stop early."""
+CROSS_CHECK_ERROR_RATE = 0.002
+"""Probability of a false alarm from any cross-check."""
 ROUNDS_PER_OUTLIER = 5
 FREE_CORES_RATIO = 1.15
 """Difference in the load of other programs from which it may explain a verdict."""
 MACHINE_KEYS = ("cpu", "cores", "filesystem")
 """Parts of a machine's description whose difference deserves a warning."""
+
+
+class MetricPair(Record):
+    """The samples of one metric of one case, in both versions."""
+
+    case: str
+    old: Metric
+    new: Metric
+    is_cross_check: bool = False
+    scale_min: float = 0.0
+    """The threshold is relative to this figure if the old one is smaller."""
+    doubt: str = ""
+    """A reason for which the metric cannot pass, in a few words."""
 
 
 class Change(Record):
@@ -44,10 +65,16 @@ class Change(Record):
     """`better`, `worse`, `same`, or `unknown` if a loss beyond the threshold is possible."""
     loss_max: float | None = None
     """Largest loss that the noise could hide."""
+    judged: bool = True
+    """False for a cross-check that shows no loss."""
+    doubt: str = ""
+    """The reason for `unknown`, if it is not the noise."""
 
     def remark(self) -> str:
         if self.verdict != "unknown":
             return "" if self.verdict == "same" else self.verdict
+        if self.doubt:
+            return self.doubt
         return "too few rounds" if self.loss_max is None else f"may be {self.loss_max:.1%} worse"
 
 
@@ -57,8 +84,22 @@ class Comparison(Record):
     doubt: str = ""
     """Reason for which the changes decide nothing."""
 
+    @property
+    def judged(self) -> list[Change]:
+        return [change for change in self.changes if change.judged]
+
     def count_of(self, verdict: str) -> int:
-        return sum(change.verdict == verdict for change in self.changes)
+        return sum(change.verdict == verdict for change in self.judged)
+
+    def only(self, metrics: Collection[str]) -> Comparison:
+        """Return the comparison of the metrics with these keys."""
+        return self._replace(changes=[one for one in self.changes if one.metric in metrics])
+
+    def by_case(self) -> dict[str, Comparison]:
+        cases: dict[str, Comparison] = {}
+        for change in self.changes:
+            cases.setdefault(change.case, self._replace(changes=[])).changes.append(change)
+        return cases
 
     @property
     def verdict(self) -> str:
@@ -69,9 +110,9 @@ class Comparison(Record):
             return "worse"
         return "undecided" if self.count_of("unknown") else "ok"
 
-    def table(self) -> Table:
-        rows = [["", "", "A", "B", "change", "noise", ""]]
-        for one in self.changes:
+    def table(self, before: str = "A", after: str = "B") -> Table:
+        rows = [["", "", before, after, "change", "noise", ""]]
+        for one in self.judged:
             means = (format_number(one.before), format_number(one.after))
             change = "" if one.change is None else f"{one.change:+.1%}"
             noise = "" if one.noise is None else f"±{one.noise:.1%}"
@@ -85,7 +126,9 @@ class Comparison(Record):
             return f"{counts}, {unknown} undecided." if unknown else f"{counts}."
         if self.doubt:
             return f"undecided: {counts}, but {self.doubt}."
-        losses = [one.loss_max for one in self.changes if one.verdict == "unknown"]
+        if doubts := [one.doubt for one in self.judged if one.doubt]:
+            return f"undecided: {counts}, but {doubts[0]}; measure again on an idle machine."
+        losses = [one.loss_max for one in self.judged if one.verdict == "unknown"]
         if None in losses:
             return "undecided: too few rounds show the noise; measure with --rounds 5 or more."
         return (
@@ -125,7 +168,7 @@ def _doubt(verdict: str, before: Report, after: Report) -> str:
         return ""
     return (
         f"other programs left {a:.2f} cores to A and {b:.2f} to B; measure both on an idle "
-        "machine, or in alternating rounds with `engine bench mr --against`"
+        "machine, or together, with `engine bench mr --against` or `engine bench run`"
     )
 
 
@@ -138,8 +181,29 @@ def compare_cases(
     common = [key for key in old if key in new]
     if not common:
         raise UsageError("A and B have no case in common: measure both with the same flags.")
-    level = ERROR_RATE / len(common)
-    return [_change(key[0], old[key], new[key], level, threshold, paired) for key in common]
+    pairs = [MetricPair(key[0], old[key], new[key]) for key in common]
+    return compare_pairs(pairs, threshold, paired=paired)
+
+
+def compare_pairs(
+    pairs: Sequence[MetricPair], threshold: float, *, paired: bool = True, sequential: bool = False
+) -> list[Change]:
+    """Return the change of each pair. A `sequential` comparison may stop at its first verdict."""
+    cross_checks = sum(pair.is_cross_check for pair in pairs)
+    pass_level = SEQUENTIAL_ERROR_RATE if sequential else ERROR_RATE
+    changes = []
+    for pair in pairs:
+        if pair.is_cross_check:
+            levels = CROSS_CHECK_ERROR_RATE / cross_checks, ERROR_RATE
+        else:
+            levels = ERROR_RATE / (len(pairs) - cross_checks), pass_level
+        changes.append(_change(pair, *levels, threshold, paired))
+    return changes
+
+
+def lower_bound(samples: list[float]) -> float:
+    """Return the lower confidence bound of the trimmed mean of two or more samples."""
+    return fmean(_trimmed(samples)) - _noise([samples], 2 * ERROR_RATE)
 
 
 def _judged_metrics(cases: list[Case]) -> dict[tuple[str, str], Metric]:
@@ -147,29 +211,45 @@ def _judged_metrics(cases: list[Case]) -> dict[tuple[str, str], Metric]:
 
 
 def _change(
-    case: str, old: Metric, new: Metric, level: float, threshold: float, paired: bool
+    pair: MetricPair, alarm_level: float, pass_level: float, threshold: float, paired: bool
 ) -> Change:
+    old, new = pair.old, pair.new
     before, after = fmean(_trimmed(old.samples)), fmean(_trimmed(new.samples))
     difference, groups = after - before, [old.samples, new.samples]
     if paired:
-        groups = [[b - a for a, b in zip(*groups, strict=True)]]
+        # A slow round has a larger difference too, so each is scaled to the usual round.
+        groups = [[(b - a) * (before / a if a else 1) for a, b in zip(*groups, strict=True)]]
         difference = fmean(_trimmed(groups[0]))
-    verdict, noise, loss_max = "unknown", None, None
+    sign = -1 if new.better == "higher" else 1
+    loss, allowed = sign * difference, threshold * max(abs(before), pair.scale_min)
+    verdict, noise, loss_max, judged = "unknown", None, None, not pair.is_cross_check
     if min(map(len, groups)) > 1:
-        loss, allowed = (
-            -difference if new.better == "higher" else difference,
-            threshold * abs(before),
-        )
-        noise, loss_max = _noise(groups, level), loss + _noise(groups, 2 * ERROR_RATE)  # one side
+        noise, margin = _noise(groups, alarm_level), _noise(groups, 2 * pass_level)  # one side
+        loss_max = loss + margin
         if abs(loss) > max(noise, allowed):
             verdict = "worse" if loss > 0 else "better"
         elif loss_max <= allowed:
             verdict = "same"
+        judged = judged or verdict == "worse" or loss - margin > allowed
+    doubt = ""
+    if verdict in ("same", "better") and (doubt := _doubt_of_pass(pair, sign, threshold)):
+        verdict = "unknown"
     change, noise, loss_max = (
         value / abs(before) if before and value is not None else None
         for value in (difference, noise, loss_max)
     )
-    return Change(case, new.key, new.label, before, after, change, noise, verdict, loss_max)
+    figures = before, after, change, noise
+    return Change(pair.case, new.key, new.label, *figures, verdict, loss_max, judged, doubt)
+
+
+def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
+    """Return a reason against passing a metric, or "". A trimmed mean leaves out the round with a
+    server's stall, but a percentile of all requests has it."""
+    if pair.new.overall is not None:
+        before = pair.old.median if pair.old.overall is None else pair.old.overall
+        if sign * (pair.new.overall - before) > threshold * abs(before):
+            return "all rounds together are worse"
+    return pair.doubt
 
 
 def _trimmed(samples: list[float]) -> list[float]:

@@ -1,0 +1,67 @@
+"""`engine bench count`: measures `engine count` with 1 to N workers, and names what limits it."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd.count import count_arguments
+from engine_cmd.flags import Parser
+from engine_cmd.instruments import bench_jobs
+
+if TYPE_CHECKING:
+    from engine.bench.job_runs import JobProgram
+
+DESCRIPTION = """\
+Run `engine count` with 1 to N workers, in interleaved rounds after a warm-up, and name what limits
+it. Its tables are compared and deleted. Without INPUT it reads a generated text, or --books.
+Figures are medians, with half their range. `engine bench run` compares flags or releases.
+
+Exit codes: 0 all tables are equal, 1 they differ or the count failed."""
+EXAMPLES = """\
+examples:
+  engine bench count texts --lower --stop-words english
+  engine bench count texts --ngram 3 --out phrases.parquet
+  engine bench count --books texts --size 64M,128M,256M --ngram 2
+"""
+LEFT_OUT = ("--out", "--html", "--scratch", "--json", "--workers")
+TABLE_FLAGS = {"--format", "--compress", "--spreadsheet"}
+
+
+def add_arguments(parser: Parser) -> None:
+    parser.description, parser.epilog = DESCRIPTION, EXAMPLES
+    parser.usage = "%(prog)s [INPUT …] [OPTION …]"
+    parser.set_defaults(app="count", against=None, threshold=None, method=None, profile=False)
+    bench_jobs.add_arguments(parser, "5")
+    help_text = "write the table to a temporary file of this name, which gives its format"
+    parser.option("--out", "FILE", help_text, default="")
+    parser.flag("--force", "has no effect, since each run has a new folder")
+    count_arguments(bench_jobs.JobFlags(parser, LEFT_OUT))
+
+
+def run(flags: Namespace) -> int:
+    from engine.bench.job_inputs import check_repeatable
+    from engine.bench.job_runs import CountProgram
+
+    given = [flag.partition("=")[::2] for flag in flags.job_flags]
+    check_repeatable(value for name, value in given if name == "--against")
+    values = dict(given)
+    if values.get("--on", "local") != "local":
+        raise UsageError(
+            "`bench count` measures local workers: for another place, give the whole count to "
+            "`engine bench run 'COMMAND'`."
+        )
+    if flags.out:
+        flags.job_flags.append(f"--out={flags.out}")
+    elif TABLE_FLAGS & values.keys():  # `engine count` would write the table to stdout
+        flags.job_flags.append(f"--out=table.{values.get('--format', 'csv')}")
+
+    def versions(row: bench_jobs.Row) -> list[JobProgram]:
+        others, table = list(row.flags), ""
+        if others and others[-1].startswith("--out="):
+            table = os.path.basename(others.pop().removeprefix("--out=").rstrip("/"))
+        return [CountProgram(row.name, [*others, "--", *row.inputs], row.workers, row.work, table)]
+
+    return bench_jobs.run(flags, "count", versions)

@@ -1,0 +1,198 @@
+"""Flags, inputs and rounds that `engine bench mr` and `engine bench count` share."""
+
+from __future__ import annotations
+
+import os
+from argparse import SUPPRESS, ArgumentTypeError, Namespace
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import UsageError
+from engine.mapreduce.units import plural
+from engine.record import Record
+from engine_cmd.flags import DASH_ADVICE, PATH_METAVARS, Parser, int_between
+from engine_cmd.instruments import bench_rounds
+from engine_cmd.instruments.bench_report import show_progress
+
+if TYPE_CHECKING:
+    from engine.bench.growth import Parameter
+    from engine.bench.job_runs import JobProgram
+    from engine.bench.results import Report
+
+WORKERS_MAX = 512
+
+
+class Row(Record):
+    """The arguments of one row of the table, with a value in the place of the parameter."""
+
+    name: str
+    flags: list[str]
+    inputs: list[str]
+    workers: int
+    work: Path
+
+
+def add_arguments(parser: Parser, default_rounds: str) -> None:
+    help_text = "files, folders, archives, globs or URLs"
+    inputs = parser.add_argument("inputs", nargs="+", default=[], metavar="INPUT", help=help_text)
+    inputs.required = False  # with nargs *, no flag could precede an INPUT
+    help_text = "1 to N workers (default: number of cores), or a list such as 2,8"
+    parser.option("--workers", "N", help_text, type=_worker_counts)
+    help_text = f"runs for each number of workers (default: {default_rounds})"
+    parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
+    help_text = (
+        "of the text, or a series such as 8M,16M,32M "
+        "(default: 256M to 1G to count words, by the cores; otherwise 16M)"
+    )
+    parser.option("--size", "SIZE", help_text)
+    parser.option("--books", "DIR", "make the text from copies of these Gutenberg books")
+    bench_rounds.parameter_flag(parser)
+    help_text = "folder for the text, runs and outputs, which are deleted (default: $TMPDIR)"
+    parser.option("--scratch", "DIR", help_text)
+
+
+class JobFlags:
+    """Receives the declarations of a command that runs a job. Its flags are checked as it would
+    check them, and collected for it in `job_flags`, except for those that are `left_out`."""
+
+    def __init__(self, parser: Parser, left_out: Collection[str]) -> None:
+        self._parser, self._left_out = parser, left_out
+        parser.set_defaults(job_flags=[])
+
+    def flag(self, name: str, help_text: str) -> None:
+        self._add(name, action="append_const", const=name, help=help_text)
+
+    def option(self, name: str, metavar: str, help_text: str = "", **details: Any) -> None:
+        def checked(text: str) -> str:
+            if "{" not in text:  # the warm-up checks the values of a parameter
+                details.get("type", str)(text)
+            if text == "-" and metavar in PATH_METAVARS:
+                raise ArgumentTypeError(f"- cannot be a standard stream: give {DASH_ADVICE}")
+            return f"{name}={text}"
+
+        self._add(name, action="append", type=checked, metavar=metavar, help=help_text)
+
+    repeatable = option
+
+    def switch(self, name: str, help_text: str) -> None:
+        self.flag(name, help_text)
+        self.flag(f"--no-{name[2:]}", f"the opposite of {name}")
+
+    def hidden_option(self, name: str) -> None:
+        self.option(name, "TEXT", SUPPRESS)
+
+    def _add(self, name: str, **details: Any) -> None:
+        if name not in self._left_out:
+            self._parser.add_argument(name, dest="job_flags", **details)
+
+    def _leave_out(self, *declaration: object) -> None:
+        """Ignore the inputs, `--resume` and `--force`."""
+
+    positional = positionals = exclusive_flags = _leave_out
+
+
+def _worker_counts(text: str) -> list[int]:
+    """Parse a list, or N: all numbers up to 4, then the powers of two, and N."""
+    try:
+        counts = sorted(set(map(int_between(1, WORKERS_MAX), text.split(","))))
+    except ArgumentTypeError as error:
+        raise ArgumentTypeError(f"{error}; give N, or a list such as 2,8") from None
+    if "," in text:
+        return counts
+    fewer = (count for count in range(1, counts[0]) if count < 4 or count.bit_count() == 1)
+    return [*fewer, counts[0]]
+
+
+def run(flags: Namespace, kind: str, versions: Callable[[Row], list[JobProgram]]) -> int:
+    """Measure the programs that `versions` makes for each row; return the exit code."""
+    from engine.bench.job_benchmark import JobBenchmark
+    from engine.bench.job_inputs import find_books, write_text
+    from engine.runtime.system import usable_cores
+
+    advice = "name the other version with --against"
+    method, threshold = bench_rounds.comparison_of(flags, flags.against is not None, advice)
+    parameter, cores = _parameter(flags), min(usable_cores(), WORKERS_MAX)
+    sizes = [_text_size(flags, value, cores) for value in parameter.values]
+    books = [] if flags.books is None else find_books(flags.books)
+    inputs = [[parameter.fill(name, value) for name in flags.inputs] for value in parameter.values]
+    _check_inputs(flags, [name for names in inputs for name in names])
+    counts = flags.workers or ([cores] if parameter.name else _worker_counts(str(cores)))
+    with bench_rounds.work_folder(flags.scratch) as work:
+        blank, sweeps = _blank_report(flags, kind, work), []
+        for value, size, names in zip(parameter.values, sizes, inputs, strict=True):
+            text = work / f"text-{size}"
+            if size and not text.exists():
+                show_progress(f"writing {blank.settings['inputs'][0]}")
+                write_text(text, size, books)
+            job_flags, sweep = [parameter.fill(flag, value) for flag in flags.job_flags], []
+            for workers in counts:
+                name = parameter.label(value, plural(workers, "worker"))
+                sweep.append(versions(Row(name, job_flags, names or [str(text)], workers, work)))
+            sweeps.append(sweep)
+        benchmark = JobBenchmark(sweeps, parameter, method, threshold, work, show_progress)
+        benchmark.run(flags.rounds, profile=flags.profile)
+    report = benchmark.report(blank, flags.against)
+    return bench_rounds.finish(flags, report, benchmark.rounds.interruption)
+
+
+def _has_sizes(flags: Namespace) -> bool:
+    return "," in (flags.size or "")
+
+
+def _parameter(flags: Namespace) -> Parameter:
+    if not _has_sizes(flags):
+        return bench_rounds.parameter_of(flags, [*flags.inputs, *flags.job_flags])
+    if flags.parameter:
+        raise UsageError("A series has either several sizes or a --parameter: drop one.")
+    try:
+        return bench_rounds.parse_parameter(f"size={flags.size}")
+    except ArgumentTypeError as error:
+        raise UsageError(f"--size: {error}.") from None
+
+
+def _check_inputs(flags: Namespace, names: list[str]) -> None:
+    from engine.bench.job_inputs import check_repeatable
+
+    check_repeatable(names)
+    for name in () if flags.no_html else names:
+        if Path(flags.page).resolve().is_relative_to(os.path.realpath(name)):
+            raise UsageError(
+                f"The page {flags.page} would become a part of the input {name}: name a file "
+                "elsewhere with --html, or give --no-html."
+            )
+
+
+def _blank_report(flags: Namespace, kind: str, work: Path) -> Report:
+    """Return a report without results, which warns if the machine is busy."""
+    from engine.bench.machine import busy_warnings, describe_machine
+    from engine.bench.results import Report
+    from engine.mapreduce.inputs.input_files import public_name
+
+    text = "a generated text" if flags.books is None else f"copies of {flags.books}"
+    names = [public_name(name) for name in flags.inputs] or [text]
+    title = f"{flags.app} on {names[0]}" + (f" and {len(names) - 1} more" if names[1:] else "")
+    shown_flags = []
+    for flag in flags.job_flags:  # the corpus of a count may be a URL with a password
+        name, _, value = flag.partition("=")
+        shown_flags.append(f"{name}={public_name(value)}" if name == "--against" else flag)
+    settings = {"app": flags.app, "inputs": names, "flags": shown_flags}
+    return Report(kind, title, settings, describe_machine(work), [], [], busy_warnings(), [])
+
+
+def _text_size(flags: Namespace, value: str, cores: int) -> int:
+    """Return the bytes of the text for a value of the series; 0 if the job has its own inputs."""
+    from engine.corpora.generate import parse_size
+
+    if flags.inputs:
+        if flags.size is not None or flags.books is not None:
+            raise UsageError("--size and --books make a text for a job without INPUT: drop one.")
+        return 0
+    text = value if _has_sizes(flags) else flags.size
+    if text is None:
+        has_ngrams = any("ngram" in flag for flag in flags.job_flags)
+        is_fast = flags.app in ("wordcount", "count") and not has_ngrams
+        text = f"{64 * min(max(cores, 4), 16)}M" if is_fast else "16M"
+    if size := parse_size(text):
+        return size
+    raise UsageError(f"--size {text} leaves nothing to measure: give a size such as 64M.")

@@ -1,0 +1,116 @@
+"""Flags, work folder and exit code that the benchmarks of jobs and of commands share."""
+
+from __future__ import annotations
+
+import os
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd.flags import Parser
+from engine_cmd.instruments.bench_report import (
+    EXIT_CODES,
+    THRESHOLD,
+    print_report,
+    show_progress,
+    threshold_flag,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from engine.bench.growth import Parameter
+    from engine.bench.results import Report
+
+VALUES_MAX = 100
+
+
+def comparison_flags(parser: Parser) -> None:
+    """Add `--threshold` and `--method`."""
+    threshold_flag(parser, None)
+    help_text = "compare in a duet, at once on one core, or in turns (default: duet if possible)"
+    parser.option("--method", "NAME", help_text, choices=("duet", "turns"))
+
+
+def comparison_of(flags: Namespace, is_compared: bool, advice: str) -> tuple[str, float]:
+    """Return the method and the relative threshold; `advice` says how to get a comparison."""
+    for name in () if is_compared else ("threshold", "method"):
+        if getattr(flags, name) is not None:
+            raise UsageError(f"--{name} is for a comparison: {advice}.")
+    return flags.method or "auto", (THRESHOLD if flags.threshold is None else flags.threshold) / 100
+
+
+def parameter_flag(parser: Parser) -> None:
+    help_text = "measure with each value in the place of {NAME}, and show how time and memory grow"
+    parser.repeatable("--parameter", "NAME=A,B,…", help_text, type=parse_parameter)
+
+
+def parse_parameter(text: str) -> Parameter:
+    from engine.bench.growth import Parameter
+
+    name, _, listed = text.partition("=")
+    values = tuple(dict.fromkeys(value.strip() for value in listed.split(",")))
+    if not name.isidentifier() or not listed:
+        raise ArgumentTypeError(f"{text!r} is not a name with values, such as n=1000,2000,4000")
+    if name == "dir":
+        raise ArgumentTypeError("{dir} is the folder of a run; choose another name")
+    if len(values) > VALUES_MAX:
+        raise ArgumentTypeError(f"a series has at most {VALUES_MAX} values")
+    return Parameter(name, values)
+
+
+def parameter_of(flags: Namespace, texts: list[str]) -> Parameter:
+    """Return the parameter of the flags. Raises UsageError unless one of `texts` uses it."""
+    from engine.bench.growth import NO_PARAMETER
+
+    if not flags.parameter:
+        return NO_PARAMETER
+    if len(flags.parameter) > 1:
+        raise UsageError("A series has only one --parameter: measure the others one by one.")
+    parameter: Parameter = flags.parameter[0]
+    if all(parameter.fill(text, "") == text for text in texts):
+        raise UsageError(
+            f"--parameter {parameter.name} is not used: write {{{parameter.name}}} where its "
+            "values belong."
+        )
+    return parameter
+
+
+@contextmanager
+def work_folder(scratch: str | None) -> Iterator[Path]:
+    """Create the folder of a benchmark, and remove it afterwards. OSError becomes UsageError."""
+    from pathlib import Path
+
+    from engine.mapreduce.outputs.output_committer import make_temporary_output
+    from engine.storage.files import remove_tree
+
+    if scratch is not None and not os.path.isdir(scratch):
+        raise UsageError(f"--scratch {scratch}: no such folder; make it first.")
+    work = None
+    try:
+        work = Path(make_temporary_output(scratch)).absolute()
+        yield work
+    except OSError as error:
+        where = str(error.filename or work)
+        is_ours = work is None or Path(where).is_relative_to(work)
+        advice = "; name another folder with --scratch" if is_ours else ""
+        raise UsageError(f"{where}: {error.strerror}{advice}.") from error
+    finally:
+        show_progress("")
+        if work is not None:
+            remove_tree(str(work))
+
+
+def finish(flags: Namespace, report: Report, interruption: KeyboardInterrupt | None) -> int:
+    """Print a report and return its exit code, or raise the interruption that has cut it short."""
+    if interruption is not None:
+        with suppress(OSError):  # the signal may have ended the reader of the output too
+            print_report(flags, report)
+        raise interruption
+    print_report(flags, report)
+    details = report.details or {}
+    if not details.get("outputs_equal", True):
+        return 1
+    return EXIT_CODES[details["comparison"]["verdict"]] if "comparison" in details else 0

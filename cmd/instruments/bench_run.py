@@ -1,0 +1,86 @@
+"""`engine bench run`: measures any commands, and compares each with the first."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from string import ascii_uppercase
+from typing import TYPE_CHECKING
+
+from engine.errors import UsageError
+from engine_cmd.flags import Parser, int_between
+from engine_cmd.instruments import bench_rounds
+from engine_cmd.instruments.bench_report import show_progress
+
+if TYPE_CHECKING:
+    from engine.bench.command_runs import Command
+
+DESCRIPTION = """\
+Measure shell commands with all their processes, in rounds after a warm-up, and compare each with
+the first. They run in the current folder. {dir} stands for a new folder for each run, which is
+deleted afterwards. Figures are medians, with half their range.
+
+Exit codes: 0 no command is worse than the first, 1 one is worse or --same-output has failed, 5 the
+noise could hide a loss beyond the threshold, 70 a command has failed."""
+EXAMPLES = """\
+examples:
+  engine bench run 'python old.py data.csv' 'python new.py data.csv'
+  engine bench run 'wc -w big.txt' 'engine count big.txt' --input big.txt
+  engine bench run 'gzip {dir}/log' --prepare 'cp log {dir}'
+  engine bench run 'python primes.py {n}' --parameter n=10000,20000,40000
+"""
+
+
+def add_arguments(parser: Parser) -> None:
+    parser.description, parser.epilog = DESCRIPTION, EXAMPLES
+    parser.usage = "%(prog)s 'COMMAND' ['COMMAND' …] [OPTION …]"
+    parser.positionals("commands", "COMMAND", "a shell command, in quotes")
+    help_text = "run this before each run, untimed; give it once, or once for each command"
+    parser.repeatable("--prepare", "COMMAND", help_text)
+    help_text = "a file, folder or glob whose size gives the MB/s; repeatable"
+    parser.repeatable("--input", "FILE", help_text)
+    parser.repeatable("--name", "TEXT", "once for each command (default: A, B and so on)")
+    parser.flag("--same-output", "all runs must print the same, and write the same into {dir}")
+    help_text = "runs of each command (default: 5, or as many as a comparison needs)"
+    parser.option("--rounds", "N", help_text, type=int_between(1, 1000))
+    bench_rounds.parameter_flag(parser)
+    bench_rounds.comparison_flags(parser)
+    parser.option("--scratch", "DIR", "place of the runs' folders and outputs (default: $TMPDIR)")
+
+
+def run(flags: Namespace) -> int:
+    from engine.bench.command_benchmark import CommandBenchmark
+    from engine.bench.machine import busy_warnings, describe_machine
+
+    commands = _commands(flags)
+    parameter = bench_rounds.parameter_of(flags, [*flags.commands, *flags.prepare])
+    method, threshold = bench_rounds.comparison_of(flags, len(commands) > 1, "give two commands")
+    with bench_rounds.work_folder(flags.scratch) as work:
+        busy = busy_warnings()
+        benchmark = CommandBenchmark(commands, parameter, method, threshold, work, show_progress)
+        benchmark.run(flags.rounds)
+        report = benchmark.report(describe_machine(work), busy)
+    return bench_rounds.finish(flags, report, benchmark.rounds.interruption)
+
+
+def _commands(flags: Namespace) -> list[Command]:
+    from engine.bench.command_runs import Command
+
+    count = len(flags.commands)
+    if count > len(ascii_uppercase):
+        raise UsageError(
+            f"{count} commands are more than {len(ascii_uppercase)}: put each command in quotes."
+        )
+    if not all(text.strip() for text in flags.commands):
+        raise UsageError("A COMMAND is empty: give one in quotes, such as 'python app.py'.")
+    names = flags.name or ascii_uppercase[:count]
+    if len(names) != count or len(set(names) - {""}) != count:
+        raise UsageError("Each command needs a different --name: give one for each, or none.")
+    preparations = flags.prepare or [""]
+    if len(preparations) == 1:
+        preparations = preparations * count
+    if len(preparations) != count:
+        raise UsageError("Give --prepare once for all commands, or once for each.")
+    rows = zip(names, flags.commands, preparations, strict=True)
+    return [
+        Command(name, text, before, flags.input, flags.same_output) for name, text, before in rows
+    ]

@@ -1,0 +1,216 @@
+"""Benchmark of shell commands: its rounds, its comparison and its report.
+
+CPU time is compared in duets. Memory, waits and parallelism are taken from turns, since a command
+that sees one core may start fewer threads. The critical path combines both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from engine.bench import run_report
+from engine.bench.command_runs import Command, CommandProgram
+from engine.bench.compare import Comparison, MetricPair, compare_pairs
+from engine.bench.critical_path import Concurrency, concurrency_of
+from engine.bench.growth import Parameter, add_growth
+from engine.bench.results import Case, Metric, Report, Table
+from engine.bench.rounds import Rounds, find_difference
+from engine.bench.run_report import MB, cost_metrics
+from engine.bench.schedule import play_rounds
+from engine.mapreduce.units import plural
+from engine.runtime.system import usable_cores
+
+PARALLEL_CORES, STRETCH_MAX = 1.2, 2.0
+"""If other load stretches a command with this parallelism by more than this factor, the waits of
+one thread hide behind the delayed work of the others."""
+SAMPLED_MB_MIN = 300
+"""The threshold for sampled memory is relative to at least this, since small peaks depend on the
+moments of the samples."""
+SHORT_SECONDS = 0.01
+LINGERING_SECONDS = 0.1
+VERDICT_METRICS = {
+    "cpu": ("cpu_seconds",),
+    "elapsed": ("path_seconds", "seconds"),
+    "memory": ("largest_mb", "memory_mb"),
+}
+
+
+class CommandBenchmark:
+    """Measures commands with each value of a parameter, and compares each with the first."""
+
+    def __init__(
+        self,
+        commands: Sequence[Command],
+        parameter: Parameter,
+        method: str,
+        threshold: float,
+        work: Path,
+        progress: Callable[[str], None],
+    ) -> None:
+        self._commands, self._parameter, self._threshold = commands, parameter, threshold
+        self._groups = [
+            [CommandProgram(command, parameter, value) for command in commands]
+            for value in parameter.values
+        ]
+        self._programs = [program for group in self._groups for program in group]
+        self.rounds = Rounds(self._groups, self._groups, method, work, progress)
+
+    def run(self, total: int | None) -> None:
+        """Play `total` rounds, or the default. Raises EngineError if a command fails."""
+        with self.rounds.interruptible():
+            play_rounds(self.rounds, total, self._is_decided)
+
+    def report(self, machine: dict[str, Any], busy: list[str]) -> Report:
+        """Return the report; `busy` are the warnings from before the runs."""
+        commands, last = self._commands, self._groups[-1]
+        cases = [_case(program, group) for group in self._groups for program in group]
+        settings: dict[str, Any] = {f"command {one.name}": one.text for one in commands}
+        settings |= {f"prepare {one.name}": one.preparation for one in commands if one.preparation}
+        sizes = [group[0].turns[0].outcome.input_bytes for group in self._groups]
+        if commands[0].inputs:
+            settings |= {"inputs": list(commands[0].inputs), "bytes": sizes[-1]}
+        findings, plots = [], []
+        for program in last:
+            plots += run_report.process_plots(program.turns[-1], program.case)
+            if (share := _serial_share(program)) is not None:
+                findings.append(run_report.serial_finding(program.name, share, machine["cores"]))
+        legend = Table("", [["", "command"], *([one.name, one.text] for one in commands)])
+        title, warnings = plural(len(commands), "command"), self._warnings()
+        report = Report(
+            "run", title, settings, machine, cases, findings, warnings, plots, (legend,)
+        )
+        curves = {one.name: cases[n :: len(commands)] for n, one in enumerate(commands)}
+        report = add_growth(report, self._parameter, sizes, curves)
+        if len(commands) > 1:
+            report = self._add_comparison(report)
+        if commands[0].checks_output:
+            report = self._add_outputs(report)
+        return run_report.add_conditions(report, self.rounds, busy)
+
+    def _compare(self) -> Comparison:
+        pairs = []
+        for first, *others in self._groups:
+            for other in others:
+                pairs += _pairs(first, other)
+        changes = compare_pairs(pairs, self._threshold, sequential=self.rounds.has_duets)
+        return Comparison(changes, [])
+
+    def _is_decided(self) -> bool:
+        return all(one.verdict != "undecided" for one in self._compare().by_case().values())
+
+    def _add_comparison(self, report: Report) -> Report:
+        comparison = self._compare()
+        first, *others = (command.name for command in self._commands)
+        verdicts, findings = {}, []
+        for case, own in comparison.by_case().items():
+            verdicts[case] = {
+                name: own.only(keys).verdict for name, keys in VERDICT_METRICS.items()
+            }
+            text = "CPU time {cpu}, elapsed time {elapsed}, memory {memory}".format(
+                **verdicts[case]
+            )
+            findings.append(f"{case} against {first}: {text}.")
+        table = comparison.table(first, "other" if others[1:] else others[0])
+        return run_report.add_comparison(
+            report._replace(findings=[*findings, *report.findings]),
+            self.rounds,
+            comparison,
+            table._replace(title=f"Compared with {first}"),
+            {"against": first, "verdicts": verdicts},
+        )
+
+    def _add_outputs(self, report: Report) -> Report:
+        runs = [[run for program in group for run in program.runs] for group in self._groups]
+        difference = next(filter(None, map(find_difference, runs)), "")
+        if not difference and any(group[0].outcome.has_result for group in runs):
+            report.findings.append(f"The outputs of all {sum(map(len, runs))} runs are equal.")
+        elif not difference:
+            report.warnings.append(
+                "No outputs were compared: nothing was written to standard output or into {dir}."
+            )
+        return run_report.add_difference(report, difference)
+
+    def _warnings(self) -> list[str]:
+        short, lingering = [], []
+        for program in self._programs:
+            costs = [run.measurement for run in program.turns]
+            if median(cost.wall for cost in costs) < SHORT_SECONDS:
+                short.append(program.case)
+            if median(cost.lingered for cost in costs) > LINGERING_SECONDS:
+                lingering.append(program.case)
+        warnings = []
+        if short:
+            warnings.append(
+                f"Runs of less than {1000 * SHORT_SECONDS:g} ms ({'; '.join(short)}) include much "
+                "of the shell's start, and their memory is an upper bound: give them more work."
+            )
+        if lingering:
+            warnings.append(
+                f"Processes have outlived their command ({'; '.join(lingering)}), whose time does "
+                "not include theirs: end it with `wait`."
+            )
+        return warnings
+
+
+def _seconds(program: CommandProgram) -> Metric:
+    return Metric("seconds", "seconds", [run.measurement.wall for run in program.turns], "lower")
+
+
+def _case(program: CommandProgram, group: Sequence[CommandProgram]) -> Case:
+    seconds, costs = _seconds(program), [run.measurement for run in program.turns]
+    metrics = [seconds]
+    if len(group) > 1:
+        pairs = zip(seconds.samples, _seconds(group[0]).samples, strict=True)
+        metrics.append(Metric("relative", "relative", [own / first for own, first in pairs]))
+    if program.command.inputs:
+        metrics.append(Metric("mb_per_second", "MB/s", run_report.speeds_of(program.turns)))
+    metrics += cost_metrics(program.turns)
+    if costs[0].read is not None:
+        metrics += [
+            Metric("read_mb", "read MB", [(cost.read or 0) / MB for cost in costs]),
+            Metric("written_mb", "written MB", [(cost.written or 0) / MB for cost in costs]),
+        ]
+    details = {"command": program.command.text, "serial_share": _serial_share(program)}
+    return Case(program.case, metrics, details=details)
+
+
+def _concurrencies(program: CommandProgram) -> list[Concurrency]:
+    cores = usable_cores()
+    return [concurrency_of(run.measurement, run.intervals, cores) for run in program.turns]
+
+
+def _serial_share(program: CommandProgram) -> float | None:
+    shares = [one.serial_share for one in _concurrencies(program) if one.serial_share is not None]
+    return median(shares) if shares and usable_cores() > 1 else None
+
+
+def _pairs(first: CommandProgram, other: CommandProgram) -> list[MetricPair]:
+    """Return the metrics by which a command is compared with the first."""
+    case, versions = other.case, (first, other)
+    old_cpu, new_cpu = (cost_metrics(one.duets or one.turns)[0] for one in versions)
+    _, old_peak, old_largest = cost_metrics(first.turns)
+    _, new_peak, new_largest = cost_metrics(other.turns)
+    pairs = [run_report.cpu_pair(case, old_cpu, new_cpu, _seconds(first))]
+    if other.duets:
+        doubt = "other load may hide waits" if any(map(_may_hide_waits, versions)) else ""
+        pairs.append(MetricPair(case, _path(first), _path(other), doubt=doubt))
+    return [
+        *pairs,
+        MetricPair(case, _seconds(first), _seconds(other), is_cross_check=bool(other.duets)),
+        MetricPair(case, old_largest, new_largest),
+        MetricPair(case, old_peak, new_peak, is_cross_check=True, scale_min=SAMPLED_MB_MIN),
+    ]
+
+
+def _path(program: CommandProgram) -> Metric:
+    rounds = zip(_concurrencies(program), program.duets, strict=True)
+    return run_report.path_metric([turn.path(duet.measurement.cpu) for turn, duet in rounds])
+
+
+def _may_hide_waits(program: CommandProgram) -> bool:
+    turns, costs = _concurrencies(program), [run.measurement for run in program.turns]
+    stretches = [cost.wall / turn.path(cost.cpu) for turn, cost in zip(turns, costs, strict=True)]
+    return median(turn.cores for turn in turns) > PARALLEL_CORES and median(stretches) > STRETCH_MAX

@@ -1,0 +1,107 @@
+"""Runs of a user's shell command for `engine bench run`."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shutil
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+
+from engine.bench.growth import Parameter, fill_in
+from engine.bench.job_inputs import check_repeatable
+from engine.bench.rounds import Outcome, Program, digest_of
+from engine.bench.stopwatch import Launch, Measurement, last_lines, measure_alone
+from engine.errors import EngineError, NotFoundError
+from engine.mapreduce.scheduling.failure_tracker import describe_exit
+from engine.record import Record
+from engine.terminal import quote_path
+
+FOLDER_VARIABLE = "ENGINE_BENCH_DIR"
+BROKEN_PIPE = 128 + signal.SIGPIPE
+
+
+class Command(Record):
+    """A command as the user has given it, with placeholders."""
+
+    name: str
+    text: str
+    preparation: str
+    inputs: Sequence[str]
+    checks_output: bool
+
+
+class CommandProgram(Program):
+    """A command with one value of the parameter."""
+
+    samples_threads = True
+
+    def __init__(self, command: Command, parameter: Parameter, value: str) -> None:
+        self.command, self.case = command, parameter.label(value, command.name)
+        self._values = {parameter.name: value}
+        self._input_bytes = 0
+        words = re.findall(r"""[^\s'"<>|;&=()]+""", parameter.fill(command.text, value))
+        paths = [os.path.expanduser(word) for word in words if word.strip("/")]
+        super().__init__(command.name, f" ({self.case})", paths)
+
+    def prepare(self, folder: Path, in_duet: bool) -> Launch:
+        own = folder / "dir"
+        own.mkdir()
+        environment = os.environ | {FOLDER_VARIABLE: str(own)}
+        values = self._values | {"dir": quote_path(own)}
+        if text := fill_in(self.command.preparation, values):
+            code = measure_alone(Launch(_in_shell(text), folder, environment)).code
+            _check_exit(self.command.preparation, f"preparation{self.label}", folder, code)
+        inputs = [fill_in(name, values | {"dir": str(own)}) for name in self.command.inputs]
+        self._input_bytes = sum(map(_size_of, inputs))
+        return Launch(_in_shell(fill_in(self.command.text, values)), folder, environment)
+
+    def read_outcome(self, name: str, folder: Path, measurement: Measurement) -> Outcome:
+        _check_exit(self.command.text, name, folder, measurement.code)
+        outputs = {}
+        if self.command.checks_output:
+            outputs["the standard output"] = folder / "stdout"
+            for path in _files_in(folder / "dir"):
+                outputs[f"{{dir}}/{path.relative_to(folder / 'dir')}"] = path
+        digests = {output: digest_of(path) for output, path in outputs.items()}
+        has_result = any(path.stat().st_size for path in outputs.values())
+        return Outcome(self._input_bytes, digests, has_result, {})
+
+
+def _in_shell(text: str) -> list[str]:
+    """Return a command that fails if any of its steps fails; with bash, also inside a pipeline."""
+    if bash := shutil.which("bash"):
+        return [bash, "--norc", "-e", "-o", "pipefail", "-c", "--", text]
+    return ["/bin/sh", "-e", "-c", "--", text]
+
+
+def _check_exit(text: str, name: str, folder: Path, code: int) -> None:
+    """Raise EngineError if the command has failed. A broken pipe, as in `sort | head`, is no
+    failure, unless it may have kept a later step from running."""
+    unquoted = re.sub(r"""'[^']*'|"[^"]*"|\\.""", "", text).strip("; \n")
+    is_pipeline = "|" in unquoted and not re.search(r"&&|;|\n", unquoted)
+    if code == 0 or (code == BROKEN_PIPE and is_pipeline):
+        return
+    reason = last_lines(folder / "stderr").rstrip(".") or "no message"
+    advice = "correct it, or append `|| true` to the step that may fail"
+    if code == BROKEN_PIPE:
+        reason, advice = "a broken pipe", "if that is intended, begin it with `set +o pipefail;`"
+    raise EngineError(
+        f"`{text}` ended with {describe_exit(code)} in the {name}: {reason}; {advice}."
+    )
+
+
+def _size_of(name: str) -> int:
+    """Return the bytes of the files in an input: a file, a folder or a glob."""
+    check_repeatable([name])
+    paths = [name] if os.path.exists(name) else glob.glob(name, recursive=True)
+    if not paths:
+        raise NotFoundError(f"--input {name} does not exist: give a file, a folder or a glob.")
+    files = {file for path in paths for file in _files_in(Path(path))}
+    return sum(file.stat().st_size for file in files)
+
+
+def _files_in(path: Path) -> list[Path]:
+    return [file for file in (path, *path.rglob("*")) if file.is_file()]

@@ -1,0 +1,131 @@
+"""The critical path of a run: the time that it would take if no other program used the cores.
+
+It has a run's work and its waits, but not the time in which a thread was ready and had no core.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import pairwise
+
+import psutil
+
+from engine.bench.job_limits import TaskTime
+from engine.bench.stopwatch import Measurement
+from engine.record import Record
+from engine.runtime.system import runnable_threads
+
+SAMPLE_SECONDS = 0.003
+SAMPLE_SHARE = 0.03
+"""Part of a core that sampling may take."""
+SAMPLES_PER_RUN = 1000
+SAMPLES_MIN = 10
+"""With fewer samples, a run's waits are estimated from its totals."""
+
+Threads = Sequence[tuple[int, ...]]
+"""See `runnable_threads`."""
+
+
+class Interval(Record):
+    """The time from one sample to the next, with the threads that were runnable at its start."""
+
+    start: float
+    end: float
+    threads: Threads
+
+
+class ThreadSampler:
+    """`Watch` that samples which threads of a command run or wait for a core."""
+
+    def __init__(self) -> None:
+        self._samples: list[tuple[float, Threads]] = []
+
+    def __call__(self, launcher: psutil.Process) -> float:
+        cpu_before, now = time.thread_time(), time.monotonic()
+        self._samples.append((now, runnable_threads(launcher.pid)))
+        cost, elapsed = time.thread_time() - cpu_before, now - self._samples[0][0]
+        return max(SAMPLE_SECONDS, cost / SAMPLE_SHARE, elapsed / SAMPLES_PER_RUN)
+
+    def intervals(self, run: Measurement) -> list[Interval]:
+        """Return the intervals from the first sample of the command to its exit."""
+        end = run.started_at + run.wall
+        samples = [sample for sample in self._samples if run.started_at <= sample[0] < end]
+        pairs = pairwise([*samples, (end, ())])
+        return [Interval(start, later, threads) for (start, threads), (later, _) in pairs]
+
+
+# --- commands ------------------------------------------------------------------------------------
+
+
+class Concurrency(Record):
+    """How a command has used the cores in a run of its own."""
+
+    waiting: float
+    """Seconds in which none of its threads was runnable."""
+    cores: float
+    """Mean number of the cores that it could use in the remaining time."""
+    serial_share: float | None = None
+    """Share of its waits and work that overlapped no other work; None if the run was too short."""
+
+    def path(self, cpu: float) -> float:
+        """Return the critical path for this CPU time, which is best taken from a duet."""
+        return self.waiting + cpu / self.cores
+
+
+def concurrency_of(run: Measurement, intervals: Sequence[Interval], cores: int) -> Concurrency:
+    """Return the concurrency of a run on a machine with this number of cores."""
+    seconds: defaultdict[int, float] = defaultdict(float)  # by the number of usable cores
+    for interval in intervals:
+        seconds[min(len(interval.threads), cores)] += interval.end - interval.start
+    idle = seconds.pop(0, 0.0)
+    if len(intervals) < SAMPLES_MIN or not seconds:
+        return Concurrency(max(0.0, run.wall - run.cpu), max(1.0, run.cpu / run.wall))
+    work = sum(count * spent for count, spent in seconds.items())
+    used = work / sum(seconds.values())
+    # A sample can miss a thread that is just starting, but cannot make the run longer than it was.
+    waiting = max(0.0, min(idle, run.wall - run.cpu / used))
+    serial = waiting + run.cpu * seconds[1] / work
+    return Concurrency(waiting, used, serial / (waiting + run.cpu))
+
+
+# --- jobs ----------------------------------------------------------------------------------------
+
+
+def job_path(
+    run: Measurement, tasks: Sequence[TaskTime], intervals: Sequence[Interval], workers: int
+) -> float:
+    """Return the critical path of a job, with a core for each worker.
+
+    A phase takes as long as its longest task, or as each worker's share of all tasks. Work and
+    waits outside the tasks count in full.
+    """
+    phases: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
+    for task in tasks:
+        phase = "scan" if task.method == "decode" else task.method  # these two overlap
+        waiting = max(0.0, task.blocked - _delegated_seconds(task, intervals))
+        phases[task.job, phase].append(task.cpu + waiting)
+    in_tasks = 0.0
+    for (_, phase), seconds in phases.items():
+        processes = 1 if phase == "load" else workers
+        in_tasks += max(*seconds, sum(seconds) / processes)
+    other_work = max(0.0, run.cpu - sum(task.cpu for task in tasks))
+    other_waits = sum(
+        interval.end - interval.start
+        for interval in intervals
+        if not interval.threads and not any(one.start <= interval.start < one.end for one in tasks)
+    )
+    return in_tasks + other_work + other_waits
+
+
+def _delegated_seconds(task: TaskTime, intervals: Sequence[Interval]) -> float:
+    """Return the time in which a task was blocked while other threads or children of its process
+    were runnable. Their work counts as CPU time, and must not count as a wait too."""
+    seconds = 0.0
+    for interval in intervals:
+        if task.start <= interval.start < task.end:
+            runnable = [path[-1] for path in interval.threads if task.pid in path]
+            if runnable and task.pid not in runnable:  # the main thread has the ID of its process
+                seconds += min(interval.end, task.end) - interval.start
+    return seconds

@@ -1,0 +1,124 @@
+"""A series of values of one parameter, and how time and memory grow with it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
+
+from engine.bench.compare import lower_bound
+from engine.bench.results import Case, Metric, Report
+from engine.record import Record
+from engine.web.plots import Plot, Series
+
+EXPONENT = 1.25
+"""Growth up to this power counts as linear, which leaves room for a sort and for caches."""
+GROWTH_MIN = 1.25
+"""A figure that has grown by a smaller factor is nearly constant, whatever its curve."""
+FIGURES = {"seconds": "time", "cpu_seconds": "CPU time", "memory_mb": "memory"}
+_NUMBER = re.compile(r"(\d{1,18}(?:\.\d{1,18})?(?:e-?\d{1,2})?)([KMGT]?)", re.IGNORECASE)
+
+
+class Parameter(Record):
+    """A name that stands in braces for each of its values in turn."""
+
+    name: str
+    values: tuple[str, ...]
+
+    def fill(self, text: str, value: str) -> str:
+        return fill_in(text, {self.name: value})
+
+    def label(self, value: str, rest: str) -> str:
+        """Return the name of a row, such as "size=8M, 2 workers"."""
+        return f"{self.name}={value}, {rest}" if self.name else rest
+
+
+NO_PARAMETER = Parameter("", ("",))
+
+
+def fill_in(text: str, values: Mapping[str, str]) -> str:
+    """Replace each `{NAME}` by its value. Other braces stay, and so does the shell's `${NAME}`."""
+    return re.sub(r"(?<!\$)\{(\w+)\}", lambda found: values.get(found[1], found[0]), text)
+
+
+def add_growth(
+    report: Report, parameter: Parameter, sizes: Sequence[int], curves: Mapping[str, Sequence[Case]]
+) -> Report:
+    """Return the report with the growth of each curve, which has a case for each value.
+
+    If the values are not numbers, their `sizes` of input stand for them.
+    """
+    axis, xs = parameter.name, [_number(value) for value in parameter.values]
+    if min(xs) < 0:
+        axis, xs = "bytes of input", [float(size) for size in sizes]
+    if len(xs) < 2 or len(set(xs)) < len(xs):
+        return report
+    order = sorted(range(len(xs)), key=xs.__getitem__)
+    first, last, xs = parameter.values[order[0]], parameter.values[order[-1]], sorted(xs)
+    span = f"From {parameter.name}={first} to {last}"
+    if xs[0]:
+        span += f" (×{xs[-1] / xs[0]:.3g})"
+    findings, entries = [], []
+    plots = {key: Plot(f"Growth of {name}", axis, "", []) for key, name in FIGURES.items()}
+    for name, cases in curves.items():
+        found = []
+        for key in FIGURES:
+            metrics = [metric for index in order if (metric := cases[index].metric(key))]
+            factor = metrics[-1].median / (metrics[0].median or 1)
+            verdict = growth_verdict(xs, metrics, has_fixed_cost=key != "memory_mb")
+            found.append({"curve": name, "metric": key, "factor": factor, "verdict": verdict})
+            points = [(x, metric.median) for x, metric in zip(xs, metrics, strict=True)]
+            plots[key].series.append(Series(name, points))
+            plots[key] = plots[key]._replace(y_label=metrics[0].label)
+        findings.append(f"{span}, {name}: {_sentences(found)}")
+        entries += found
+    return report._replace(
+        findings=[*findings, *report.findings],
+        plots=[*plots.values(), *report.plots],
+        details={**(report.details or {}), "growth": entries},
+    )
+
+
+def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_cost: bool) -> str:
+    """Return "superlinear", "unknown" if noise may explain that, or "linear", also for less.
+
+    The last figure is compared with an extrapolation from about half of its x. A fixed cost, such
+    as the start, is taken from the first figure. Memory has none: a peak that is the larger of a
+    constant and a linear part would look like a curve.
+    """
+    halves = [index for index, x in enumerate(xs) if 0 < x <= xs[-1] / 2 and index]
+    middle = halves[-1] if halves else min(1, len(xs) - 2)
+    if metrics[-1].median < GROWTH_MIN * metrics[middle].median:
+        return "linear"
+    if not xs[middle]:
+        return "unknown"
+    origin, fixed_costs = 0.0, [0.0] * len(metrics[0].samples)
+    if has_fixed_cost and middle:
+        origin, fixed_costs = xs[0] ** EXPONENT, metrics[0].samples
+    scale = (xs[-1] ** EXPONENT - origin) / (xs[middle] ** EXPONENT - origin)
+    rounds = zip(fixed_costs, metrics[middle].samples, metrics[-1].samples, strict=True)
+    excess = [last - fixed - scale * abs(half - fixed) for fixed, half, last in rounds]
+    if median(excess) <= 0:
+        return "linear"
+    return "superlinear" if len(excess) > 1 and lower_bound(excess) > 0 else "unknown"
+
+
+def _number(value: str) -> float:
+    """Return the number in a text such as 0.5 or 16M, or -1."""
+    if not (found := _NUMBER.fullmatch(value)):
+        return -1.0
+    return float(found[1]) * (1 << 10 * ("", "K", "M", "G", "T").index(found[2].upper()))
+
+
+def _sentences(entries: list[dict[str, Any]]) -> str:
+    def names(verdict: str) -> str:
+        return ", ".join(FIGURES[one["metric"]] for one in entries if one["verdict"] == verdict)
+
+    text = ", ".join(f"{FIGURES[one['metric']]} ×{one['factor']:.3g}" for one in entries) + "."
+    faster, unknown = names("superlinear"), names("unknown")
+    if faster:
+        text += f" Faster than linear: {faster}."
+    if unknown:
+        text += f" Perhaps faster than linear: {unknown}; give more --rounds or larger values."
+    return text if faster or unknown else f"{text} None grows faster than linearly."

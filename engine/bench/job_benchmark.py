@@ -1,0 +1,258 @@
+"""Benchmark of a job: its rounds, its comparison with another version, and its report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from engine.bench import job_diagnosis, run_report
+from engine.bench.compare import Comparison, MetricPair, compare_pairs
+from engine.bench.critical_path import job_path
+from engine.bench.growth import Parameter, add_growth
+from engine.bench.job_limits import FunctionTime, divide_time
+from engine.bench.job_runs import JobProgram
+from engine.bench.machine import IN_MEMORY
+from engine.bench.results import Case, Metric, Report
+from engine.bench.rounds import Rounds, Run, find_difference
+from engine.bench.run_report import cost_metrics
+from engine.bench.schedule import play_rounds
+from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
+from engine.mapreduce.units import format_bytes, plural
+from engine.web.plots import Plot, Series
+
+TURNS_BESIDE_DUETS = 3
+"""Rounds in turns that a comparison in duets has by default, for throughput and speed-up."""
+
+Versions = Sequence[JobProgram]
+"""The job with one number of workers, after its baseline if it has one."""
+Sweep = Sequence[Versions]
+"""The versions for each number of workers, in ascending order."""
+
+
+class JobBenchmark:
+    """Measures a sweep for each value of a parameter.
+
+    Duets have the largest number of workers. The last program of all is also run with probes, which
+    would slow the timed runs down.
+    """
+
+    def __init__(
+        self,
+        sweeps: Sequence[Sweep],
+        parameter: Parameter,
+        method: str,
+        threshold: float,
+        work: Path,
+        progress: Callable[[str], None],
+    ) -> None:
+        self._sweeps, self._parameter, self._threshold = sweeps, parameter, threshold
+        self._groups = [versions for sweep in sweeps for versions in sweep]
+        self._last, self._progress = self._groups[-1][-1], progress
+        self._probed: Run | None = None
+        self._profile: list[FunctionTime] | None = None
+        self.rounds = Rounds(self._groups, [sweep[-1] for sweep in sweeps], method, work, progress)
+
+    def run(self, total: int | None, *, profile: bool) -> None:
+        """Play `total` rounds, or the default. Raises the job's error if a run fails."""
+        self._last.compile_probes()
+        with self.rounds.interruptible():
+            play_rounds(self.rounds, total, self._is_decided, self._needs_turns)
+            self._progress(name := f"timing of the stages{self._last.label}")
+            self._probed = self._last.time_stages(name)
+            if profile:
+                self._progress(name := f"profile{self._last.label}")
+                self._profile = self._last.profile(name)
+
+    def report(self, blank: Report, against: str | None) -> Report:
+        """Return a report that has only its title, settings, machine and first warnings, with the
+        results. `against` names the baseline."""
+        cases = [[_case(one[-1], sweep[0][-1]) for one in sweep] for sweep in self._sweeps]
+        sizes = [sweep[0][-1].turns[0].outcome.input_bytes for sweep in self._sweeps]
+        counts = [versions[0].workers for versions in self._sweeps[0]]
+        shown_sizes = " to ".join(map(format_bytes, sorted({min(sizes), max(sizes)})))
+        report = blank._replace(
+            title=f"{blank.title}: {shown_sizes}",
+            settings=blank.settings | {"bytes": sizes[-1]},
+            cases=[case for rows in cases for case in rows],
+            warnings=self._warnings(blank.machine),
+            plots=[_speed_up_plot(counts, cases[-1])],
+        )
+        report = self._add_diagnosis(report)
+        subject = f"a run with {self._last.case}"
+        report.plots.extend(run_report.process_plots(self._last.turns[-1], subject))
+        names = [plural(count, "worker") for count in counts]
+        curves = dict(zip(names, zip(*cases, strict=True), strict=True))
+        report = add_growth(report, self._parameter, sizes, curves)
+        if not (difference := self._difference()):
+            self._note_equal_outputs(report.findings)
+        if against is not None:
+            comparison = self._compare()
+            title = f"{against} (A) and {blank.settings['app']} (B)"
+            table, details = comparison.table()._replace(title=title), {"against": against}
+            report = run_report.add_comparison(report, self.rounds, comparison, table, details)
+        report = run_report.add_difference(report, difference)
+        return run_report.add_conditions(report, self.rounds, blank.warnings)
+
+    # --- the comparison --------------------------------------------------------------------------
+
+    def _compare(self) -> Comparison:
+        has_duets = self.rounds.has_duets
+        pairs = [pair for old, new in self._groups for pair in _pairs(old, new, has_duets)]
+        changes = compare_pairs(pairs, self._threshold, sequential=has_duets)
+        warnings = []
+        if difference := self._difference():
+            warnings.append(f"The two versions give different results: {difference}.")
+        return Comparison(changes, warnings)
+
+    def _is_decided(self) -> bool:
+        return bool(self._difference()) or self._compare().verdict != "undecided"
+
+    def _needs_turns(self) -> bool:
+        """Return whether there are too few turns, or they show a loss that the duets do not."""
+        if self.rounds.turns < TURNS_BESIDE_DUETS:
+            return True
+        has_verdict = self._compare().verdict != "undecided"
+        pairs = [pair for old, new in self._groups for pair in _pairs(old, new, has_duets=True)]
+        cross_checks = compare_pairs([one for one in pairs if one.is_cross_check], self._threshold)
+        return not has_verdict and any(change.judged for change in cross_checks)
+
+    def _difference(self) -> str:
+        """Return a clause on the first two runs that should have had equal results, or ""."""
+        for sweep in self._sweeps:
+            for version in zip(*sweep, strict=True):
+                if difference := find_difference([run for one in version for run in one.runs]):
+                    return (
+                        f"{difference}; `engine mr chaos` names the first key and the likely cause"
+                    )
+            if difference := find_difference([version.runs[0] for version in sweep[-1]]):
+                return difference
+        return ""
+
+    # --- sentences -------------------------------------------------------------------------------
+
+    def _note_equal_outputs(self, findings: list[str]) -> None:
+        runs = [run for versions in self._groups for one in versions for run in one.runs]
+        if any(run.outcome.has_result for run in runs):
+            scope = f" for each {self._parameter.name}" if self._parameter.name else ""
+            findings.append(f"The outputs and counters of all {len(runs)} runs are equal{scope}.")
+        else:
+            findings.insert(
+                0, "The job has no output and no counters, so no results were compared."
+            )
+
+    def _add_diagnosis(self, report: Report) -> Report:
+        """Return the report with the results of the runs with probes, unless Ctrl-C came first."""
+        details: dict[str, Any] = {"limit": None, "parts": {}, "serial_share": None}
+        if self._profile is not None:
+            details["profile"] = [function._asdict() for function in self._profile]
+        if self._probed is None:
+            return report._replace(details=details)
+        cost, outcome, workers = self._probed.measurement, self._probed.outcome, self._last.workers
+        report.plots.append(job_diagnosis.tasks_plot(cost, outcome.tasks, workers))
+        if outcome.fallback:
+            text = f"The job ran in one process, {outcome.fallback} Only its totals were measured."
+            return report._replace(findings=[text], details=details)
+        parts = divide_time(cost, outcome.tasks, self._probed.samples)
+        limit = max(parts, key=lambda part: parts[part].share)
+        details |= {"limit": limit, "parts": {name: one._asdict() for name, one in parts.items()}}
+        tables = [job_diagnosis.parts_table(parts, workers)]
+        is_kernel = bool(outcome.summary["notes"].get("kernel"))
+        findings = job_diagnosis.limit_findings(
+            limit, parts[limit], workers, is_kernel=is_kernel, has_profile=self._profile is not None
+        )
+        if workers > 1:
+            share = details["serial_share"] = job_diagnosis.serial_share(cost, outcome.tasks)
+            findings.append(run_report.serial_finding("the job", share, workers))
+        findings += _worker_findings(workers, outcome.summary)
+        if self._profile:
+            tables.append(job_diagnosis.profile_table(self._profile))
+        elif self._profile is not None:
+            findings.append("There is no profile: compiled kernels do all the work of this job.")
+        return report._replace(findings=findings, tables=tuple(tables), details=details)
+
+    def _warnings(self, machine: dict[str, Any]) -> list[str]:
+        warnings = list(self._last.turns[-1].outcome.summary.get("warnings", ()))
+        if (workers := self._last.workers) > machine["cores"]:
+            cores = plural(machine["cores"], "core")
+            warnings.append(f"{workers} workers share {cores}, which limits their speed-up.")
+        runs = [run for versions in self._groups for one in versions for run in one.turns]
+        if deaths := sum(run.outcome.summary["deaths"] for run in runs):
+            warnings.append(f"{plural(deaths, 'worker')} died during the rounds, which took time.")
+        if machine["filesystem"] in IN_MEMORY:
+            warnings.append(
+                f"Runs and outputs were written to memory ({machine['filesystem']}), where syncs "
+                "cost nothing: name a folder on a disk with --scratch."
+            )
+        return warnings
+
+
+def _worker_findings(workers: int, summary: dict[str, Any]) -> list[str]:
+    findings = []
+    if (splits := summary["notes"].get("splits", workers)) < workers:
+        findings.append(
+            f"The input has only {plural(splits, 'split')}, so not all of the {workers} workers "
+            "can map: give more or larger files."
+        )
+    if summary["bytes"] < SMALL_INPUT_BYTES:
+        findings.append(
+            "Every run started its workers; without --workers, engine may use one process for an "
+            "input this small."
+        )
+    return findings
+
+
+# --- metrics -------------------------------------------------------------------------------------
+
+
+def _seconds(program: JobProgram) -> Metric:
+    return Metric("seconds", "seconds", [run.measurement.wall for run in program.turns])
+
+
+def _speed(program: JobProgram) -> Metric:
+    return Metric("mb_per_second", "MB/s", run_report.speeds_of(program.turns), "higher")
+
+
+def _path(program: JobProgram) -> Metric:
+    seconds = []
+    for run in program.duets:
+        workers = 1 if run.outcome.fallback else program.workers
+        seconds.append(job_path(run.measurement, run.outcome.tasks, run.intervals, workers))
+    return run_report.path_metric(seconds)
+
+
+def _case(program: JobProgram, fewest: JobProgram) -> Case:
+    """Return a row. Its speed-up is relative to the run with the fewest workers in each round."""
+    rounds = zip(_seconds(fewest).samples, _seconds(program).samples, strict=True)
+    speed_ups = [base / own for base, own in rounds]
+    efficiencies = [100 * one * fewest.workers / program.workers for one in speed_ups]
+    metrics = [
+        _seconds(program),
+        _speed(program),
+        Metric("speed_up", "speed-up", speed_ups),
+        Metric("efficiency", "efficiency %", efficiencies),
+        *cost_metrics(program.turns),
+    ]
+    workers = program.turns[0].outcome.summary["workers"]
+    return Case(program.case, metrics, details={"workers": workers})
+
+
+def _pairs(old: JobProgram, new: JobProgram, has_duets: bool) -> list[MetricPair]:
+    """Return the metrics of one row. If the benchmark has duets, its turns are cross-checks."""
+    old_cpu, _, old_largest = cost_metrics(old.duets or old.turns)
+    new_cpu, _, new_largest = cost_metrics(new.duets or new.turns)
+    speed = MetricPair(new.case, _speed(old), _speed(new), is_cross_check=has_duets)
+    costs = [
+        run_report.cpu_pair(new.case, old_cpu, new_cpu, _seconds(old)),
+        MetricPair(new.case, old_largest, new_largest),
+    ]
+    if new.duets:
+        return [speed, *costs, MetricPair(new.case, _path(old), _path(new))]
+    return [speed, *(pair._replace(is_cross_check=has_duets) for pair in costs)]
+
+
+def _speed_up_plot(counts: list[int], cases: list[Case]) -> Plot:
+    speed_ups = [metric.median for case in cases if (metric := case.metric("speed_up"))]
+    measured = Series("measured", list(zip(counts, speed_ups, strict=True)))
+    ideal = Series("ideal", [(workers, workers / counts[0]) for workers in counts], ideal=True)
+    return Plot("Speed-up", "workers", "speed-up", [measured, ideal])

@@ -1,0 +1,256 @@
+"""The runs of a benchmark of jobs or commands: a warm-up, and rounds of turns and duets."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from hashlib import file_digest
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from engine.bench.conflicts import Footprint, find_conflict
+from engine.bench.critical_path import Interval, ThreadSampler
+from engine.bench.job_limits import TaskTime
+from engine.bench.stopwatch import (
+    Launch,
+    Measurement,
+    TreeSample,
+    TreeSampler,
+    Watch,
+    measure_alone,
+    measure_duet,
+    rotated,
+)
+from engine.errors import EngineError
+from engine.mapreduce.units import format_duration
+from engine.record import Record
+from engine.runtime.system import CAN_PIN, can_watch_threads
+
+HANG_SECONDS, HANG_FACTOR = 60, 10
+"""A duet hangs after these seconds plus this multiple of the time of its programs' warm-ups."""
+
+
+class Outcome(Record):
+    """The results of one run."""
+
+    input_bytes: int
+    digests: dict[str, str]
+    """SHA-256 of each output that must be equal in all runs, by its name."""
+    has_result: bool
+    """Whether there is an output that is not empty, or a counter."""
+    summary: dict[str, Any]
+    """The JSON object that a job has printed."""
+    tasks: Sequence[TaskTime] = ()
+    fallback: str = ""
+    """The reason why a job ran without workers, from "since" to the end of its sentence."""
+
+
+class Run(Record):
+    """One run of a program, with a name such as "round 2 with 4 workers (B)"."""
+
+    name: str
+    measurement: Measurement
+    outcome: Outcome
+    samples: list[TreeSample]
+    intervals: list[Interval]
+
+
+class Program(ABC):
+    """A job or a command with fixed arguments, and its finished runs."""
+
+    samples_threads = False
+    """Whether its threads are sampled in turns. Otherwise they are sampled in duets."""
+
+    def __init__(self, name: str, label: str, paths: Sequence[str]) -> None:
+        """`name` is that of the version, such as "A". `label` ends the name of each run. `paths`
+        are the words of its arguments, some of which may name files."""
+        self.name, self.label, self.paths = name, label, paths
+        self.warm_ups: list[Run] = []
+        self.turns: list[Run] = []
+        self.duets: list[Run] = []
+
+    @property
+    def runs(self) -> list[Run]:
+        return [*self.warm_ups, *self.turns, *self.duets]
+
+    @abstractmethod
+    def prepare(self, folder: Path, in_duet: bool) -> Launch:
+        """Return the command of a run that has this empty folder."""
+
+    @abstractmethod
+    def read_outcome(self, name: str, folder: Path, measurement: Measurement) -> Outcome:
+        """Return the results of the run `name`. Raises EngineError if it has failed."""
+
+
+class Rounds:
+    """Runs groups of programs. A group has the versions that are compared, the baseline first.
+
+    `method` is "duet", "turns", or "auto" for duets where they are possible. Only `duet_groups`
+    play duets. Nothing is written outside `work`.
+    """
+
+    def __init__(
+        self,
+        groups: Sequence[Sequence[Program]],
+        duet_groups: Sequence[Sequence[Program]],
+        method: str,
+        work: Path,
+        progress: Callable[[str], None],
+    ) -> None:
+        self.groups, self.finished = groups, 0
+        self.interruption: KeyboardInterrupt | None = None
+        self.obstacle = ""
+        """A clause that says why versions run only in turns."""
+        self._duet_groups = [group for group in duet_groups if len(group) > 1]
+        self._method, self._work, self._progress = method, work, progress
+        self._round_seconds = 0.0
+        if method == "turns":
+            self._end_duets("--method asks for that")
+        elif not CAN_PIN or not can_watch_threads():
+            self._end_duets("this system cannot pin processes to a core and watch their threads")
+
+    @property
+    def has_duets(self) -> bool:
+        return bool(self._duet_groups)
+
+    @property
+    def turns(self) -> int:
+        """The number of finished rounds that had runs in turns."""
+        return len(self.groups[0][0].turns)
+
+    @contextmanager
+    def interruptible(self) -> Iterator[None]:
+        """End the block at Ctrl-C, and keep that in `interruption` if a round has finished."""
+        try:
+            yield
+        except KeyboardInterrupt as interruption:
+            if not self.turns:
+                raise
+            self.interruption = interruption
+
+    def warm_up(self) -> None:
+        """Run each program once, and end duets if their programs have a conflict."""
+        for group in self.groups[::-1]:
+            is_checked = self._method == "auto" and group in self._duet_groups
+            footprints: dict[str, Footprint] = {}
+            for program in group:
+                run = self._run_alone(program, "warm-up", "", footprints if is_checked else None)
+                program.warm_ups.append(run)
+                self._round_seconds += run.measurement.wall
+            if conflict := find_conflict(footprints):
+                self._end_duets(conflict)
+
+    def play(self, total: int | None, *, with_turns: bool = True) -> None:
+        """Play the next of `total` rounds, if that is known. Its runs count once all have ended."""
+        purpose, left, begin = f"round {self.finished + 1}", "", time.monotonic()
+        if total is not None:
+            purpose += f" of {total}"
+            left = f", about {format_duration(self._round_seconds * (total - self.finished))} left"
+        duets = self._play_duets(purpose, left)
+        turns = {}
+        if with_turns or not self.has_duets:
+            for group in rotated(self.groups, self.turns):
+                for program in rotated(group, self.turns):
+                    turns[program] = self._run_alone(program, purpose, left)
+        for program, run in duets.items():
+            program.duets.append(run)
+        for program, run in turns.items():
+            if program.turns:
+                program.turns[-1].samples.clear()  # only the last run is plotted
+            program.turns.append(run)
+        self.finished = self.finished + 1 if self.has_duets else self.turns
+        self._round_seconds = time.monotonic() - begin
+
+    def _run_alone(
+        self,
+        program: Program,
+        purpose: str,
+        left: str,
+        footprints: dict[str, Footprint] | None = None,
+    ) -> Run:
+        """Run a program on all cores, and add its footprint to `footprints` if they are given."""
+        name = purpose + program.label
+        self._progress(name + left)
+        memory, threads = TreeSampler(proportional=True), ThreadSampler()
+        watches: list[Watch] = [memory, threads] if program.samples_threads else [memory]
+        with run_folder(self._work) as folder:
+            launch = program.prepare(folder, in_duet=False)
+            if footprints is not None:
+                footprints[program.name] = Footprint(program.paths, str(self._work))
+                watches.append(footprints[program.name])
+            cost = measure_alone(launch._replace(watches=watches))
+            if footprints is not None:
+                footprints[program.name].finish(max(cost.tree, cost.largest))
+            outcome = program.read_outcome(name, folder, cost)
+        return Run(name, cost, outcome, memory.samples, threads.intervals(cost))
+
+    def _play_duets(self, purpose: str, left: str) -> dict[Program, Run]:
+        """Return the runs of a round's duets; none if one shows that they need turns."""
+        runs: dict[Program, Run] = {}
+        for group in self._duet_groups:
+            self._progress(f"{purpose}, duet{left}")
+            try:
+                runs.update(zip(group, self._duet(group, purpose), strict=True))
+            except EngineError as error:
+                if self._method == "duet":
+                    raise
+                self._end_duets(f"a duet failed ({str(error).rstrip('.')})")
+                return {}
+        for program, run in runs.items():
+            if self._method == "auto" and (changed := find_difference([*program.warm_ups, run])):
+                self._end_duets(changed)
+                return {}
+        return runs
+
+    def _duet(self, group: Sequence[Program], purpose: str) -> list[Run]:
+        alone = [program.warm_ups[0].measurement for program in group]
+        timeout = HANG_SECONDS + HANG_FACTOR * sum(max(cost.wall, cost.cpu) for cost in alone)
+        samplers, launches, runs = [ThreadSampler() for _ in group], [], []
+        with ExitStack() as stack:
+            for program, sampler in zip(group, samplers, strict=True):
+                launch = program.prepare(stack.enter_context(run_folder(self._work)), in_duet=True)
+                watches = [] if program.samples_threads else [sampler]
+                launches.append(launch._replace(watches=watches))
+            costs = measure_duet(launches, self.finished, timeout)
+            for program, launch, sampler, cost in zip(
+                group, launches, samplers, costs, strict=True
+            ):
+                name = f"duet of {purpose}{program.label}"
+                if cost.timed_out:
+                    raise EngineError(f"The {name} has not ended in {format_duration(timeout)}.")
+                outcome = program.read_outcome(name, launch.folder, cost)
+                runs.append(Run(name, cost, outcome, [], sampler.intervals(cost)))
+        return runs
+
+    def _end_duets(self, obstacle: str) -> None:
+        for group in self._duet_groups:
+            for program in group:
+                program.duets.clear()
+        self.obstacle, self._duet_groups = obstacle, []
+
+
+@contextmanager
+def run_folder(work: Path) -> Iterator[Path]:
+    """Create the folder of one run, and remove it afterwards."""
+    with TemporaryDirectory(prefix="run-", dir=work) as folder:
+        yield Path(folder)
+
+
+def digest_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()
+
+
+def find_difference(runs: Sequence[Run]) -> str:
+    """Return a clause that names two runs whose outputs or counters differ, or ""."""
+    first, *others = runs
+    expected = first.outcome
+    for run in others:
+        files = sorted(name for name, _ in expected.digests.items() ^ run.outcome.digests.items())
+        if files or expected.summary.get("counters") != run.outcome.summary.get("counters"):
+            what = f"{files[0]} differs" if files else "the counters differ"
+            return f"{what} between the {first.name} and the {run.name}"
+    return ""

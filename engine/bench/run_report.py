@@ -1,0 +1,171 @@
+"""The parts that the reports of jobs and of commands share."""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import pairwise
+from statistics import median
+from typing import Any
+
+from engine.bench.compare import Comparison, MetricPair
+from engine.bench.machine import BUSY_SHARE
+from engine.bench.results import Metric, Report, Table
+from engine.bench.rounds import Rounds, Run
+from engine.bench.stopwatch import Measurement, ProcessSample
+from engine.mapreduce.units import plural
+from engine.web.plots import Plot, Series
+
+MB = 1e6
+CPU_WINDOW_SECONDS = 0.1
+"""Time over which a plot averages CPU time, which the kernel reports in ticks of 10 ms."""
+PLOTTED_PROCESSES = 17
+PLOTTED_POINTS = 300
+CPU_SHARE_MIN = 0.1
+"""The threshold for CPU time is relative to at least this share of the time. Otherwise a program
+that mostly waits would be judged by microseconds."""
+
+
+def cost_metrics(runs: Sequence[Run]) -> list[Metric]:
+    """Return the CPU time of the runs, their peak memory, and that of their largest process."""
+    costs = [run.measurement for run in runs]
+    return [
+        Metric("cpu_seconds", "CPU s", [cost.cpu for cost in costs], "lower"),
+        Metric("memory_mb", "peak MB", [_peak_memory(cost) / MB for cost in costs]),
+        Metric("largest_mb", "largest process MB", [cost.largest / MB for cost in costs], "lower"),
+    ]
+
+
+def _peak_memory(cost: Measurement) -> int:
+    if cost.tree and cost.largest <= cost.inherited:
+        return cost.tree
+    return max(cost.tree, cost.largest)
+
+
+def speeds_of(runs: Sequence[Run]) -> list[float]:
+    """Return the MB/s of each run."""
+    return [run.outcome.input_bytes / MB / run.measurement.wall for run in runs]
+
+
+def path_metric(seconds: list[float]) -> Metric:
+    return Metric("path_seconds", "critical path s", seconds, "lower")
+
+
+def cpu_pair(case: str, old: Metric, new: Metric, old_time: Metric) -> MetricPair:
+    return MetricPair(case, old, new, scale_min=CPU_SHARE_MIN * old_time.median)
+
+
+# --- additions to a report -----------------------------------------------------------------------
+
+
+def add_conditions(report: Report, rounds: Rounds, busy: list[str]) -> Report:
+    """Return the report with the number of its rounds, and with the load of other programs.
+    `busy` are the warnings from before the rounds."""
+    costs = [run.measurement for group in rounds.groups for one in group for run in one.turns]
+    used = [cost.foreign for cost in costs if cost.foreign is not None]
+    cores, warnings = os.cpu_count() or 1, list(busy)
+    if not busy and used and median(used) >= BUSY_SHARE * cores:
+        warnings.append(
+            f"The machine was busy: other programs used {median(used):.1f} cores during the "
+            "rounds; measure again when it is idle."
+        )
+    if warnings and rounds.has_duets:
+        warnings = ["The machine is busy, which affects the times in turns, but hardly the duets."]
+    if rounds.interruption:
+        finished = plural(rounds.finished, "finished round")
+        warnings.append(f"Interrupted: the figures are from {finished}.")
+    return report._replace(
+        title=f"{report.title}, {plural(rounds.turns, 'round')}",
+        machine=report.machine | {"free_cores": cores - median(used) if used else None},
+        warnings=[*warnings, *report.warnings],
+        details={**(report.details or {}), "interrupted": rounds.interruption is not None},
+    )
+
+
+def add_comparison(
+    report: Report, rounds: Rounds, comparison: Comparison, table: Table, details: dict[str, Any]
+) -> Report:
+    """Return the report with a comparison of versions, its table, and further keys of its JSON."""
+    if rounds.has_duets:
+        method, title = "duet", f"{table.title} in {plural(rounds.finished, 'duet')}"
+        explanation = (
+            "Method: duets, in which the versions run at once on one core. They cannot see "
+            "contention between cores; the runs in turns show that only if it is large."
+        )
+    else:
+        method, title = "turns", f"{table.title} in alternating rounds"
+        explanation = (
+            f"Method: turns, because {rounds.obstacle}. They cannot see a change that is smaller "
+            "than the variation of the machine's speed."
+        )
+    summary = comparison.summary()
+    if comparison.verdict != "undecided":
+        summary = f"{comparison.verdict}: {summary}"
+    details = details | {"method": method, "reason": rounds.obstacle, "rounds": rounds.finished}
+    return report._replace(
+        findings=[summary, *report.findings, explanation],
+        warnings=[*comparison.warnings, *report.warnings],
+        tables=(*report.tables, table._replace(title=title)),
+        details={**(report.details or {}), "comparison": details | comparison.to_json()},
+    )
+
+
+def add_difference(report: Report, difference: str) -> Report:
+    """Return the report with the result of comparing outputs; `difference` is a clause or ""."""
+    findings = [f"The outputs are not equal: {difference}."] if difference else []
+    return report._replace(
+        findings=[*findings, *report.findings],
+        details={**(report.details or {}), "outputs_equal": not difference},
+    )
+
+
+def serial_finding(subject: str, share: float, cores: int) -> str:
+    """Return the speed-ups that Amdahl's law allows on more than `cores` cores."""
+    text = f"{share:.0%} of {subject} runs alone"
+    if share > 0.95:
+        return f"{text}, so more cores do not help."
+    more, many = (1 / (share + (1 - share) / count) for count in (2 * cores, 8 * cores))
+    return (
+        f"{text}, which allows a speed-up over one core of at most {more:.1f} on {2 * cores} "
+        f"cores and {many:.1f} on {8 * cores}."
+    )
+
+
+# --- plots ---------------------------------------------------------------------------------------
+
+
+def process_plots(run: Run, subject: str) -> list[Plot]:
+    """Return the memory and the CPU use of a run's processes over time; of many, the busiest."""
+    start = run.measurement.started_at
+    total = [(0.0, 0.0)]
+    histories: defaultdict[int, list[tuple[float, ProcessSample]]] = defaultdict(list)
+    for sample in run.samples[:: 1 + len(run.samples) // PLOTTED_POINTS]:
+        if (at := round(sample.at - start, 4)) > 0:
+            total.append((at, round(sample.resident / MB, 1)))
+            for process in sample.processes:
+                histories[process.pid].append((at, process))
+    memory, cpu = [Series("all processes", total, ideal=True)], []
+    busiest = sorted(histories, key=lambda pid: -histories[pid][-1][1].cpu)[:PLOTTED_PROCESSES]
+    window = min(CPU_WINDOW_SECONDS, run.measurement.wall / 4)
+    for pid in sorted(busiest):
+        history = histories[pid]
+        name = f"{history[-1][1].name} {pid}"
+        memory.append(Series(name, [(at, round(one.resident / MB, 1)) for at, one in history]))
+        cpu.append(Series(name, _cores_used([(at, one.cpu) for at, one in history], window)))
+    plots = [Plot(f"Memory of {subject}", "seconds", "MB", memory)]
+    if any(series.points for series in cpu):
+        plots.append(Plot(f"CPU of {subject}", "seconds", "cores", cpu))
+    return plots
+
+
+def _cores_used(history: list[tuple[float, float]], window: float) -> list[tuple[float, float]]:
+    """Return the slope of (time, CPU time) in steps of at least `window` seconds."""
+    steps = history[:1]
+    for point in history:
+        if point[0] - steps[-1][0] >= window:
+            steps.append(point)
+    return [
+        (round((start + end) / 2, 4), round((after - before) / (end - start), 2))
+        for (start, before), (end, after) in pairwise(steps)
+    ]
