@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES
+from engine.bench.store_search import RateSearch
+from engine.bench.store_workload import CONNECTIONS, DISTRIBUTIONS, MIXES, RATE_MAX
 from engine.errors import RefusedError, UsageError
 from engine.terminal import print_notice
 from engine_cmd.flags import Parser, connection_flags, float_between, int_between
@@ -18,8 +19,7 @@ from engine_cmd.instruments.bench_report import print_report, show_progress
 
 if TYPE_CHECKING:
     from engine.bench.results import Report
-    from engine.bench.store_benchmark import StoreCase
-    from engine.bench.store_report import Turns
+    from engine.bench.store_benchmark import StoreCase, StoreRounds
     from engine.bench.store_target import Target
     from engine.testing.kill_tests.temporary_store import TemporaryStore
 
@@ -31,7 +31,7 @@ A client has one request outstanding. Each combination of the lists is one row o
 
 On your own server, only keys below a new prefix are written, and they are removed at the end.
 
-mixes (A, B, C and F are those of YCSB):
+mixes (A, B, C and F have the shares of YCSB, but figures are not comparable):
 """ + "".join(f"  {name}  {mix.summary}\n" for name, mix in MIXES.items())
 OUTSTANDING_BYTES_MAX = 256 << 20
 FAILOVER_RATE_MIN = 100
@@ -48,15 +48,19 @@ def add_arguments(parser: Parser) -> None:
     option("--distribution", "LIST", help_text, type=lists(_one_of(DISTRIBUTIONS)))
     help_text = "sizes of values, such as 100,4K (default: 256)"
     option("--value-bytes", "LIST", help_text, type=lists(_value_bytes), default=[256])
-    help_text = "numbers of clients (default: 1,16,64,256; with --rate or --kill-leader 64)"
+    help_text = (
+        "numbers of clients (default: 1,16,64,256; 64 with --rate, --max-p99, --kill-leader)"
+    )
     option("--clients", "LIST", help_text, type=lists(int_between(1, 10_000)))
     help_text = "operations a second; latencies count from the planned start (default: no limit)"
-    option("--rate", "LIST", help_text, type=lists(int_between(1, 10_000_000)), default=[0])
+    option("--rate", "LIST", help_text, type=lists(int_between(1, RATE_MAX)), default=[0])
+    help_text = "search for the highest rate whose p99 is at most so many ms (default mix: A)"
+    option("--max-p99", "MS", help_text, type=float_between(0.001, 86_400_000))
     help_text = "number of keys (default: 10000)"
     option("--records", "N", help_text, type=int_between(1, 10_000_000), default=10_000)
     help_text = f"the clients share at most so many connections (default: {CONNECTIONS})"
     option("--connections", "N", help_text, type=int_between(1, 10_000))
-    help_text = "time of each row in each round (default: 0.5; with --rate or --kill-leader 2)"
+    help_text = "time of a row in a round (default: 0.5; 2 with --rate, --max-p99, --kill-leader)"
     option("--seconds", "S", help_text, type=float_between(0.01, 86_400))
     option("--rounds", "N", "rounds (default: 5)", type=int_between(1, 1000), default=5)
     parser.flag("--kill-leader", "kill the temporary store's leader in each round (default mix: A)")
@@ -107,8 +111,11 @@ def _complete(flags: Namespace) -> None:
     flags.replicas = flags.replicas or 3
     if flags.kill_leader:
         _check_failover(flags)
-    is_sweep = not flags.kill_leader and flags.rate == [0]
-    flags.mix = flags.mix or [*("A" if flags.kill_leader else "ABCF")]
+    if flags.max_p99 and (flags.kill_leader or flags.rate != [0]):
+        other = "--kill-leader" if flags.kill_leader else "--rate"
+        raise UsageError(f"--max-p99 tries its own rates on a healthy server: leave out {other}.")
+    is_sweep = not flags.kill_leader and not flags.max_p99 and flags.rate == [0]
+    flags.mix = flags.mix or [*("A" if flags.kill_leader or flags.max_p99 else "ABCF")]
     flags.distribution = flags.distribution or [DISTRIBUTIONS[0]]
     flags.clients = flags.clients or ([1, 16, 64, 256] if is_sweep else [64])
     flags.seconds = flags.seconds or (0.5 if is_sweep else 2.0)
@@ -135,32 +142,49 @@ def _check_failover(flags: Namespace) -> None:
 def run(flags: Namespace) -> int:
     _complete(flags)
     from engine.bench.machine import busy_warnings
-    from engine.bench.store_benchmark import measure_failover, run_rounds
+
+    warnings, rounds = busy_warnings(), None
+    search = RateSearch(flags.max_p99, flags.rounds, flags.seconds) if flags.max_p99 else None
+    try:
+        with ExitStack() as stack:
+            stack.callback(show_progress, "")
+            target, temporary = _open_target(flags, stack)
+            blank = _blank_report(flags, target, temporary, warnings)
+            rounds = _prepare_rounds(flags, target, temporary, stack)
+            if search:
+                rounds.search(search)
+            else:
+                rounds.run(flags.rounds)
+    except RefusedError as error:
+        if rounds is None or "the store is full" not in str(error):
+            raise
+        raise RefusedError(
+            f"The benchmark's keys do not fit into the quota of {target.name}, and were "
+            "removed: give fewer --records or smaller --value-bytes."
+        ) from None
+    except KeyboardInterrupt:
+        if rounds and rounds.finished:
+            with suppress(OSError):  # the signal may have ended the reader of the output too
+                print_report(flags, _report(blank, rounds, search, interrupted=True))
+        raise
+    print_report(flags, _report(blank, rounds, search, interrupted=False))
+    return 0
+
+
+def _prepare_rounds(
+    flags: Namespace, target: Target, temporary: TemporaryStore | None, stack: ExitStack
+) -> StoreRounds:
+    from engine.bench.store_benchmark import StoreRounds, measure_failover
     from engine.bench.store_load import LoadGenerator
 
-    warnings = busy_warnings()
-    with ExitStack() as stack:
-        stack.callback(show_progress, "")
-        target, temporary = _open_target(flags, stack)
-        generator = LoadGenerator(target, flags.records)
-        stack.enter_context(target if temporary else generator)
-        if temporary is None:
-            print_notice(f"writing only below {generator.prefix}")
-        measure = partial(generator.measure, seconds=flags.seconds)
-        if temporary and flags.kill_leader:
-            measure = partial(measure_failover, generator, temporary, seconds=flags.seconds)
-        try:
-            results = run_rounds(generator, measure, _cases(flags), flags.rounds, show_progress)
-        except RefusedError as error:
-            if "the store is full" not in str(error):
-                raise
-            raise RefusedError(
-                f"The benchmark's keys do not fit into the quota of {target.name}, and were "
-                "removed: give fewer --records or smaller --value-bytes."
-            ) from None
-        report = _report(flags, target, temporary, results, warnings)
-    print_report(flags, report)
-    return 0
+    generator = LoadGenerator(target, flags.records)
+    stack.enter_context(target if temporary else generator)
+    if temporary is None:
+        print_notice(f"writing only below {generator.prefix}")
+    measure = partial(generator.measure, seconds=flags.seconds)
+    if temporary and flags.kill_leader:
+        measure = partial(measure_failover, generator, temporary, seconds=flags.seconds)
+    return StoreRounds(generator, measure, _cases(flags), show_progress)
 
 
 def _cases(flags: Namespace) -> list[StoreCase]:
@@ -190,14 +214,10 @@ def _open_target(flags: Namespace, stack: ExitStack) -> tuple[Target, TemporaryS
     return StoreTarget(store.cluster, timeout=flags.timeout), store
 
 
-def _report(
-    flags: Namespace,
-    target: Target,
-    temporary: TemporaryStore | None,
-    results: Turns,
-    warnings: list[str],
+def _blank_report(
+    flags: Namespace, target: Target, temporary: TemporaryStore | None, warnings: list[str]
 ) -> Report:
-    from engine.bench import store_report
+    """Return a report without figures. It needs the folder of the temporary store."""
     from engine.bench.machine import IN_MEMORY, describe_machine
     from engine.bench.results import Report
 
@@ -212,13 +232,38 @@ def _report(
             )
     names = "records", "connections", "seconds", "kill_leader"
     settings: dict[str, Any] = {"server": server, **{name: getattr(flags, name) for name in names}}
-    return Report(
-        "kv",
-        f"Load on {server}: {flags.records:,} keys, {flags.rounds} × {flags.seconds:g} s a row",
-        settings,
-        machine,
-        store_report.rows(results),
-        [*store_report.findings(results)],
-        [*warnings, *store_report.warnings(results)],
-        store_report.plots(results),
+    if flags.max_p99:
+        settings["max_p99_ms"] = flags.max_p99
+    title = f"Load on {server}: {flags.records:,} keys"
+    return Report("kv", title, settings, machine, [], [], warnings, [])
+
+
+def _report(
+    blank: Report, rounds: StoreRounds, search: RateSearch | None, *, interrupted: bool
+) -> Report:
+    from engine.bench import store_report
+    from engine.bench.store_plots import plots
+
+    results, count, warnings = rounds.results(), len(rounds.finished), [*blank.warnings]
+    details: dict[str, Any] = {"interrupted": interrupted}
+    if interrupted:
+        finished = f"{count} finished round{'s' * (count != 1)}"
+        warnings.insert(0, f"Interrupted: the figures are from {finished}.")
+    if search:
+        results, cases = {case: results[case] for case in sorted(results)}, rounds.cases
+        length = f"rounds of {search.seconds:g} s"
+        findings = [store_report.search_finding(search, case, results) for case in cases]
+        details["searches"] = [store_report.search_json(search, case, results) for case in cases]
+    else:
+        length = f"{count} × {blank.settings['seconds']:g} s a row"
+        findings = [*store_report.findings(results)]
+        warnings += store_report.load_warnings(results)
+    return blank._replace(
+        title=f"{blank.title}, {length}",
+        cases=store_report.rows(results),
+        findings=[*findings, *store_report.remarks(results)],
+        warnings=[*warnings, *store_report.warnings(results)],
+        plots=plots(results),
+        tables=(*store_report.tables(results),),
+        details=details,
     )

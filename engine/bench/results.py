@@ -10,6 +10,7 @@ from engine.record import Record
 from engine.web.plots import Plot, format_number
 
 FORMAT = "engine bench 1"
+NO_FIGURE = "-"
 
 
 class Metric(Record):
@@ -26,6 +27,8 @@ class Metric(Record):
     overall: float | None = None
     """The figure of all rounds together, such as a percentile of all requests, if the median of the
     rounds would misrepresent it."""
+    too_few: bool = False
+    """The figure comes from too few requests: tables leave it out, and only JSON has it."""
 
     @property
     def median(self) -> float:
@@ -45,6 +48,8 @@ class Metric(Record):
 
     def text(self) -> str:
         """Return the median and the spread, such as `412 ±3%`, or only `overall`."""
+        if self.too_few:
+            return NO_FIGURE
         if self.overall is not None:
             return format_number(self.overall)
         spread = f" ±{self.spread:.0%}" if self.spread is not None else ""
@@ -109,7 +114,7 @@ def tables_of(report: Report) -> list[Table]:
 def numeric_columns(table: Table) -> list[bool]:
     """Return for each column whether it has numbers; the first one names the rows."""
     columns = list(zip(*table.rows, strict=True))[1:]
-    starts = [{cell.lstrip("+-±")[:1] for cell in column[1:] if cell} for column in columns]
+    starts = [{cell.lstrip("+-±")[:1] for cell in column[1:]} - {""} for column in columns]
     return [False, *(all(map(str.isdigit, column)) for column in starts)]
 
 
@@ -139,6 +144,7 @@ def _case_json(case: Case) -> dict[str, Any]:
             # Scripts read the figure of the table under this key.
             "median": metric.value,
             "overall": metric.overall,
+            "too_few": metric.too_few,
             "spread": metric.spread,
             "samples": metric.samples,
             "better": metric.better,
@@ -178,5 +184,6 @@ def _parse_case(case: dict[str, Any]) -> Case:
             raise ValueError(key)
         if metric["better"] not in ("higher", "lower", ""):
             raise ValueError(key)
-        metrics.append(Metric(key, str(metric["label"]), samples, metric["better"], overall))
+        label, too_few = str(metric["label"]), bool(metric.get("too_few"))
+        metrics.append(Metric(key, label, samples, metric["better"], overall, too_few))
     return Case(str(case["name"]), metrics)

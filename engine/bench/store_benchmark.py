@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from engine.bench.store_load import LoadGenerator
+from engine.bench.store_search import RateSearch, Trials
 from engine.bench.store_workload import MIXES, Load, Turn
 from engine.record import Record
 
@@ -39,28 +40,59 @@ class StoreCase(Record):
         return f"{self.workload}, {self.clients:,} client{'s' * (self.clients != 1)}{rate}"
 
 
-Measure = Callable[[Load], Turn]
+Turns = dict[StoreCase, list[Turn]]
 
 
-def run_rounds(
-    generator: LoadGenerator,
-    measure: Measure,
-    cases: list[StoreCase],
-    rounds: int,
-    progress: Callable[[str], None],
-) -> dict[StoreCase, list[Turn]]:
-    """Measure each case once in every round, so that a disturbance does not hit one case alone."""
-    turns: dict[StoreCase, list[Turn]] = {case: [] for case in cases}
-    ordered, value_bytes = sorted(cases, key=lambda case: case.value_bytes), None
-    for number in range(rounds):
-        for case in ordered[:: -1 if number % 2 else 1]:
-            if case.value_bytes != value_bytes:
-                value_bytes = case.value_bytes
-                progress(f"writing {generator.keys:,} keys with values of {value_bytes:,} bytes")
-                generator.fill(value_bytes)
-            progress(f"round {number + 1}/{rounds}: {case.name}")
-            turns[case].append(measure(case.load))
-    return turns
+def trials_of(results: Turns, case: StoreCase) -> Trials:
+    """Return the turns of a case without a rate, and those of the same case at each rate."""
+    return {one.rate: turns for one, turns in results.items() if one._replace(rate=0) == case}
+
+
+class StoreRounds:
+    """Runner of rounds, which keeps the finished ones if it is interrupted."""
+
+    def __init__(
+        self,
+        generator: LoadGenerator,
+        measure: Callable[[Load], Turn],
+        cases: list[StoreCase],
+        progress: Callable[[str], None],
+    ) -> None:
+        self._generator, self._measure, self._progress = generator, measure, progress
+        self.cases = cases
+        self.finished: list[dict[StoreCase, Turn]] = []
+        self._value_bytes: int | None = None
+
+    def results(self) -> Turns:
+        results: Turns = {}
+        for turns in self.finished:
+            for case, turn in turns.items():
+                results.setdefault(case, []).append(turn)
+        return results
+
+    def run(self, rounds: int) -> None:
+        """Measure each case once in every round, so that a disturbance does not hit one alone."""
+        ordered = sorted(self.cases, key=lambda case: case.value_bytes)
+        for number in range(1, rounds + 1):
+            turns = {case: self._turn(case, f"round {number}/{rounds}") for case in ordered}
+            self.finished.append({case: turns[case] for case in self.cases})
+            ordered.reverse()
+
+    def search(self, search: RateSearch) -> None:
+        """Measure one case after the other, at the rates that the search chooses."""
+        for case in self.cases:
+            while (rate := search.next_rate(trials_of(self.results(), case))) is not None:
+                trial = case._replace(rate=rate)
+                label = f"round {len(self.finished) % search.rounds + 1}/{search.rounds}"
+                self.finished.append({trial: self._turn(trial, label)})
+
+    def _turn(self, case: StoreCase, label: str) -> Turn:
+        if (size := case.value_bytes) != self._value_bytes:
+            self._progress(f"writing {self._generator.keys:,} keys with values of {size:,} bytes")
+            self._generator.fill(size)
+            self._value_bytes = size
+        self._progress(f"{label}: {case.name}")
+        return self._measure(case.load)
 
 
 def measure_failover(

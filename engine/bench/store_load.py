@@ -13,6 +13,7 @@ from collections.abc import Callable
 from time import monotonic_ns, process_time, thread_time
 from typing import Any, Self
 
+from engine.bench.store_latencies import MILLISECOND, Latencies
 from engine.bench.store_target import Target
 from engine.bench.store_workload import (
     TIMELINE_SECONDS,
@@ -28,7 +29,6 @@ from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.termination import is_main_thread
 from engine.sansio import NEVER, SECOND, Nanos, to_nanos
 
-MILLISECOND = SECOND // 1000
 FILL_CLIENTS, FILL_BYTES = 1024, 4 << 20
 """Limits of the outstanding writes of `fill`."""
 FILL_CONNECTIONS = 4
@@ -81,8 +81,8 @@ class LoadGenerator(Closeable):
         wait until it returns."""
         connections = min(load.clients, load.connections)
         with self.target.connected(connections, self._value):
-            self._turn(load, warm_up_seconds(seconds), None)
-            return self._turn(load, seconds, fault)
+            warm_up = self._turn(load, warm_up_seconds(seconds), None)
+            return self._turn(load, seconds, fault)._replace(warm_up_max_ms=warm_up.max_ms)
 
     def _turn(self, load: Load, seconds: float, fault: Callable[[], None] | None) -> Turn:
         clients = Clients(
@@ -108,16 +108,16 @@ class LoadGenerator(Closeable):
         self._drive(clients, begin + 2 * length)
         elapsed = max(seconds, (monotonic_ns() - begin) / SECOND)
         own_cpu, all_cpu = thread_time() - own_cpu, process_time() - all_cpu
-        p50, p99, p999 = (clients.percentile(share) / MILLISECOND for share in (0.5, 0.99, 0.999))
+        reads, writes, delays = map(Latencies, clients.histograms())
         return Turn(
             clients.finished,
             elapsed,
-            p50,
-            p99,
-            p999,
-            clients.slowest / MILLISECOND,
+            seconds,
+            reads,
+            writes,
+            delays,
             max(own_cpu, all_cpu - own_cpu) / elapsed,
-            clients.lateness / max(clients.started, 1) / MILLISECOND if load.rate else 0.0,
+            clients.lateness / max(clients.started, 1) / MILLISECOND,
             clients.unsent,
             self.target.retried - retried,
             slot,

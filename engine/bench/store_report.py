@@ -1,70 +1,92 @@
-"""Rows, conclusions and plots of a store's benchmark."""
+"""Rows, conclusions and warnings of a store's benchmark."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from statistics import median
+from typing import Any
 
-from engine.bench.results import Case, Metric
-from engine.bench.store_benchmark import StoreCase
-from engine.bench.store_workload import MIXES, Turn
-from engine.web.plots import Plot, Series, format_number
+from engine.bench.results import NO_FIGURE, Case, Metric, Table
+from engine.bench.store_benchmark import StoreCase, Turns, trials_of
+from engine.bench.store_latencies import Latencies, operations_needed
+from engine.bench.store_search import RateSearch, SearchResult, Trials
+from engine.bench.store_workload import (
+    KINDS,
+    MIXES,
+    Turn,
+    all_latencies,
+    latencies_of,
+    misses_rate,
+    throughput,
+)
+from engine.web.plots import format_number
 
-Turns = dict[StoreCase, list[Turn]]
-
-RATE_SHARE = 0.95
-"""Share of a fixed rate below which it counts as not reached."""
+PERCENTILES = (("p50_ms", "p50", 0.5), ("p99_ms", "p99", 0.99), ("p999_ms", "p99.9", 0.999))
+"""Key, name and share of each percentile of the tables."""
+STALL_MS = 100
+"""Shortest stall that the report mentions."""
 
 
 def _median(turns: list[Turn], figure: Callable[[Turn], float]) -> float:
     return median(map(figure, turns))
 
 
-def _throughput(turns: list[Turn]) -> float:
-    return _median(turns, lambda turn: turn.per_second)
-
-
 def _is_generator_bound(turns: list[Turn]) -> bool:
     return 2 * sum(turn.generator_was_limit for turn in turns) >= len(turns)
-
-
-def _misses_rate(case: StoreCase, turns: list[Turn]) -> bool:
-    """Return whether the server fell behind the requested rate. Even a server that keeps up
-    finishes one latency late, so the latency of the first answers is taken off the duration."""
-
-    def rate(turn: Turn) -> float:
-        latency = next((longest for count, longest in turn.timeline if count), 0.0) / 1000
-        return turn.operations / max(turn.seconds - latency, turn.slot_seconds)
-
-    return any(turn.unsent for turn in turns) or _median(turns, rate) < RATE_SHARE * case.rate
 
 
 def _has_fault(turns: list[Turn]) -> bool:
     return turns[0].fault_at is not None
 
 
+def _is_mixed(case: StoreCase) -> bool:
+    return 0 < MIXES[case.mix].reads < 1
+
+
 def rows(results: Turns) -> list[Case]:
     return [_row(case, turns) for case, turns in results.items()]
+
+
+def _percentiles(turns: list[Turn]) -> Iterator[Metric]:
+    rounds = [all_latencies([turn]) for turn in turns]
+    total = Latencies.total(rounds)
+    for key, name, share in PERCENTILES:
+        yield Metric(
+            key,
+            f"{name} ms",
+            [latencies.percentile_ms(share) for latencies in rounds],
+            "lower" if share <= 0.99 else "",
+            overall=total.percentile_ms(share),
+            too_few=total.reliable_ms(share) is None,
+        )
+
+
+def _figures(latencies: Latencies) -> dict[str, float | None]:
+    return {
+        "operations": latencies.count,
+        **{key: latencies.reliable_ms(share) for key, _, share in PERCENTILES},
+        "max_ms": latencies.max_ms if latencies.count else None,
+    }
 
 
 def _row(case: StoreCase, turns: list[Turn]) -> Case:
     metrics = [
         Metric("ops_per_second", "ops/s", [turn.per_second for turn in turns], "higher"),
-        Metric("p50_ms", "p50 ms", [turn.p50_ms for turn in turns], "lower"),
-        Metric("p99_ms", "p99 ms", [turn.p99_ms for turn in turns], "lower"),
-        Metric("p999_ms", "p99.9 ms", [turn.p999_ms for turn in turns]),
+        *_percentiles(turns),
         Metric("max_ms", "max ms", [max(turn.max_ms for turn in turns)]),
     ]
     if _has_fault(turns):
         failovers = [turn.failover_ms for turn in turns]
         metrics.append(Metric("failover_ms", "failover ms", failovers, "lower"))
     notes = {
-        "rate not reached": _misses_rate(case, turns),
+        "rate not reached": misses_rate(case.rate, turns),
         "limited by the load generator": _is_generator_bound(turns),
     }
     details = {
         **case._asdict(),
         "operations": sum(turn.operations for turn in turns),
+        **{kind: _figures(latencies_of(turns, kind)) for kind in KINDS},
         "unsent": sum(turn.unsent for turn in turns),
         "retried": sum(turn.retried for turn in turns),
         "generator_cores": _median(turns, lambda turn: turn.generator_cores),
@@ -74,8 +96,17 @@ def _row(case: StoreCase, turns: list[Turn]) -> Case:
     return Case(case.name, metrics, "; ".join(note for note in notes if notes[note]), details)
 
 
-def _fastest(results: Turns) -> StoreCase:
-    return max(results, key=lambda case: _throughput(results[case]))
+def tables(results: Turns) -> Iterator[Table]:
+    """Yield the latencies of the reads and of the writes, of the cases that have both."""
+    headings = ["", "operations", *(f"{name} ms" for _, name, _ in PERCENTILES), "max ms", ""]
+    for kind in KINDS:
+        lines = []
+        for case in filter(_is_mixed, results):
+            figures = _figures(latencies_of(results[case], kind)).values()
+            cells = (NO_FIGURE if figure is None else format_number(figure) for figure in figures)
+            lines.append([case.name, *cells, ""])
+        if lines:
+            yield Table(f"Only the {kind}", [headings, *lines])
 
 
 def findings(results: Turns) -> Iterator[str]:
@@ -86,61 +117,116 @@ def findings(results: Turns) -> Iterator[str]:
             "none failed."
         )
     for mix in dict.fromkeys(case.mix for case in results):
-        best = _fastest({case: turns for case, turns in results.items() if case.mix == mix})
-        p99 = format_number(_median(results[best], lambda turn: turn.p99_ms))
-        yield (
-            f"{mix} ({MIXES[mix].summary}): up to {_throughput(results[best]):,.0f} operations a "
-            f"second, with a p99 of {p99} ms ({best.name})."
-        )
+        yield _headline({case: turns for case, turns in results.items() if case.mix == mix})
     if not any(map(_is_generator_bound, results.values())):
         cores = max(_median(turns, lambda turn: turn.generator_cores) for turns in results.values())
         yield f"The load generator was not the limit: it used at most {cores:.0%} of a core."
 
 
-def warnings(results: Turns) -> Iterator[str]:
+def _headline(results: Turns) -> str:
+    """Return a sentence about the fastest of the cases of one mix."""
+    case = max(results, key=lambda case: throughput(results[case]))
+    turns = results[case]
+    speed = f"up to {throughput(turns):,.0f} operations a second"
+    if misses_rate(case.rate, turns):
+        speed = f"only {throughput(turns):,.0f} of the requested {case.rate:,} operations a second"
+    elif case.rate:
+        speed = f"kept up with the requested rate of {case.rate:,} a second"
+    return f"{case.mix} ({MIXES[case.mix].summary}): {speed}, with {_p99(turns)} ({case.name})."
+
+
+def _p99(turns: list[Turn]) -> str:
+    p99 = all_latencies(turns).reliable_ms(0.99)
+    return "too few operations for a p99" if p99 is None else f"a p99 of {format_number(p99)} ms"
+
+
+def remarks(results: Turns) -> Iterator[str]:
+    """Yield sentences about the longest stall, and about percentiles that are left out."""
+    stalls = []
+    for case, turns in results.items():
+        # The wait for an answer of a server that is always slow is no stall.
+        shortest = max(STALL_MS, 2 * all_latencies(turns).percentile_ms(0.1))
+        stalls += [(t.stall_ms, n, case) for n, t in enumerate(turns, 1) if t.stall_ms >= shortest]
+    if stalls and not any(map(_has_fault, results.values())):
+        stall, number, case = max(stalls)
+        advice = " A stall delays only one request of each client; give a --rate to count it fully."
+        yield (
+            f"No answer arrived for at least {stall:,.0f} ms in round {number} of {case.name}."
+            f"{'' if case.rate else advice}"
+        )
+    counts = [all_latencies(turns).count for turns in results.values()]
+    for case in filter(_is_mixed, results):
+        counts += [latencies_of(results[case], kind).count for kind in KINDS]
+    fewest = min(counts)
+    for _, name, share in PERCENTILES:
+        if fewest < (needed := operations_needed(share)):
+            yield (
+                f"A dash means too few operations: a {name} needs {needed:,}, and the smallest row "
+                f"has {fewest:,}, so raise --seconds or --rounds by a factor of "
+                f"{math.ceil(needed / max(fewest, 1)):,}."
+            )
+            break
+
+
+def load_warnings(results: Turns) -> Iterator[str]:
+    """Yield warnings of too much load, which a search causes on purpose."""
     if count := sum(map(_is_generator_bound, results.values())):
         yield (
             f"The load generator was the limit in {count} of {len(results)} cases: it used a whole "
             "core or sent requests late, so the server can do better than these rows show."
         )
-    if count := sum(_misses_rate(case, turns) for case, turns in results.items()):
+    if count := sum(misses_rate(case.rate, turns) for case, turns in results.items()):
         yield (
             f"The rate was not reached in {count} of {len(results)} cases, so their latencies grow "
             "with --seconds: give a lower --rate, or more --clients."
         )
-    if count := sum(turn.retried for turns in results.values() for turn in turns):
+
+
+def warnings(results: Turns) -> Iterator[str]:
+    every = [turn for turns in results.values() for turn in turns]
+    unseen = max(turn.warm_up_max_ms for turn in every)
+    if unseen > max(STALL_MS, 2 * max(turn.max_ms for turn in every)):
+        yield (
+            f"A request took {unseen:,.0f} ms during a warm-up, which the figures leave out: raise "
+            "--seconds to see whether the server stalls now and then."
+        )
+    if count := sum(turn.retried for turn in every):
         yield (
             f"{count:,} requests were sent again, because a leader changed, a shard moved, a "
             "connection broke or an answer took over a second."
         )
 
 
-def plots(results: Turns) -> list[Plot]:
-    """Return latency against throughput, and the timeline of the fastest case's last round."""
-    case = _fastest(results)
-    turn = results[case][-1]
-    marks = () if turn.fault_at is None else ((turn.fault_at, "leader killed"),)
-    slots = [((n + 0.5) * turn.slot_seconds, *slot) for n, slot in enumerate(turn.timeline)]
-    # At the end the clients only wait for their last answers, which is no drop of throughput.
-    last_wait = next((latency for _, count, latency in slots[::-1] if count), 0.0) / 1000
-    whole = slots[: max(1, int((turn.seconds - last_wait) / turn.slot_seconds))]
-    rates = Series(case.name, [(at, count / turn.slot_seconds) for at, count, _ in whole])
-    longest = Series(case.name, [(at, latency) for at, count, latency in slots if count])
-    return [
-        _latency_plot(results, "p50", lambda turn: turn.p50_ms),
-        _latency_plot(results, "p99", lambda turn: turn.p99_ms),
-        Plot("Timeline of throughput", "seconds", "operations a second", [rates], marks),
-        Plot("Timeline of the longest latency", "seconds", "ms", [longest], marks, log_y=True),
-    ]
+def search_json(search: RateSearch, case: StoreCase, results: Turns) -> dict[str, Any]:
+    outcome = search.outcome(trials_of(results, case))
+    values = outcome._asdict() if outcome else dict.fromkeys(SearchResult._fields)
+    return {"name": case.name, "finished": outcome is not None, **values}
 
 
-def _latency_plot(results: Turns, name: str, latency: Callable[[Turn], float]) -> Plot:
-    """Return a curve for each workload, over the numbers of clients or over the rates."""
-    curves: dict[str, list[tuple[float, float]]] = {}
-    for case in sorted(results, key=lambda case: (case.clients, case.rate)):
-        curve = case._replace(rate=0).name if case.rate else case.workload
-        point = _throughput(results[case]), _median(results[case], latency)
-        curves.setdefault(curve, []).append(point)
-    series = [Series(*curve) for curve in curves.items()]
-    title = f"Latency ({name}) against throughput"
-    return Plot(title, "operations a second", f"{name} ms", series, log_y=True)
+def search_finding(search: RateSearch, case: StoreCase, results: Turns) -> str:
+    trials, goal = trials_of(results, case), f"a p99 of {search.p99_ms:g} ms"
+    outcome = search.outcome(trials)
+    if outcome is None:
+        return f"{case.name}: the search for a rate that keeps {goal} has not finished."
+    if outcome.rate is None:
+        result = f"none of the measured rates keeps {goal}; a lower one needs more --seconds"
+    else:
+        seconds = len(trials[outcome.rate]) * search.seconds
+        result = (
+            f"the highest rate that kept {goal} for {seconds:g} s is {outcome.rate:,} operations "
+            "a second"
+        )
+    return f"{case.name}: {result}. {_search_limit(outcome, trials)}"
+
+
+def _search_limit(outcome: SearchResult, trials: Trials) -> str:
+    if outcome.limit == "stall":
+        return (
+            f"That may be luck, since no answer arrived for {outcome.stall_ms:,.0f} ms at another "
+            "rate: raise --seconds until every rate meets such stalls."
+        )
+    if outcome.limit == "generator" or outcome.failed_rate is None:
+        return "The load generator was the limit, so the server may do better."
+    if outcome.limit == "throughput":
+        return f"A rate of {outcome.failed_rate:,} was not reached; more --clients may reach it."
+    return f"A rate of {outcome.failed_rate:,} had {_p99(trials[outcome.failed_rate])}."

@@ -20,7 +20,6 @@ class Clients:
     finished: int
     unsent: int
     """Number of planned operations that `stop` has given up."""
-    slowest: int
     lateness: int
     """Sum of the times for which an operation was due while a client was idle."""
     timeline: list[tuple[int, int]]
@@ -57,9 +56,10 @@ class Clients:
     def stop(self, now: int) -> None:
         """Start no more operations. Those that are overdue count with the time they have waited."""
 
-    def percentile(self, share: float) -> int:
-        """Return the latency that this share of the operations did not exceed, rounded up by less
-        than 1 %; 0 without operations."""
+    def histograms(self) -> tuple[dict[int, int], dict[int, int], dict[int, int]]:
+        """Return the numbers of reads and of writes by their latency, and of planned operations by
+        their part of `lateness`. Times are rounded up by less than 1 %, but the longest is exact.
+        A read-modify-write is one write."""
 
 class StoreFrames:
     """Request frames of the store. Client n uses connection n modulo `connections`, and a frame has

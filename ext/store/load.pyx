@@ -6,7 +6,6 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Realloc
-from libc.math cimport ceil
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memchr, memcpy, memset
 from msgpack_buffer cimport (
@@ -52,7 +51,7 @@ cdef inline const uint8_t *_bytes(bytes data) noexcept:
 cdef struct Client:
     int64_t since   # start of its operation, or the end of the last one while it is idle
     int64_t key
-    int mode
+    int mode        # of its request; that of an operation is that of its last request
     bint will_write
     int next        # in the queue of the idle clients, or in that of its Redis connection
     int replies     # number of replies of Redis that it waits for
@@ -76,10 +75,33 @@ cdef inline int _pop(Queue *queue, Client *clients) noexcept:
     return number
 
 
+cdef struct Histogram:
+    int64_t counts[BUCKETS]
+    int64_t longest
+
+
+cdef inline void _record(Histogram *histogram, int64_t time) noexcept:
+    cdef uint64_t value = max(time, 0)
+    cdef int shift = max(63 - __builtin_clzll(value | 1) - FINE_BITS, 0)
+    histogram.counts[(shift << FINE_BITS) + (value >> shift)] += 1
+    histogram.longest = max(histogram.longest, time)
+
+
+cdef dict _counts_by_bound(Histogram *histogram):
+    cdef dict counts = {}
+    cdef int64_t bucket, shift, bound
+    for bucket in range(BUCKETS):
+        if histogram.counts[bucket]:
+            shift = max((bucket >> FINE_BITS) - 1, 0)
+            bound = (<uint64_t> (bucket - (shift << FINE_BITS) + 1) << shift) - 1
+            counts[min(bound, histogram.longest)] = histogram.counts[bucket]
+    return counts
+
+
 @cython.final
 cdef class Clients:
     cdef Client *clients
-    cdef int64_t histogram[BUCKETS]
+    cdef Histogram reading, writing, delays
     cdef uint64_t state
     cdef int64_t keys, begin, end, slot
     cdef double reads, rate
@@ -89,7 +111,7 @@ cdef class Clients:
     cdef Queue idle
     cdef list continuing
     cdef readonly Py_ssize_t count, active
-    cdef readonly int64_t started, finished, unsent, slowest, lateness
+    cdef readonly int64_t started, finished, unsent, lateness
     cdef readonly list timeline
 
     def __cinit__(
@@ -159,7 +181,7 @@ cdef class Clients:
     def due(self, int64_t now):
         cdef list due = self.continuing
         cdef Client *client
-        cdef int64_t planned
+        cdef int64_t planned, delay
         self.continuing = []
         while self.active < self.count:
             planned = self._planned(now)
@@ -167,7 +189,10 @@ cdef class Clients:
                 break
             number = _pop(&self.idle, self.clients)
             client = self._client(number)
-            self.lateness += now - max(planned, client.since)
+            if self.rate:
+                delay = now - max(planned, client.since)
+                self.lateness += delay
+                _record(&self.delays, delay)
             client.since, client.key = planned, self._choose_key()
             client.mode = READ if self._random() < self.reads else WRITE
             client.will_write = self.read_first and client.mode == WRITE
@@ -188,7 +213,7 @@ cdef class Clients:
                 client.mode, client.will_write = WRITE, False
                 self.continuing.append(number)
                 continue
-            self._record(now - client.since)
+            _record(&self.reading if client.mode == READ else &self.writing, now - client.since)
             slowest, client.since = max(slowest, now - client.since), now
             self.finished += 1
             self.active -= 1
@@ -199,26 +224,16 @@ cdef class Clients:
         self.timeline[slot] = count + self.finished - before, max(longest, slowest)
 
     def stop(self, int64_t now):
+        cdef bint is_read
         while self.rate and 0 <= self._planned(now) <= now:
-            self._record(now - self._planned(now))
+            is_read = self._random() < self.reads
+            _record(&self.reading if is_read else &self.writing, now - self._planned(now))
             self.unsent += 1
         self.end = self.begin
 
-    cdef void _record(self, int64_t latency) noexcept:
-        cdef uint64_t value = max(latency, 0)
-        cdef int shift = max(63 - __builtin_clzll(value | 1) - FINE_BITS, 0)
-        self.histogram[(shift << FINE_BITS) + (value >> shift)] += 1
-        self.slowest = max(self.slowest, latency)
-
-    def percentile(self, double share):
-        cdef int64_t left = <int64_t> ceil(share * (self.finished + self.unsent))
-        cdef int64_t bucket, shift
-        for bucket in range(BUCKETS - 1):
-            left -= self.histogram[bucket]
-            if left <= 0 and self.histogram[bucket]:
-                shift = max((bucket >> FINE_BITS) - 1, 0)
-                return min((bucket - (shift << FINE_BITS) + 1 << shift) - 1, self.slowest)
-        return self.slowest
+    def histograms(self):
+        reads, writes = _counts_by_bound(&self.reading), _counts_by_bound(&self.writing)
+        return reads, writes, _counts_by_bound(&self.delays)
 
     cdef const uint8_t *_key(self, Client *client) noexcept:
         """Return the key of a client, as long as `name`; it is valid until the next call."""

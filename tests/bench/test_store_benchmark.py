@@ -1,6 +1,7 @@
 """`engine bench kv` on temporary stores, on stores of a user, and on Redis."""
 
 import json
+import os
 import re
 import signal
 import socket
@@ -10,6 +11,7 @@ import threading
 from contextlib import contextmanager, nullcontext
 from itertools import product
 
+import psutil
 import pytest
 from in_process_gateway import CertificateAuthority
 from kv.client_suite.deployments import DEPLOYMENTS
@@ -23,7 +25,7 @@ from engine.bench.store_engine import StoreTarget
 from engine.bench.store_load import LoadGenerator
 from engine.bench.store_redis import RedisTarget
 from engine.bench.store_target import Target
-from engine.bench.store_workload import MIXES, Load, Turn
+from engine.bench.store_workload import MIXES, Load
 from engine.errors import ConnectionFailed, NotFoundError
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
@@ -40,6 +42,10 @@ def bench(*flags, **options):
     ran = engine("bench", "kv", "--json", *flags, **options)
     assert ran.code == 0, ran.err
     return json.loads(ran.out), ran.err
+
+
+def timelines(result):
+    return [plot for plot in result["plots"] if plot["title"].startswith("Timeline")]
 
 
 def refusal(*flags):
@@ -78,7 +84,7 @@ def test_every_combination_has_a_row_with_a_sample_for_each_round(tmp_path):
         rates, *percentiles, (longest,) = (one["samples"] for one in case["metrics"].values())
         assert (len(rates), case["connections"]) == (2, min(case["clients"], 4))
         assert all(0 < a <= b <= c <= longest for a, b, c in zip(*percentiles, strict=True))
-    assert [len(plot["series"]) for plot in result["plots"]] == [16, 16, 1, 1]
+    assert [len(plot["series"]) for plot in timelines(result)] == [32, 32]
     assert "round 2/2: F zipfian 2,048 B, 9 clients" in progress
     assert not [*tmp_path.iterdir()]
 
@@ -89,7 +95,7 @@ def test_table_and_page_are_made_without_the_store_of_the_environment(tmp_path, 
     assert ran.code == 0, ran.err
     assert re.search(r"ops/s +p50 ms +p99 ms +p99\.9 ms +max ms\nA zipfian 256 B, 8 cl", ran.out)
     assert re.search("load generator was (not )?the limit", ran.out + ran.err)
-    assert "against throughput" in (tmp_path / "bench-kv.html").read_text()
+    assert "Timeline of throughput" in (tmp_path / "bench-kv.html").read_text()
 
 
 def test_fixed_rate_accounts_for_every_planned_request():
@@ -101,11 +107,30 @@ def test_fixed_rate_accounts_for_every_planned_request():
     assert "give a lower --rate" in warnings
 
 
-@pytest.mark.parametrize(("first_ms", "note"), [(30, ""), (1, "rate not reached")])
-def test_rate_is_missed_only_if_latencies_have_grown(first_ms, note):
-    timeline = [(20, first_ms), (20, 30)]
-    turn = Turn(40, 0.23, 20, 30, 30, 30, 0.1, 0, 0, 0, 0.115, timeline, None)
-    assert store_report.rows({StoreCase("A", "uniform", 1, 4, 200, 4): [turn]})[0].note == note
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_signal_leaves_no_process_and_ctrl_c_reports_the_finished_rounds(number, tmp_path):
+    def has_ended(child):
+        try:
+            return child.status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return True
+
+    flags = [*QUICK, "--rounds", "1000", "--seconds", "0.3", "--json", "--dir", str(tmp_path)]
+    command = [sys.executable, "-m", "engine_cmd.main", "bench", "kv", *flags]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, start_new_session=True, **pipes) as process:
+        try:
+            assert any("round 2/" in line for line in process.stderr)
+            children = psutil.Process(process.pid).children(recursive=True)
+            (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
+            out, err = process.communicate()
+        finally:
+            process.kill()
+    assert (process.returncode, len(children) >= 3) == (-number, True), err
+    eventually(lambda: all(map(has_ended, children)))
+    if number == signal.SIGINT:
+        assert json.loads(out)["interrupted"]
+        assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize("flags", [(), ("--groups", "2", "--rate", "500")], ids=["plain", "shards"])
@@ -123,7 +148,7 @@ def test_leader_is_killed_in_each_round(flags, monkeypatch, capsys):
     assert [killed != successor for killed, successor in leaders] == [True, True]
     first, second = result["cases"][0]["metrics"]["failover_ms"]["samples"]
     assert min(first, second) > 0
-    assert [text for _, text in result["plots"][-1]["marks"]] == ["leader killed"]
+    assert [text for _, text in timelines(result)[1]["marks"]] == ["leader killed"] * 2
     assert result["findings"][0].startswith("After kill -9 of the leader")
 
 
@@ -150,6 +175,9 @@ def test_write_is_carried_out_once_when_the_leader_fails_before_its_answer_arriv
         ("--kill-leader --redis redis://x", "--kill-leader is only for a temporary store"),
         ("--kill-leader --replicas 2", "needs --replicas 3"),
         ("--kill-leader --rate 5", "needs a --rate of 100"),
+        ("--max-p99 5 --rate 100", "leave out --rate"),
+        ("--max-p99 5 --kill-leader", "leave out --kill-leader"),
+        ("--max-p99 0", "is not a number from 0.001"),
         ("--groups 2 --cluster x", "--groups is only for a temporary store"),
         ("--cluster x --redis y", "not both"),
         ("--cluster=", "No store given"),
@@ -207,7 +235,9 @@ def test_late_or_busy_generator_is_named_as_the_limit():
     ):
         results = {case: [turn]}
         assert ("limited by the load generator" in store_report.rows(results)[0].note) == is_limit
-        assert ("generator was the limit" in "".join(store_report.warnings(results))) == is_limit
+        assert (
+            "generator was the limit" in "".join(store_report.load_warnings(results))
+        ) == is_limit
         assert ("was not the limit" in "".join(store_report.findings(results))) != is_limit
 
 

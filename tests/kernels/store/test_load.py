@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from engine.bench.store_latencies import Latencies
 from engine.bench.store_redis import encode_command
 from engine.bench.store_workload import MIXES, zipfian_weights
 from engine.kernels.load import (
@@ -54,6 +55,10 @@ def requests_of(clients, count):
     return found
 
 
+def writes_of(clients):
+    return Latencies(clients.histograms()[1])
+
+
 def serve(clients, answer_time):
     """Run one client against a server that answers a request of `now` at `answer_time(now)`."""
     now = 0
@@ -95,13 +100,17 @@ def test_fill_writes_each_key_once():
 
 @given(st.lists(st.integers(0, 1 << 45), min_size=1, max_size=60), st.floats(0.001, 1))
 def test_percentile_is_at_most_one_percent_above_the_exact_one(latencies, share):
-    clients = Clients(len(latencies), b"", 1)
-    clients.schedule(0, 1, 0, NEVER)
-    for client, latency in zip(clients.due(0), latencies, strict=True):
-        clients.finish([client], latency)
-    exact = sorted(latencies)[math.ceil(share * len(latencies)) - 1]
-    assert exact <= clients.percentile(share) <= min(exact * 1.01, max(latencies))
-    assert clients.slowest == max(latencies)
+    rounds = []
+    for part in latencies[::2], latencies[1::2]:
+        clients = Clients(len(latencies), b"", 1)
+        clients.schedule(0, 1, 0, NEVER)
+        for client, latency in zip(clients.due(0), part, strict=False):
+            clients.finish([client], latency)
+        rounds.append(writes_of(clients))
+    total = Latencies.total(rounds)
+    exact = sorted(latencies)[math.ceil(share * len(latencies)) - 1] / MS
+    assert exact <= total.percentile_ms(share) <= exact * 1.01
+    assert (total.count, total.max_ms) == (len(latencies), max(latencies) / MS)
 
 
 @pytest.mark.parametrize(("rate", "p90_ms"), [(0, 0.01), (1000, 400)], ids=["closed", "open"])
@@ -110,8 +119,8 @@ def test_stall_counts_for_every_request_that_a_fixed_rate_had_planned(rate, p90_
     clients = Clients(1, b"", 1)
     clients.schedule(0, SECOND, rate, 100 * MS)
     serve(clients, lambda now: 700 * MS if 200 * MS <= now < 700 * MS else now + 10_000)
-    assert clients.percentile(0.9) / MS == pytest.approx(p90_ms, rel=0.02)
-    assert (clients.slowest, clients.lateness) == (500 * MS, 0)
+    assert writes_of(clients).percentile_ms(0.9) == pytest.approx(p90_ms, rel=0.02)
+    assert (writes_of(clients).max_ms, clients.lateness) == (500, 0)
     assert clients.finished == sum(count for count, _ in clients.timeline) == (rate or 50_001)
     assert clients.timeline[3:7] == [(0, 0)] * 4
     assert clients.timeline[7][1] == 500 * MS
@@ -123,7 +132,15 @@ def test_requests_that_were_never_sent_count_with_their_wait():
     clients.finish(clients.due(0), 2 * SECOND)
     clients.stop(2 * SECOND)
     assert (clients.finished, clients.unsent, clients.due(2 * SECOND)) == (1, 99, [])
-    assert clients.percentile(0.5) / MS == pytest.approx(1500, rel=0.01)
+    assert writes_of(clients).percentile_ms(0.5) == pytest.approx(1500, rel=0.01)
+
+
+def test_requests_that_were_never_sent_are_divided_as_the_mix_is():
+    clients = Clients(1, b"", 1, reads=0.8)
+    clients.schedule(0, SECOND, 10_000, SECOND)
+    clients.stop(SECOND)
+    counts = [sum(histogram.values()) for histogram in clients.histograms()]
+    assert counts == pytest.approx([8000, 2000, 0], rel=0.05)
 
 
 def test_late_start_with_an_idle_client_is_the_fault_of_the_generator():
@@ -131,6 +148,7 @@ def test_late_start_with_an_idle_client_is_the_fault_of_the_generator():
     clients.schedule(0, SECOND, 100, SECOND)
     assert len(clients.due(35 * MS)) == 2
     assert clients.lateness == 35 * MS + 25 * MS
+    assert [*clients.histograms()[2]] == pytest.approx([25 * MS, 35 * MS], rel=0.01)
 
 
 # --- the store's protocol ------------------------------------------------------------------------

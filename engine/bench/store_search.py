@@ -1,0 +1,111 @@
+"""Search for the highest rate that keeps a p99. It does no I/O, and has no state of its own: the
+next rate and the conclusion follow from the rounds that were measured.
+
+The search starts at the throughput without a rate, and bisects. The best rate is measured a second
+time and judged by all its rounds, since the best of several trials is often a lucky one.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Literal
+
+from engine.bench.store_latencies import Latencies, operations_needed
+from engine.bench.store_workload import (
+    BUSY_SHARE,
+    RATE_MAX,
+    Turn,
+    all_latencies,
+    misses_rate,
+    throughput,
+)
+from engine.record import Record
+
+PRECISION = 1.1
+"""Ratio of a rate that fails to one that passes, at which the search ends."""
+
+Trials = dict[int, list[Turn]]
+"""Rounds by their rate; 0 is the load without a rate."""
+Limit = Literal["latency", "throughput", "generator", "stall"]
+
+
+class SearchResult(Record):
+    """Result of a finished search."""
+
+    rate: int | None
+    """Highest rate that has kept the p99."""
+    failed_rate: int | None
+    """Lowest rate that has not."""
+    limit: Limit
+    """Reason for which the search found no higher rate."""
+    stall_ms: float
+    """Longest time without an answer, at any rate."""
+
+
+class RateSearch(Record):
+    """A search that measures each rate in `rounds` rounds of `seconds`."""
+
+    p99_ms: float
+    rounds: int
+    seconds: float
+
+    @property
+    def lowest_rate(self) -> int:
+        """The lowest rate that yields enough operations for a p99."""
+        return math.ceil(operations_needed(0.99) / (self.rounds * self.seconds))
+
+    def passes(self, rate: int, turns: list[Turn]) -> bool:
+        p99 = all_latencies(turns).percentile_ms(0.99)
+        return p99 <= self.p99_ms and not misses_rate(rate, turns)
+
+    def next_rate(self, trials: Trials) -> int | None:
+        """Return the rate of the next round, or None if the search has finished."""
+        if not trials:
+            return 0
+        for rate, turns in trials.items():
+            if len(turns) % self.rounds:
+                return rate
+        passed, failed = self._bounds(trials)
+        if passed and failed:
+            wanted = math.sqrt(passed * failed) if failed > PRECISION * passed else passed
+        elif failed:
+            wanted = failed / len(trials)  # growing steps, since perhaps no rate passes
+        else:
+            wanted = 2 * passed if passed else throughput(trials[0])
+        rate = min(max(round(float(f"{wanted:.2g}")), self.lowest_rate), RATE_MAX)
+        if (passed or 0) < rate < (failed or math.inf):
+            return rate
+        return passed if passed and len(trials[passed]) == self.rounds else None
+
+    def outcome(self, trials: Trials) -> SearchResult | None:
+        """Return the result, or None if the search has not finished."""
+        if self.next_rate(trials) is not None:
+            return None
+        passed, failed = self._bounds(trials)
+        stall_ms = max(turn.stall_ms for turns in trials.values() for turn in turns)
+        limit: Limit
+        if passed and self._would_fail(trials[passed], stall_ms):
+            limit = "stall"
+        elif not failed or self._blames_generator(trials[failed]):
+            limit = "generator"
+        else:
+            limit = "throughput" if misses_rate(failed, trials[failed]) else "latency"
+        return SearchResult(passed, failed, limit, stall_ms)
+
+    def _bounds(self, trials: Trials) -> tuple[int | None, int | None]:
+        """Return the highest rate that passes, and the lowest one that fails."""
+        rates = trials.keys() - {0}
+        passed = {rate for rate in rates if self.passes(rate, trials[rate])}
+        return max(passed, default=None), min(rates - passed, default=None)
+
+    def _would_fail(self, turns: list[Turn], stall_ms: float) -> bool:
+        """Return whether these rounds were spared a stall that alone makes a trial fail."""
+        delayed_share = (stall_ms - self.p99_ms) / 1000 / (self.rounds * self.seconds)
+        return delayed_share > 0.01 and stall_ms > max(turn.max_ms for turn in turns)
+
+    def _blames_generator(self, turns: list[Turn]) -> bool:
+        """Return whether the generator was busy, or so late that this can explain the p99."""
+        p99 = all_latencies(turns).percentile_ms(0.99)
+        busy = sum(turn.generator_cores >= BUSY_SHARE for turn in turns)
+        late_p99 = Latencies.total(turn.delays for turn in turns).percentile_ms(0.99)
+        return 2 * busy >= len(turns) or 2 * late_p99 > p99
