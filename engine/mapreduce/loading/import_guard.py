@@ -92,7 +92,7 @@ class ImportGuard:
 
             for module in (sqlite3, sqlite3.dbapi2):
                 self._replace(module, "connect", self._connect)
-        self._undo.callback(sys.setprofile, sys.getprofile())
+        self._undo.callback(_restore_profiler, sys.getprofile())
         self._is_active = True
         sys.addaudithook(self._on_event)
 
@@ -211,6 +211,15 @@ class ImportGuard:
             return
         if name in self._names and _is_writer(str(module), name) and _is_in_user_import():
             self._stop(f"call {name}")
+
+
+def _restore_profiler(profiler: Any) -> None:
+    """Set the profiler again. That of `cProfile` is no function, and installs itself."""
+    if sys.getprofile() is not profiler:
+        if hasattr(profiler, "enable"):
+            profiler.enable()
+        else:
+            sys.setprofile(profiler)
 
 
 def _explain(place: str, action: str) -> str:
