@@ -1,118 +1,240 @@
-"""Verdicts of `engine bench` for a job against itself, and against a version that is 30 % slower.
+"""Verdicts of `engine bench` for versions with a known loss, and hyperfine's ratios for the same.
 
-Each round compares both pairs in both ways, with default settings: as separate results with
-`bench compare`, and in alternating rounds with `--against`. The slower version computes in `map`
-for a further 30 % of the CPU time of a whole run with one worker. The table has the slowdown that
-this has really caused.
+A job and a command of one CPU second are compared with each version, with default flags. The part
+`idle` runs one comparison at a time. In the part `loaded`, one more than there are cores run side
+by side, and are each other's load. hyperfine gets the time that `engine bench run` has taken.
+The command has one process, except for the versions `parallel` and `serial`.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import resource
+import shlex
+import shutil
 import subprocess
+import sys
+import tempfile
+import time
 from collections import defaultdict
-from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-from harness.system_info import describe, environment
+from harness.system_info import environment
 from harness.targets import Target, target_lines, target_values
 from harness.workload import (
+    Workload,
     add_names,
     engine_command,
     make_parser,
-    print_computer,
-    save_report,
-    work_folder,
+    print_machine,
+    run_and_report,
+    warm_bytecode,
 )
 
-SLOWDOWN = 0.3
-FILES, LINES = 4, 25
+from engine.runtime.system import usable_cores
+from jobs import verdict_work
+
+CPU_SECONDS = 1.0
+DELAY = 0.2
+"""Share of the elapsed time that the versions lose by waiting or by running alone."""
+VERSIONS = ("same", "cpu10", "cpu30", "sleep", "fsync", "serial", "parallel")
+"""`parallel` is a command with a process for each core, against itself."""
 VERDICTS = ("ok", "undecided", "worse")
 JOB = """\
-from time import thread_time
 from engine.mapreduce import Job, Sum
+from verdict_work import run_piece
 
-class Words(Job):
+class Pieces(Job):
     reduce = Sum()
 
     def map(self, document, line):
-        end = thread_time() + {seconds}
-        while thread_time() < end:
-            pass
-        for word in line.split():
-            yield word, 1
+        run_piece(int(line), ".", {plan})
+        yield line[:2], 1
 """
+Plan = dict[str, float]
 
 
-def bench(work: Path, *arguments: str) -> Any:
-    command = [*engine_command(), "bench", *arguments, "--json"]
-    shared = environment() | {"PYTHONPYCACHEPREFIX": str(work / "bytecode")}
-    done = subprocess.run(command, cwd=work, env=shared, capture_output=True, check=False)
-    if not done.stdout or (result := json.loads(done.stdout))["error"]:
-        raise SystemExit(f"engine bench failed: {(done.stdout + done.stderr).decode()}")
-    return result
+class Verdicts(Workload):
+    def prepare(self) -> None:
+        """Measure the costs from which the plans follow."""
+        warm_bytecode()
+        shutil.copy(verdict_work.__file__, self.work)
+        (self.work / "text").mkdir()
+        for number in range(verdict_work.PIECES):  # large enough for a split of its own
+            (self.work / f"text/{number:02}.txt").write_text(f"{number:<200000}\n")
+        begin = time.monotonic()
+        verdict_work.sync(2000, str(self.work))
+        self.sync_seconds = (time.monotonic() - begin) / 2000
+        job = self.job("idle", {"units": 0})
+        flags = [f"--workers={usable_cores()}", "--out=out", "--force"]
+        self.fixed = {
+            "job": self.cpu_of([*engine_command(), "mr", "run", job, "text", *flags]),
+            "command": self.cpu_of(self.command(1, {"units": 0})),
+        }
+        busy = self.cpu_of(self.command(1, {"units": 100_000}))
+        self.unit_seconds = (busy - self.fixed["command"]) / 100_000
+
+    def cpu_of(self, command: list[str]) -> float:
+        seconds = []
+        for _ in range(5):
+            before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+            self.run(command, self.work).check_returncode()
+            seconds.append(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before)
+        return median(seconds)
+
+    def run(self, command: list[str], folder: Path | str) -> subprocess.CompletedProcess[bytes]:
+        shared = environment({"PYTHONPYCACHEPREFIX": str(self.work / "bytecode")})
+        return subprocess.run(command, cwd=folder, env=shared, capture_output=True, check=False)
+
+    def job(self, name: str, plan: Plan) -> str:
+        path = self.work / f"{name}.py"
+        path.write_text(JOB.format(plan=plan))
+        return str(path)
+
+    def command(self, processes: int, plan: Plan) -> list[str]:
+        script = str(self.work / "verdict_work.py")
+        return [sys.executable, "-I", script, str(processes), ".", json.dumps(plan)]
+
+    def plan(self, subject: str, version: str, cores: int) -> Plan:
+        """Return the work of a version that runs on this number of cores."""
+        work = CPU_SECONDS - self.fixed[subject]
+        units, delay = work / self.unit_seconds, DELAY * (self.fixed[subject] + work / cores)
+        if version == "serial":
+            # In a job, the other workers go on beside the piece that runs alone.
+            seconds = work / cores + delay if subject == "job" else delay * cores / (cores - 1)
+            alone = seconds / self.unit_seconds
+            return {"units": units - alone, "alone": alone}
+        losses = {
+            "cpu10": {"units": units + 0.1 * CPU_SECONDS / self.unit_seconds},
+            "cpu30": {"units": units + 0.3 * CPU_SECONDS / self.unit_seconds},
+            "sleep": {"sleep": delay * cores},
+            "fsync": {"syncs": delay * cores / self.sync_seconds},
+        }
+        return {"units": units} | losses.get(version, {})
+
+    def generate(self) -> None:
+        self.pairs: dict[tuple[str, str], list[str]] = {}
+        for subject, version in product(self.options.subjects, self.options.versions):
+            is_parallel = subject == "job" or version in ("serial", "parallel")
+            cores = usable_cores() if is_parallel else 1
+            old, new = (self.plan(subject, name, cores) for name in ("same", version))
+            if subject == "command":
+                commands = [shlex.join(self.command(cores, plan)) for plan in (old, new)]
+                self.pairs[subject, version] = ["run", *commands]
+            elif version != "parallel":
+                files = [self.job(f"job_{version}", new), str(self.work / "text")]
+                self.pairs[subject, version] = ["mr", *files, "--against", self.job("old", old)]
+
+    def execute(self) -> None:
+        self.results: list[dict[str, Any]] = []
+        for part in self.options.parts:
+            cases = [
+                (part, turn, *pair) for turn in range(self.options.rounds) for pair in self.pairs
+            ]
+            with ThreadPoolExecutor(usable_cores() + 1 if part == "loaded" else 1) as pool:
+                self.results += pool.map(lambda case: self.compare(*case), cases)
+
+    def compare(self, part: str, turn: int, subject: str, version: str) -> dict[str, Any]:
+        arguments, begin = self.pairs[subject, version], time.monotonic()
+        with tempfile.TemporaryDirectory(dir=self.work) as folder:
+            done = self.run([*engine_command(), "bench", *arguments, "--json"], folder)
+            if not done.stdout or (report := json.loads(done.stdout))["error"]:
+                raise SystemExit(f"engine bench failed: {(done.stdout + done.stderr).decode()}")
+            result = report["comparison"] | {"subject": subject, "version": version, "part": part}
+            result |= {"seconds": time.monotonic() - begin, "load": os.getloadavg()[0]}
+            if subject == "command" and turn < self.options.hyperfine and shutil.which("hyperfine"):
+                pair = sum(case["metrics"]["seconds"]["median"] for case in report["cases"])
+                runs = max(2, round(result["seconds"] / pair) - 1)
+                result["hyperfine"] = self.hyperfine(arguments[1:], runs, folder)
+        print(f"{part} {turn + 1}, {subject}, {version}: {result['verdict']}", flush=True)
+        return result
+
+    def hyperfine(self, commands: list[str], runs: int, folder: str) -> float:
+        flags = ["--warmup=1", f"--runs={runs}", "--export-json=times.json"]
+        self.run(["hyperfine", *flags, *commands], folder).check_returncode()
+        old, new = json.loads(Path(folder, "times.json").read_text())["results"]
+        return new["mean"] / old["mean"]
+
+    def report(self) -> dict[str, Any]:
+        return {"goals": target_values(targets(self.results)), "comparisons": self.results}
 
 
-def measure(work: Path, version: str, *flags: str) -> Any:
-    result = bench(work, "mr", f"{version}.py", "text", "--scratch=.", "--no-html", *flags)
-    (work / f"{version}.json").write_text(json.dumps(result))
-    return result
+def by_pair(results: list[dict[str, Any]]) -> dict[tuple[str, str], list[dict[str, Any]]]:
+    pairs = defaultdict(list)
+    for result in results:
+        pairs[result["subject"], result["version"]].append(result)
+    return pairs
 
 
-def write_jobs(work: Path) -> None:
-    (work / "text").mkdir()
-    for number in range(FILES):
-        (work / f"text/{number}.txt").write_text("to be or not to be\n" * LINES)
-    for version in ("original", "same"):
-        (work / f"{version}.py").write_text(JOB.format(seconds=0))
-    seconds = measure(work, "original")["cases"][0]["metrics"]["cpu_seconds"]["median"]
-    (work / "slower.py").write_text(JOB.format(seconds=SLOWDOWN * seconds / (FILES * LINES)))
+def counts_of(results: list[dict[str, Any]]) -> list[int]:
+    return [sum(result["verdict"] == verdict for result in results) for verdict in VERDICTS]
 
 
-def separate(work: Path) -> Iterator[tuple[str, Any]]:
-    for version in ("same", "original", "slower"):
-        measure(work, version)
-    for version in ("same", "slower"):
-        yield f"separate, {version}", bench(work, "compare", "original.json", f"{version}.json")
+def targets(results: list[dict[str, Any]]) -> list[Target]:
+    goals = []
+    for (subject, version), found in by_pair(results).items():
+        ok, _, worse = (100 * count / len(found) for count in counts_of(found))
+        name, is_same = f"{subject}, {version}", version in ("same", "parallel")
+        goals.append(Target(f"{name}: ok", ok, 90 if is_same else 0, "%", at_least=is_same))
+        bounds = {"same": 5, "parallel": 5, "cpu10": 90, "cpu30": 100}
+        bound = bounds.get(version, 90 if subject == "job" else None)
+        goals.append(Target(f"{name}: worse", worse, bound, "%", at_least=not is_same))
+    return goals
 
 
-def alternating(work: Path) -> Iterator[tuple[str, Any]]:
-    for version in ("same", "slower"):
-        result = measure(work, version, "--against=original.py")
-        yield f"alternating, {version}", result["comparison"]
+def span(ratios: list[float]) -> str:
+    return f"{min(ratios):.2f} to {max(ratios):.2f}" if ratios else "-"
 
 
-PARTS = {"separate": separate, "alternating": alternating}
+def ratios_of(results: list[dict[str, Any]], metric: str) -> list[float]:
+    """Return B ÷ A in the last row of each comparison that has this metric."""
+    last = [{one["metric"]: one["change"] for one in result["changes"]} for result in results]
+    return [1 + changes[metric] for changes in last if metric in changes]
+
+
+def real_time(results: list[dict[str, Any]]) -> str:
+    """Return B ÷ A for the elapsed time in turns, which shows the loss that was really planted."""
+    ratios = ratios_of(results, "seconds") + [
+        1 / one for one in ratios_of(results, "mb_per_second")
+    ]
+    return f"{median(ratios):.2f}" if ratios else "-"
+
+
+def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
+    columns = [
+        "",
+        *VERDICTS,
+        "rounds",
+        "seconds",
+        "real time",
+        "CPU time",
+        "critical path",
+        "hyperfine",
+    ]
+    print(f"\n| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
+    for pair, found in by_pair(report["comparisons"]).items():
+        cells = [", ".join(pair), *map(str, counts_of(found))]
+        cells += [f"{median(one[key] for one in found):.0f}" for key in ("rounds", "seconds")]
+        cells.append(real_time([one for one in found if one["part"] == "idle"]))
+        cells += [span(ratios_of(found, metric)) for metric in ("cpu_seconds", "path_seconds")]
+        cells.append(span([one["hyperfine"] for one in found if "hyperfine" in one]))
+        print(f"| {' | '.join(cells)} |")
+    print(f"\n{target_lines(targets(report['comparisons']))}\n")
+    print_machine(machine)
 
 
 def main() -> int:
-    parser = make_parser(__doc__, rounds=20)
-    add_names(parser, "--parts", PARTS)
-    options = parser.parse_args()
-    print_computer()
-    results = defaultdict(list)
-    with work_folder(options.folder, "verdicts") as work:
-        write_jobs(work)
-        for turn, part in product(range(options.rounds), options.parts):
-            for name, result in PARTS[part](work):
-                print(f"round {turn + 1}, {name}: {result['verdict']}", flush=True)
-                results[name].append(result)
-        machine = describe(work)
-    print(f"\n| rounds, job | {' | '.join(VERDICTS)} | time with 1 worker |\n|---|---|---|---|---|")
-    targets = []
-    for name, found in results.items():
-        ok, undecided, worse = (sum(one["verdict"] == each for one in found) for each in VERDICTS)
-        speeds = [one["changes"][0] for one in found]
-        slowdown = median(speed["before"] / speed["after"] for speed in speeds) - 1
-        print(f"| {name} | {ok} | {undecided} | {worse} | {slowdown:+.0%} |")
-        if name.endswith("same"):
-            targets.append(Target(f"{name}: false alarms", 100 * worse / len(found), 5, "%"))
-        else:
-            targets.append(Target(f"{name}: passed", 100 * ok / len(found), 0, "%"))
-    print(f"\n{target_lines(targets)}")
-    report = {"goals": target_values(targets), "comparisons": results}
-    save_report(options.folder / "verdicts.json", machine, report)
-    return 0
+    parser = make_parser(__doc__, rounds=10)
+    add_names(parser, "--parts", ("idle", "loaded"))
+    add_names(parser, "--subjects", ("job", "command"))
+    add_names(parser, "--versions", VERSIONS)
+    about = "rounds of each part in which hyperfine runs too (default %(default)s)"
+    parser.add_argument("--hyperfine", type=int, default=2, metavar="N", help=about)
+    if usable_cores() < 2:
+        parser.error("lost parallelism needs two cores")
+    return run_and_report("verdicts", Verdicts, parser.parse_args(), show)
