@@ -49,6 +49,8 @@ nav:
   - Instruments:
       - instruments/playground.md
       - instruments/measuring.md
+      - instruments/comparing.md
+      - instruments/measuring-stores.md
       - instruments/crash.md
       - instruments/kill-tests.md
       - instruments/job-tests.md

@@ -17,7 +17,7 @@ from engine.bench.compare import Comparison, MetricPair, compare_pairs
 from engine.bench.critical_path import Concurrency, concurrency_of
 from engine.bench.growth import Parameter, add_growth
 from engine.bench.results import Case, Metric, Report, Table
-from engine.bench.rounds import Rounds, find_difference
+from engine.bench.rounds import RoundRunner, find_difference
 from engine.bench.run_report import MB, cost_metrics
 from engine.bench.schedule import play_rounds
 from engine.mapreduce.units import plural
@@ -32,7 +32,7 @@ moments of the samples."""
 SHORT_SECONDS = 0.01
 LINGERING_SECONDS = 0.1
 VERDICT_METRICS = {
-    "cpu": ("cpu_seconds",),
+    "cpu": ("cpu_seconds", "cpu_seconds_in_turns"),
     "elapsed": ("path_seconds", "seconds"),
     "memory": ("largest_mb", "memory_mb"),
 }
@@ -56,7 +56,7 @@ class CommandBenchmark:
             for value in parameter.values
         ]
         self._programs = [program for group in self._groups for program in group]
-        self.rounds = Rounds(self._groups, self._groups, method, work, progress)
+        self.rounds = RoundRunner(self._groups, self._groups, method, work, progress)
 
     def run(self, total: int | None) -> None:
         """Play `total` rounds, or the default. Raises EngineError if a command fails."""
@@ -69,7 +69,7 @@ class CommandBenchmark:
         cases = [_case(program, group) for group in self._groups for program in group]
         settings: dict[str, Any] = {f"command {one.name}": one.text for one in commands}
         settings |= {f"prepare {one.name}": one.preparation for one in commands if one.preparation}
-        sizes = [group[0].turns[0].outcome.input_bytes for group in self._groups]
+        sizes = [group[0].turns[0].output.input_bytes for group in self._groups]
         if commands[0].inputs:
             settings |= {"inputs": list(commands[0].inputs), "bytes": sizes[-1]}
         findings, plots = [], []
@@ -99,7 +99,12 @@ class CommandBenchmark:
         return Comparison(changes, [])
 
     def _is_decided(self) -> bool:
-        return all(one.verdict != "undecided" for one in self._compare().by_case().values())
+        """Return whether each row has a verdict, or a doubt that more rounds cannot remove."""
+        for comparison in self._compare().by_case().values():
+            is_noisy = any(one.verdict == "unknown" and not one.doubt for one in comparison.judged)
+            if is_noisy and comparison.verdict != "worse":
+                return False
+        return True
 
     def _add_comparison(self, report: Report) -> Report:
         comparison = self._compare()
@@ -125,7 +130,7 @@ class CommandBenchmark:
     def _add_outputs(self, report: Report) -> Report:
         runs = [[run for program in group for run in program.runs] for group in self._groups]
         difference = next(filter(None, map(find_difference, runs)), "")
-        if not difference and any(group[0].outcome.has_result for group in runs):
+        if not difference and any(group[0].output.has_result for group in runs):
             report.findings.append(f"The outputs of all {sum(map(len, runs))} runs are equal.")
         elif not difference:
             report.warnings.append(
@@ -191,12 +196,14 @@ def _pairs(first: CommandProgram, other: CommandProgram) -> list[MetricPair]:
     """Return the metrics by which a command is compared with the first."""
     case, versions = other.case, (first, other)
     old_cpu, new_cpu = (cost_metrics(one.duets or one.turns)[0] for one in versions)
-    _, old_peak, old_largest = cost_metrics(first.turns)
-    _, new_peak, new_largest = cost_metrics(other.turns)
+    old_alone, old_peak, old_largest = cost_metrics(first.turns)
+    new_alone, new_peak, new_largest = cost_metrics(other.turns)
     pairs = [run_report.cpu_pair(case, old_cpu, new_cpu, _seconds(first))]
     if other.duets:
         doubt = "other load may hide waits" if any(map(_may_hide_waits, versions)) else ""
         pairs.append(MetricPair(case, _path(first), _path(other), doubt=doubt))
+        new_alone = new_alone._replace(key="cpu_seconds_in_turns", label="CPU s in turns")
+        pairs.append(pairs[0]._replace(old=old_alone, new=new_alone, is_cross_check=True))
     return [
         *pairs,
         MetricPair(case, _seconds(first), _seconds(other), is_cross_check=bool(other.duets)),

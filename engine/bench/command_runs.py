@@ -12,7 +12,7 @@ from pathlib import Path
 
 from engine.bench.growth import Parameter, fill_in
 from engine.bench.job_inputs import check_repeatable
-from engine.bench.rounds import Outcome, Program, digest_of
+from engine.bench.rounds import Program, RunOutput, digest_of
 from engine.bench.stopwatch import Launch, Measurement, last_lines, measure_alone
 from engine.errors import EngineError, NotFoundError
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
@@ -58,7 +58,7 @@ class CommandProgram(Program):
         self._input_bytes = sum(map(_size_of, inputs))
         return Launch(_in_shell(fill_in(self.command.text, values)), folder, environment)
 
-    def read_outcome(self, name: str, folder: Path, measurement: Measurement) -> Outcome:
+    def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
         _check_exit(self.command.text, name, folder, measurement.code)
         outputs = {}
         if self.command.checks_output:
@@ -67,7 +67,7 @@ class CommandProgram(Program):
                 outputs[f"{{dir}}/{path.relative_to(folder / 'dir')}"] = path
         digests = {output: digest_of(path) for output, path in outputs.items()}
         has_result = any(path.stat().st_size for path in outputs.values())
-        return Outcome(self._input_bytes, digests, has_result, {})
+        return RunOutput(self._input_bytes, digests, has_result, {})
 
 
 def _in_shell(text: str) -> list[str]:

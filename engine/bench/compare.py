@@ -181,7 +181,10 @@ def compare_cases(
     common = [key for key in old if key in new]
     if not common:
         raise UsageError("A and B have no case in common: measure both with the same flags.")
-    pairs = [MetricPair(key[0], old[key], new[key]) for key in common]
+    pairs = [
+        MetricPair(key[0], old[key], new[key], is_cross_check=old[key].too_few or new[key].too_few)
+        for key in common
+    ]
     return compare_pairs(pairs, threshold, paired=paired)
 
 
@@ -234,6 +237,8 @@ def _change(
     doubt = ""
     if verdict in ("same", "better") and (doubt := _doubt_of_pass(pair, sign, threshold)):
         verdict = "unknown"
+    if verdict in ("same", "unknown") and old.overall is not None and new.overall is not None:
+        before, after, difference = old.overall, new.overall, new.overall - old.overall
     change, noise, loss_max = (
         value / abs(before) if before and value is not None else None
         for value in (difference, noise, loss_max)
@@ -246,7 +251,8 @@ def _doubt_of_pass(pair: MetricPair, sign: int, threshold: float) -> str:
     """Return a reason against passing a metric, or "". A trimmed mean leaves out the round with a
     server's stall, but a percentile of all requests has it."""
     if pair.new.overall is not None:
-        before = pair.old.median if pair.old.overall is None else pair.old.overall
+        # Earlier releases saved only the rounds, whose highest percentile bounds that of all.
+        before = max(pair.old.samples) if pair.old.overall is None else pair.old.overall
         if sign * (pair.new.overall - before) > threshold * abs(before):
             return "all rounds together are worse"
     return pair.doubt
@@ -305,5 +311,10 @@ def _warnings(before: Report, after: Report) -> list[str]:
         known = {case.name for case in other.cases}
         if missing := [case.name for case in report.cases if case.name not in known]:
             warnings.append(f"Only {name} has these cases: {'; '.join(missing)}.")
+        if any(metric.too_few for metric in _judged_metrics(report.cases).values()):
+            warnings.append(
+                f"{name} has too few requests for some percentiles, which count only if they are "
+                "clearly worse: raise --seconds."
+            )
         warnings += [f"{name}: {warning}" for warning in report.warnings]
     return warnings

@@ -1,7 +1,7 @@
 """Finds out from their warm-ups whether programs can run at once.
 
 Open files and ports are sampled, and files near the programs are listed before and after a run.
-Both can miss a conflict, so `Rounds` also gives up duets if one fails or changes an output.
+Both can miss a conflict, so `RoundRunner` also gives up duets if one fails or changes an output.
 """
 
 from __future__ import annotations

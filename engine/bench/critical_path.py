@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 
 import psutil
 
@@ -18,8 +18,8 @@ from engine.record import Record
 from engine.runtime.system import runnable_threads
 
 SAMPLE_SECONDS = 0.003
-SAMPLE_SHARE = 0.03
-"""Part of a core that sampling may take."""
+TURN_SHARE, DUET_SHARE = 0.03, 0.08
+"""Part of a core that sampling may take beside a run in turns, and for each program of a duet."""
 SAMPLES_PER_RUN = 1000
 SAMPLES_MIN = 10
 """With fewer samples, a run's waits are estimated from its totals."""
@@ -37,16 +37,22 @@ class Interval(Record):
 
 
 class ThreadSampler:
-    """`Watch` that samples which threads of a command run or wait for a core."""
+    """`Watch` that samples which threads of a command run or wait for a core.
 
-    def __init__(self) -> None:
+    The launcher counts too: on a busy machine it may notice the command's exit late.
+    """
+
+    def __init__(self, share: float) -> None:
+        self._share, self._cost = share, 0.0
         self._samples: list[tuple[float, Threads]] = []
 
     def __call__(self, launcher: psutil.Process) -> float:
         cpu_before, now = time.thread_time(), time.monotonic()
         self._samples.append((now, runnable_threads(launcher.pid)))
-        cost, elapsed = time.thread_time() - cpu_before, now - self._samples[0][0]
-        return max(SAMPLE_SECONDS, cost / SAMPLE_SHARE, elapsed / SAMPLES_PER_RUN)
+        self._cost += time.thread_time() - cpu_before
+        # With the cost of the last sample, a state that is slow to read would seem to last longer.
+        cost, elapsed = self._cost / len(self._samples), now - self._samples[0][0]
+        return max(SAMPLE_SECONDS, cost / self._share, elapsed / SAMPLES_PER_RUN)
 
     def intervals(self, run: Measurement) -> list[Interval]:
         """Return the intervals from the first sample of the command to its exit."""
@@ -101,13 +107,14 @@ def job_path(
     A phase takes as long as its longest task, or as each worker's share of all tasks. Work and
     waits outside the tasks count in full.
     """
-    phases: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
+    phases: defaultdict[tuple[str, str], list[TaskTime]] = defaultdict(list)
     for task in tasks:
         phase = "scan" if task.method == "decode" else task.method  # these two overlap
-        waiting = max(0.0, task.blocked - _delegated_seconds(task, intervals))
-        phases[task.job, phase].append(task.cpu + waiting)
+        phases[task.job, phase].append(task)
     in_tasks = 0.0
-    for (_, phase), seconds in phases.items():
+    for (_, phase), own in phases.items():
+        waiting = _waiting_share(own, intervals)
+        seconds = [task.cpu + waiting * task.blocked for task in own]
         processes = 1 if phase == "load" else workers
         in_tasks += max(*seconds, sum(seconds) / processes)
     other_work = max(0.0, run.cpu - sum(task.cpu for task in tasks))
@@ -119,13 +126,15 @@ def job_path(
     return in_tasks + other_work + other_waits
 
 
-def _delegated_seconds(task: TaskTime, intervals: Sequence[Interval]) -> float:
-    """Return the time in which a task was blocked while other threads or children of its process
-    were runnable. Their work counts as CPU time, and must not count as a wait too."""
-    seconds = 0.0
-    for interval in intervals:
+def _waiting_share(tasks: Sequence[TaskTime], intervals: Sequence[Interval]) -> float:
+    """Return the share of the tasks' blocked time in which no other thread or child of their
+    process was runnable. The work of those counts as CPU time, and must not count as a wait too."""
+    blocked = waiting = 0
+    for task, interval in product(tasks, intervals):
         if task.start <= interval.start < task.end:
             runnable = [path[-1] for path in interval.threads if task.pid in path]
-            if runnable and task.pid not in runnable:  # the main thread has the ID of its process
-                seconds += min(interval.end, task.end) - interval.start
-    return seconds
+            if task.pid not in runnable:  # the main thread has the ID of its process
+                blocked += 1
+                if not runnable:
+                    waiting += 1
+    return waiting / blocked if blocked else 1.0

@@ -14,7 +14,7 @@ from engine.bench.job_limits import FunctionTime, divide_time
 from engine.bench.job_runs import JobProgram
 from engine.bench.machine import IN_MEMORY
 from engine.bench.results import Case, Metric, Report
-from engine.bench.rounds import Rounds, Run, find_difference
+from engine.bench.rounds import RoundRunner, Run, find_difference
 from engine.bench.run_report import cost_metrics
 from engine.bench.schedule import play_rounds
 from engine.mapreduce.inputs.splits import SMALL_INPUT_BYTES
@@ -51,7 +51,9 @@ class JobBenchmark:
         self._last, self._progress = self._groups[-1][-1], progress
         self._probed: Run | None = None
         self._profile: list[FunctionTime] | None = None
-        self.rounds = Rounds(self._groups, [sweep[-1] for sweep in sweeps], method, work, progress)
+        self.rounds = RoundRunner(
+            self._groups, [sweep[-1] for sweep in sweeps], method, work, progress
+        )
 
     def run(self, total: int | None, *, profile: bool) -> None:
         """Play `total` rounds, or the default. Raises the job's error if a run fails."""
@@ -68,7 +70,7 @@ class JobBenchmark:
         """Return a report that has only its title, settings, machine and first warnings, with the
         results. `against` names the baseline."""
         cases = [[_case(one[-1], sweep[0][-1]) for one in sweep] for sweep in self._sweeps]
-        sizes = [sweep[0][-1].turns[0].outcome.input_bytes for sweep in self._sweeps]
+        sizes = [sweep[0][-1].turns[0].output.input_bytes for sweep in self._sweeps]
         counts = [versions[0].workers for versions in self._sweeps[0]]
         shown_sizes = " to ".join(map(format_bytes, sorted({min(sizes), max(sizes)})))
         report = blank._replace(
@@ -133,7 +135,7 @@ class JobBenchmark:
 
     def _note_equal_outputs(self, findings: list[str]) -> None:
         runs = [run for versions in self._groups for one in versions for run in one.runs]
-        if any(run.outcome.has_result for run in runs):
+        if any(run.output.has_result for run in runs):
             scope = f" for each {self._parameter.name}" if self._parameter.name else ""
             findings.append(f"The outputs and counters of all {len(runs)} runs are equal{scope}.")
         else:
@@ -148,23 +150,23 @@ class JobBenchmark:
             details["profile"] = [function._asdict() for function in self._profile]
         if self._probed is None:
             return report._replace(details=details)
-        cost, outcome, workers = self._probed.measurement, self._probed.outcome, self._last.workers
-        report.plots.append(job_diagnosis.tasks_plot(cost, outcome.tasks, workers))
-        if outcome.fallback:
-            text = f"The job ran in one process, {outcome.fallback} Only its totals were measured."
+        cost, output, workers = self._probed.measurement, self._probed.output, self._last.workers
+        report.plots.append(job_diagnosis.tasks_plot(cost, output.tasks, workers))
+        if output.fallback:
+            text = f"The job ran in one process, {output.fallback} Only its totals were measured."
             return report._replace(findings=[text], details=details)
-        parts = divide_time(cost, outcome.tasks, self._probed.samples)
+        parts = divide_time(cost, output.tasks, self._probed.samples)
         limit = max(parts, key=lambda part: parts[part].share)
         details |= {"limit": limit, "parts": {name: one._asdict() for name, one in parts.items()}}
         tables = [job_diagnosis.parts_table(parts, workers)]
-        is_kernel = bool(outcome.summary["notes"].get("kernel"))
+        is_kernel = bool(output.summary["notes"].get("kernel"))
         findings = job_diagnosis.limit_findings(
             limit, parts[limit], workers, is_kernel=is_kernel, has_profile=self._profile is not None
         )
         if workers > 1:
-            share = details["serial_share"] = job_diagnosis.serial_share(cost, outcome.tasks)
+            share = details["serial_share"] = job_diagnosis.serial_share(cost, output.tasks)
             findings.append(run_report.serial_finding("the job", share, workers))
-        findings += _worker_findings(workers, outcome.summary)
+        findings += _worker_findings(workers, output.summary)
         if self._profile:
             tables.append(job_diagnosis.profile_table(self._profile))
         elif self._profile is not None:
@@ -172,12 +174,12 @@ class JobBenchmark:
         return report._replace(findings=findings, tables=tuple(tables), details=details)
 
     def _warnings(self, machine: dict[str, Any]) -> list[str]:
-        warnings = list(self._last.turns[-1].outcome.summary.get("warnings", ()))
+        warnings = list(self._last.turns[-1].output.summary.get("warnings", ()))
         if (workers := self._last.workers) > machine["cores"]:
             cores = plural(machine["cores"], "core")
             warnings.append(f"{workers} workers share {cores}, which limits their speed-up.")
         runs = [run for versions in self._groups for one in versions for run in one.turns]
-        if deaths := sum(run.outcome.summary["deaths"] for run in runs):
+        if deaths := sum(run.output.summary["deaths"] for run in runs):
             warnings.append(f"{plural(deaths, 'worker')} died during the rounds, which took time.")
         if machine["filesystem"] in IN_MEMORY:
             warnings.append(
@@ -216,8 +218,8 @@ def _speed(program: JobProgram) -> Metric:
 def _path(program: JobProgram) -> Metric:
     seconds = []
     for run in program.duets:
-        workers = 1 if run.outcome.fallback else program.workers
-        seconds.append(job_path(run.measurement, run.outcome.tasks, run.intervals, workers))
+        workers = 1 if run.output.fallback else program.workers
+        seconds.append(job_path(run.measurement, run.output.tasks, run.intervals, workers))
     return run_report.path_metric(seconds)
 
 
@@ -233,7 +235,7 @@ def _case(program: JobProgram, fewest: JobProgram) -> Case:
         Metric("efficiency", "efficiency %", efficiencies),
         *cost_metrics(program.turns),
     ]
-    workers = program.turns[0].outcome.summary["workers"]
+    workers = program.turns[0].output.summary["workers"]
     return Case(program.case, metrics, details={"workers": workers})
 
 

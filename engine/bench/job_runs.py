@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from engine.bench.job_limits import FunctionTime, read_profile, read_tasks
-from engine.bench.rounds import Outcome, Program, Run, digest_of, run_folder
+from engine.bench.rounds import Program, Run, RunOutput, digest_of, run_folder
 from engine.bench.stopwatch import (
     Launch,
     Measurement,
@@ -23,8 +23,8 @@ from engine.bench.stopwatch import (
 )
 from engine.errors import EngineError, JobFailed, UsageError
 from engine.mapreduce.execution import probes
-from engine.mapreduce.execution.worker_start import PROBE_VARIABLE
 from engine.mapreduce.outputs.output_committer import listed_outputs, read_manifest
+from engine.mapreduce.request import PROBE_VARIABLE
 from engine.mapreduce.scheduling.failure_tracker import describe_exit
 
 _FALLBACK_NOTICE = rb"the job runs on one core, in this process, (since .*)"
@@ -55,18 +55,18 @@ class JobProgram(Program):
     def prepare(self, folder: Path, in_duet: bool) -> Launch:
         return self._launch(folder, "tasks" if in_duet else "")
 
-    def read_outcome(self, name: str, folder: Path, measurement: Measurement) -> Outcome:
-        outcome = self._read_output(folder, _read_summary(name, folder, measurement.code))
+    def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
+        output = self._digest_output(folder, _read_summary(name, folder, measurement.code))
         notice = re.search(_FALLBACK_NOTICE, (folder / "stderr").read_bytes())
         fallback = notice[1].decode(errors="replace") if notice else ""
-        return outcome._replace(tasks=read_tasks(folder), fallback=fallback)
+        return output._replace(tasks=read_tasks(folder), fallback=fallback)
 
     def time_stages(self, name: str) -> Run:
         """Run the job once with a timer in each worker."""
         sampler = TreeSampler(states=True)
         with run_folder(self._work) as folder:
             cost = measure_alone(self._launch(folder, "stages")._replace(watches=[sampler]))
-            return Run(name, cost, self.read_outcome(name, folder, cost), sampler.samples, [])
+            return Run(name, cost, self.read_output(name, folder, cost), sampler.samples, [])
 
     def profile(self, name: str) -> list[FunctionTime]:
         """Run the job once with a profiler in each worker."""
@@ -83,11 +83,11 @@ class JobProgram(Program):
         """Return the first words of the command, with the flags that say where it writes."""
         return ["mr", "run", f"--out={folder / 'out'}"]
 
-    def _read_output(self, folder: Path, summary: dict[str, Any]) -> Outcome:
+    def _digest_output(self, folder: Path, summary: dict[str, Any]) -> RunOutput:
         manifest = read_manifest(str(folder / "out")) or {}
         has_result = "counters" in manifest or any(file["total"] for file in manifest["files"])
         digests = {name: digest_of(folder / "out" / name) for name in listed_outputs(manifest)}
-        return Outcome(summary["bytes"], digests, has_result, summary)
+        return RunOutput(summary["bytes"], digests, has_result, summary)
 
 
 class CountProgram(JobProgram):
@@ -104,12 +104,12 @@ class CountProgram(JobProgram):
             return ["count", f"--out={folder / 'out' / self._table}"]
         return ["count", f"--scratch={folder}"]
 
-    def _read_output(self, folder: Path, summary: dict[str, Any]) -> Outcome:
+    def _digest_output(self, folder: Path, summary: dict[str, Any]) -> RunOutput:
         digests = {"the table": sha256(json.dumps(summary.pop("top")).encode()).hexdigest()}
         if self._table:
             digests[self._table] = digest_of(folder / "out" / self._table)
         size = summary["bytes"] + summary.get("against", {}).get("bytes", 0)
-        return Outcome(size, digests, summary["rows"] > 0, summary)
+        return RunOutput(size, digests, summary["rows"] > 0, summary)
 
 
 def _read_summary(name: str, folder: Path, code: int) -> dict[str, Any]:

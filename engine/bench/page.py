@@ -33,8 +33,9 @@ def render_page(report: Report) -> bytes:
         f"<h1>{title} <span>· engine bench {report.kind}</span></h1>\n<main>\n"
         f'<div id="verdict">{findings}</div>\n<section id="warnings">{warnings}</section>\n'
         f'<section class="plots">{"".join(map(plot_html, report.plots))}</section>\n'
-        f'<section id="results"><h2>Results</h2><p class="note">Medians of the rounds, ± half of '
-        f"their range.</p>{''.join(map(_table, tables_of(report)))}</section>\n"
+        f'<section id="results"><h2>Results</h2><p class="note">A figure with ± is the median of '
+        "the rounds, with half of their range.</p>"
+        f"{''.join(map(_table, tables_of(report)))}</section>\n"
         f'<section id="settings"><h2>Settings</h2><dl class="card pairs">{settings}</dl>'
         f'<p class="note">{escape_text(machine_line(report.machine))}</p></section>\n'
         "</main>\n</body>\n</html>\n"

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from engine.bench.conflicts import Footprint, find_conflict
-from engine.bench.critical_path import Interval, ThreadSampler
+from engine.bench.critical_path import DUET_SHARE, TURN_SHARE, Interval, ThreadSampler
 from engine.bench.job_limits import TaskTime
 from engine.bench.stopwatch import (
     Launch,
@@ -33,7 +33,7 @@ HANG_SECONDS, HANG_FACTOR = 60, 10
 """A duet hangs after these seconds plus this multiple of the time of its programs' warm-ups."""
 
 
-class Outcome(Record):
+class RunOutput(Record):
     """The results of one run."""
 
     input_bytes: int
@@ -53,7 +53,7 @@ class Run(Record):
 
     name: str
     measurement: Measurement
-    outcome: Outcome
+    output: RunOutput
     samples: list[TreeSample]
     intervals: list[Interval]
 
@@ -81,11 +81,11 @@ class Program(ABC):
         """Return the command of a run that has this empty folder."""
 
     @abstractmethod
-    def read_outcome(self, name: str, folder: Path, measurement: Measurement) -> Outcome:
+    def read_output(self, name: str, folder: Path, measurement: Measurement) -> RunOutput:
         """Return the results of the run `name`. Raises EngineError if it has failed."""
 
 
-class Rounds:
+class RoundRunner:
     """Runs groups of programs. A group has the versions that are compared, the baseline first.
 
     `method` is "duet", "turns", or "auto" for duets where they are possible. Only `duet_groups`
@@ -174,7 +174,7 @@ class Rounds:
         """Run a program on all cores, and add its footprint to `footprints` if they are given."""
         name = purpose + program.label
         self._progress(name + left)
-        memory, threads = TreeSampler(proportional=True), ThreadSampler()
+        memory, threads = TreeSampler(proportional=True), ThreadSampler(TURN_SHARE)
         watches: list[Watch] = [memory, threads] if program.samples_threads else [memory]
         with run_folder(self._work) as folder:
             launch = program.prepare(folder, in_duet=False)
@@ -184,8 +184,8 @@ class Rounds:
             cost = measure_alone(launch._replace(watches=watches))
             if footprints is not None:
                 footprints[program.name].finish(max(cost.tree, cost.largest))
-            outcome = program.read_outcome(name, folder, cost)
-        return Run(name, cost, outcome, memory.samples, threads.intervals(cost))
+            output = program.read_output(name, folder, cost)
+        return Run(name, cost, output, memory.samples, threads.intervals(cost))
 
     def _play_duets(self, purpose: str, left: str) -> dict[Program, Run]:
         """Return the runs of a round's duets; none if one shows that they need turns."""
@@ -208,7 +208,7 @@ class Rounds:
     def _duet(self, group: Sequence[Program], purpose: str) -> list[Run]:
         alone = [program.warm_ups[0].measurement for program in group]
         timeout = HANG_SECONDS + HANG_FACTOR * sum(max(cost.wall, cost.cpu) for cost in alone)
-        samplers, launches, runs = [ThreadSampler() for _ in group], [], []
+        samplers, launches, runs = [ThreadSampler(DUET_SHARE) for _ in group], [], []
         with ExitStack() as stack:
             for program, sampler in zip(group, samplers, strict=True):
                 launch = program.prepare(stack.enter_context(run_folder(self._work)), in_duet=True)
@@ -221,8 +221,8 @@ class Rounds:
                 name = f"duet of {purpose}{program.label}"
                 if cost.timed_out:
                     raise EngineError(f"The {name} has not ended in {format_duration(timeout)}.")
-                outcome = program.read_outcome(name, launch.folder, cost)
-                runs.append(Run(name, cost, outcome, [], sampler.intervals(cost)))
+                output = program.read_output(name, launch.folder, cost)
+                runs.append(Run(name, cost, output, [], sampler.intervals(cost)))
         return runs
 
     def _end_duets(self, obstacle: str) -> None:
@@ -247,10 +247,10 @@ def digest_of(path: Path) -> str:
 def find_difference(runs: Sequence[Run]) -> str:
     """Return a clause that names two runs whose outputs or counters differ, or ""."""
     first, *others = runs
-    expected = first.outcome
+    expected = first.output
     for run in others:
-        files = sorted(name for name, _ in expected.digests.items() ^ run.outcome.digests.items())
-        if files or expected.summary.get("counters") != run.outcome.summary.get("counters"):
+        files = sorted(name for name, _ in expected.digests.items() ^ run.output.digests.items())
+        if files or expected.summary.get("counters") != run.output.summary.get("counters"):
             what = f"{files[0]} differs" if files else "the counters differ"
             return f"{what} between the {first.name} and the {run.name}"
     return ""

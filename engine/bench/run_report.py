@@ -12,7 +12,7 @@ from typing import Any
 from engine.bench.compare import Comparison, MetricPair
 from engine.bench.machine import BUSY_SHARE
 from engine.bench.results import Metric, Report, Table
-from engine.bench.rounds import Rounds, Run
+from engine.bench.rounds import RoundRunner, Run
 from engine.bench.stopwatch import Measurement, ProcessSample
 from engine.mapreduce.units import plural
 from engine.web.plots import Plot, Series
@@ -45,7 +45,7 @@ def _peak_memory(cost: Measurement) -> int:
 
 def speeds_of(runs: Sequence[Run]) -> list[float]:
     """Return the MB/s of each run."""
-    return [run.outcome.input_bytes / MB / run.measurement.wall for run in runs]
+    return [run.output.input_bytes / MB / run.measurement.wall for run in runs]
 
 
 def path_metric(seconds: list[float]) -> Metric:
@@ -59,7 +59,7 @@ def cpu_pair(case: str, old: Metric, new: Metric, old_time: Metric) -> MetricPai
 # --- additions to a report -----------------------------------------------------------------------
 
 
-def add_conditions(report: Report, rounds: Rounds, busy: list[str]) -> Report:
+def add_conditions(report: Report, rounds: RoundRunner, busy: list[str]) -> Report:
     """Return the report with the number of its rounds, and with the load of other programs.
     `busy` are the warnings from before the rounds."""
     costs = [run.measurement for group in rounds.groups for one in group for run in one.turns]
@@ -84,14 +84,18 @@ def add_conditions(report: Report, rounds: Rounds, busy: list[str]) -> Report:
 
 
 def add_comparison(
-    report: Report, rounds: Rounds, comparison: Comparison, table: Table, details: dict[str, Any]
+    report: Report,
+    rounds: RoundRunner,
+    comparison: Comparison,
+    table: Table,
+    details: dict[str, Any],
 ) -> Report:
     """Return the report with a comparison of versions, its table, and further keys of its JSON."""
     if rounds.has_duets:
         method, title = "duet", f"{table.title} in {plural(rounds.finished, 'duet')}"
         explanation = (
             "Method: duets, in which the versions run at once on one core. They cannot see "
-            "contention between cores; the runs in turns show that only if it is large."
+            "costs that arise only on several cores; the turns show those only if they are large."
         )
     else:
         method, title = "turns", f"{table.title} in alternating rounds"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from engine.bench.rounds import Rounds
+from engine.bench.rounds import RoundRunner
 
 PLAIN_ROUNDS = 5
 COMPARED_ROUNDS = 10
@@ -18,7 +18,7 @@ GIVE_UP_ROUNDS, GIVE_UP_SECONDS = 16, 20
 
 
 def play_rounds(
-    rounds: Rounds,
+    rounds: RoundRunner,
     total: int | None,
     is_decided: Callable[[], bool],
     needs_turns: Callable[[], bool] = lambda: True,

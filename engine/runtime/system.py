@@ -423,15 +423,15 @@ def thread_clocks() -> tuple[float, float, float]:
 
 
 def runnable_threads(pid: int) -> list[tuple[int, ...]]:
-    """Return the threads of a process's descendants that run or wait for a core; none on macOS.
+    """Return the threads of a process tree that run or wait for a core; none on macOS.
 
-    Each is a path in the tree: the processes from a child of `pid` down, and then the thread.
+    Each is a path in the tree: the processes from `pid` down, and then the thread.
     """
     found: list[tuple[int, ...]] = []
-    paths: list[tuple[int, ...]] = [()]
+    paths: list[tuple[int, ...]] = [(pid,)]
     for path in paths:
-        for folder in _thread_folders(path[-1] if path else pid):
-            if path and _stat_fields(folder)[:1] == [b"R"]:
+        for folder in _thread_folders(path[-1]):
+            if _stat_fields(folder)[:1] == [b"R"]:
                 found.append((*path, int(os.path.basename(folder))))
             paths += [(*path, int(child)) for child in _read(f"{folder}/children").split()]
     return found

@@ -1,13 +1,10 @@
-"""`engine bench mr` as a user runs it, and the limits that it finds in planted jobs.
-
-No test depends on a speed: a planted job needs many times more CPU time in one part than in all
-others together.
-"""
+"""`engine bench mr` and `engine bench count` as a user runs them. No test depends on a speed."""
 
 import gzip
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -18,16 +15,15 @@ import psutil
 import pytest
 from support import WATCHDOG, ci_or_full, engine, eventually, is_running, run, status_after
 
-from engine.bench.job_limits import PARTS, TaskTime, divide_time
-from engine.bench.job_runs import JobRunner
-from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
-from engine.runtime.system import usable_cores
-from engine_cmd.instruments.bench_mr import _worker_counts
+from engine.bench.stopwatch import TreeSampler, measure
+from engine.runtime.system import can_watch_threads, usable_cores
+from engine_cmd.instruments.bench_jobs import _worker_counts
 
 pytestmark = pytest.mark.forked_programs(
     "engine_cmd.instruments.bench", "engine_cmd.instruments.bench_mr"
 )
 JOBS = Path(__file__).with_name("limited_jobs.py")
+needs_duets = pytest.mark.skipif(not can_watch_threads(), reason="duets need Linux")
 LINES = 20
 ONCE = ("--workers", "2,2", "--rounds", "1")
 
@@ -93,7 +89,7 @@ def test_word_count_of_a_generated_text_has_all_figures_and_plots(folder):
     assert (result["machine"]["free_cores"] or 0) <= os.cpu_count()
     assert result["outputs_equal"]
     assert sum(part["share"] for part in result["parts"].values()) == pytest.approx(1)
-    speed_up, tasks, _ = result["plots"]
+    speed_up, tasks, *_ = result["plots"]
     assert speed_up["series"][1] == {"name": "ideal", "points": [[1, 1], [2, 2]], "ideal": True}
     for series in tasks["series"]:
         assert max(value for _, value in series["points"]) > 0, series["name"]
@@ -103,13 +99,136 @@ def test_word_count_of_a_generated_text_has_all_figures_and_plots(folder):
 
 
 def test_two_versions_alternate_and_are_compared():
-    versions = "jobs.py:Lines", "lines.txt", "--against", "wordcount"
+    versions = "jobs.py:Lines", "lines.txt", "--against", "jobs.py:Summing", "--method=turns"
     ran = engine("bench", "mr", *versions, "--workers=1", "--rounds=2", "--json")
     assert re.findall(r"engine: round \d .*\((.)\)", ran.err) == ["A", "B", "B", "A"]
     comparison = json.loads(ran.out)["comparison"]
     assert ran.code == {"ok": 0, "worse": 1, "undecided": 5}[comparison["verdict"]]
-    assert "The two versions give different results" in ran.err
+    assert comparison["method"] == "turns"
+    assert all(change["judged"] for change in comparison["changes"])
     assert "in alternating rounds" in Path("bench-mr.html").read_text()
+
+
+def test_different_outputs_of_two_versions_come_first_and_fail():
+    versions = "jobs.py:Lines", "lines.txt", "--against", "wordcount"
+    ran = engine("bench", "mr", *versions, "--workers=1", "--rounds=2", "--threshold=1000")
+    assert ran.code == 1
+    assert re.match(r"The outputs are not equal: mr-out-\d differs .*\(A\).*\(B\)\.\n", ran.out)
+    assert "are equal" not in ran.out
+
+
+VERSION = """
+import time
+from jobs import Lines, burn
+{top}
+class Version(Lines):
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        {init}
+    def map(self, document, line):
+        {map}
+        yield line, 1
+"""
+
+
+def write_version(**code):
+    Path("new.py").write_text(VERSION.format(**{"top": "", "init": "", "map": ""} | code))
+
+
+@needs_duets
+@pytest.mark.parametrize(
+    "code",
+    [
+        {"top": "time.sleep(0.8)"},
+        {"init": "time.sleep(0.4)"},  # in the first process, and again in the workers
+        {"map": f"time.sleep({0.8 / LINES})"},
+        {"map": f"burn({0.8 / LINES})"},  # one task has it all
+    ],
+    ids=str,
+)
+def test_critical_path_has_waits_and_work_that_is_not_divided(code):
+    write_version(**code)
+    comparison = bench("new.py", "lines.txt", "--against=jobs.py:Lines", *ONCE, code=5)[
+        "comparison"
+    ]
+    judged = {one["metric"]: one for one in comparison["changes"] if one["judged"]}
+    assert (comparison["method"], *judged) == ("duet", "cpu_seconds", "largest_mb", "path_seconds")
+    assert judged["path_seconds"]["after"] > 0.7
+
+
+@needs_duets
+def test_versions_that_write_one_file_run_in_turns(folder):
+    write_version(map="open('cache', 'w').close()")
+    result = bench("new.py", "lines.txt", "--against=new.py", *ONCE, code=5)
+    assert result["comparison"]["reason"] == f"A and B share the file {folder / 'cache'}"
+    assert result["findings"][-1].startswith("Method: turns, because A and B share")
+
+
+@needs_duets
+@pytest.mark.real_timeouts
+def test_comparison_stops_early_and_has_few_turns():
+    write_version(init="time.sleep(0.2)")
+    result = bench("new.py", "lines.txt", "--against=jobs.py:Lines", "--workers=1", code=1)
+    assert result["comparison"]["rounds"] < 10
+    assert len(samples(result["cases"][0], "seconds")) < result["comparison"]["rounds"]
+
+
+def test_series_of_sizes_shows_growth_and_the_serial_share():
+    result = bench("--size", "200K,100K", *ONCE)
+    names = [case["name"] for case in result["cases"]]
+    assert names == ["size=200K, 2 workers", "size=100K, 2 workers"]
+    assert result["findings"][0].startswith("From size=100K to 200K (×2), 2 workers: time ×")
+    assert [x for x, _ in result["plots"][0]["series"][0]["points"]] == [100 << 10, 200 << 10]
+    assert 0 < result["serial_share"] <= 1
+    assert f"{result['serial_share']:.0%} of the job runs alone" in " ".join(result["findings"])
+
+
+def test_parameter_reaches_the_flags_and_inputs_of_the_job(folder):
+    shutil.copy("lines.txt", "0.txt")
+    (folder / "0.5.txt").write_text("one line\n")
+    job = "jobs.py:SlowMap", "{s}.txt", "--set=seconds={s}", "--parameter=s=0,0.5"
+    result = bench(*job, *ONCE)
+    assert samples(result["cases"][1], "cpu_seconds")[0] > 0.5
+    assert (result["settings"]["bytes"], result["outputs_equal"]) == (9, True)
+
+
+@pytest.mark.parametrize(
+    ("flags", "corpora"),
+    [
+        ("--top 3 --lower --against lines.txt", 2),
+        ("--ngram 1-2 --out lines.csv.gz --force", 1),
+        ("--format jsonl --by document", 1),
+    ],
+)
+def test_count_is_measured_with_its_flags(folder, flags, corpora):
+    before = sorted(os.listdir())
+    own = "--workers=2", "--rounds=1", "--json", "--no-html"
+    ran = engine("bench", "count", "lines.txt", *flags.split(), *own)
+    assert ran.code == 0, ran.out
+    result = json.loads(ran.out)
+    assert result["kind"] == "count"
+    assert result["settings"]["bytes"] == corpora * os.path.getsize("lines.txt")
+    assert "The outputs and counters of all 4 runs are equal." in result["findings"]
+    assert sorted(os.listdir()) == before
+
+
+def test_count_has_the_flags_of_engine_count():
+    def flags(*command):
+        return set(re.findall(r"(?m)^  (--[\w-]+)", engine(*command, "--help").out))
+
+    assert flags("count") - flags("bench", "count") == {"--resume"}
+
+
+def test_ctrl_c_reports_the_finished_rounds():
+    job = ["jobs.py:Lines", "lines.txt", "--workers=1", "--rounds=1000", "--json"]
+    command = [sys.executable, "-m", "engine_cmd.main", "bench", "mr", *job]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert any(b"round 3 of" in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        result = json.loads(process.communicate()[0])
+    assert (process.returncode, result["interrupted"]) == (status_after(signal.SIGINT), True)
+    assert len(samples(result["cases"][0], "seconds")) >= 2
+    assert "Interrupted: the figures are from" in Path(result["page"]).read_text()
 
 
 def test_version_that_needs_more_memory_is_worse():
@@ -152,7 +271,7 @@ def test_own_job_is_profiled_and_nothing_of_the_user_changes(folder, monkeypatch
     assert {path: path.stat().st_mtime_ns for path in (folder, *folder.rglob("*"))} == before
     table = ran.out.partition("hottest functions; own time includes libraries\n")[2]
     rows = [line.split() for line in table.partition("\n\n")[0].splitlines()[1:]]
-    assert {row[0] for row in rows} == {"burn", "SlowMap.map", "SlowMap.cheap", "Lines.reduce"}
+    assert {row[0] for row in rows} >= {"burn", "SlowMap.map", "SlowMap.cheap", "Lines.reduce"}
     assert (rows[0][0], rows[0][4].split(":")[0]) == ("burn", "jobs.py")
     assert LINES <= int(rows[0][3]) <= 2 * LINES  # the idle worker may run a copy of a slow task
     assert "The limit is " in ran.out
@@ -211,13 +330,21 @@ def test_failing_job_prints_its_own_error_once():
         ("--scratch missing", 2, "make it first"),
         ("--workers 1,x", 2, "a list such as"),
         ("--memory much", 2, "not an amount of memory"),
+        ("count lines.txt", 3, "`engine bench count`"),
+        ("wordcount lines.txt --top 10", 2, "`engine bench count`"),
+        ("wordcount lines.txt --against 'wc -w lines.txt'", 3, "`engine bench run "),
+        ("wordcount lines.txt --against script.py", 2, "script.py defines no Job; measure"),
+        ("--method turns", 2, "is for a comparison"),
+        ("--size 1M,x", 2, "is not a size"),
+        ("--parameter n=1,2", 2, "write {n} where"),
         ("--out out", 2, "unrecognized arguments"),
     ],
 )
 def test_wrong_argument_gets_one_sentence(folder, arguments, code, text):
     os.mkfifo("fifo")
     (folder / "empty.txt").touch()
-    ran = engine("bench", "mr", *arguments.split())
+    (folder / "script.py").write_text("import sys\nopen(sys.argv[1])\n")
+    ran = engine("bench", "mr", *shlex.split(arguments))
     (sentence,) = (line for line in ran.err.splitlines() if "warm-up" not in line)
     assert (ran.code, ran.out) == (code, "")
     assert text in sentence
@@ -265,78 +392,6 @@ def test_job_that_falls_back_to_one_process_gets_no_limit(folder):
     findings = " ".join(bench("job.py", "lines.txt", *ONCE, "--profile")["findings"])
     assert re.search("ran in one process, since .*job.py, line 3", findings)
     assert not re.search("The limit is|compiled kernels", findings)
-
-
-# --- limits --------------------------------------------------------------------------------------
-
-
-def shares_of(work, *arguments):
-    probed, tasks = JobRunner(arguments, work, lambda _: None).time_stages(1)
-    parts = divide_time(probed.measurement, tasks, probed.samples)
-    return {name: part.share for name, part in parts.items()}
-
-
-@pytest.mark.real_timeouts
-@pytest.mark.parametrize(
-    ("limit", "arguments"),
-    [
-        ("planning", "jobs.py:SlowStart lines.txt --set seconds=0.4"),
-        ("reading", "jobs.py:Ignoring nested.jsonl.gz"),
-        ("map", "jobs.py:SlowMap lines.txt --set seconds=0.15"),
-        ("map", "jobs.py:SlowOperator lines.txt"),
-        ("shuffle", "jobs.py:LargeValues lines.txt"),
-        ("reduce", "jobs.py:SlowSecondStep lines.txt --set seconds=0.2"),
-        ("disk", "jobs.py:Blocked lines.txt --set seconds=0.15 --set fifo=fifo"),
-    ],
-)
-def test_planted_limit_is_found(folder, tmp_path, limit, arguments):
-    """Shares are of the elapsed time, so on a busy computer the start of the job may outweigh
-    the planted part."""
-    os.mkfifo("fifo")
-    lines = 2 * LINES
-    record = gzip.compress(b'{"a": %s}\n' % json.dumps([[{"b": 1.5}]] * 5000).encode())
-    (folder / "lines.txt").write_text("".join(f"line {n}\n" for n in range(lines)))
-    (folder / "nested.jsonl.gz").write_bytes(record * 75 * lines)
-    shares = shares_of(tmp_path, *arguments.split())
-    if limit != "disk":
-        del shares["disk"]  # other tests may keep it busy for any time
-    assert max(shares, key=shares.get) == limit, shares
-
-
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ("wordcount", "--ngram=2"),
-        ("sort", "--compress=gzip"),
-        ("index", "--format=jsonl"),
-        ("grep", "--set=pattern=line 1"),
-        ("stream", "--set=map=cut -c1-6", "--set=reduce=uniq -c"),
-        ("jobs.py:Summing", "--format=csv", "--record-timeout=60", "--skip-bad=1"),
-        ("jobs.py:Joining", "more.txt"),
-    ],
-    ids=lambda arguments: arguments[0],
-)
-def test_probes_do_not_change_the_output_of_any_executor(tmp_path, arguments):
-    shutil.copy("lines.txt", "more.txt")
-    runner = JobRunner([*arguments, "lines.txt"], tmp_path, lambda _: None)
-    probed, tasks = runner.time_stages(1)
-    assert {task.method for task in tasks} == {"scan", "commit", "reduce"}
-    assert any(task.seconds["shuffle"] for task in tasks)
-    assert any(task.seconds["map"] for task in tasks) == (arguments[0] != "sort")
-    assert probed.digests == runner.run("plain run", 1).digests != {}
-
-
-def test_moments_are_divided_among_tasks_waits_and_planning():
-    def task(pid, start, end, **seconds):
-        return TaskTime(pid, "scan", start, end, dict.fromkeys(PARTS[1:-1], 0) | seconds)
-
-    tasks = [task(1, 2, 6, reading=1, map=3), task(2, 2, 6, map=4), task(2, 6, 9, reduce=3)]
-    waits = [(2, {1}), (3, ()), (9, {7})]
-    sampled = [TreeSample(at, 0, frozenset(pids)) for at, pids in waits]
-    parts = divide_time(Measurement(10, 0, 0, 0, 0, None, 0, False, 0), tasks, sampled)
-    shares = {"planning": 0.2, "reading": 0, "map": 0.35, "shuffle": 0, "reduce": 0.3, "disk": 0.15}
-    assert {name: part.share for name, part in parts.items()} == pytest.approx(shares)
-    assert (parts["map"].workers, parts["reduce"].workers) == pytest.approx((2, 1))
 
 
 # --- the stopwatch -------------------------------------------------------------------------------

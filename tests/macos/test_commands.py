@@ -187,6 +187,12 @@ def test_mr_chaos() -> None:
     assert report("mr chaos job.py texts --seed 1 --workers 2 --reducers 2")["verdict"] == "ok"
 
 
+def test_bench_run_compares_in_turns() -> None:
+    result = report("bench run true true --rounds 20 --threshold 1000 --no-html")
+    assert result["comparison"]["method"] == "turns"
+    assert "this system cannot pin" in result["findings"][-1]
+
+
 def test_bench_mr() -> None:
     assert report("bench mr --size 2M --workers 2 --rounds 1 --no-html")["error"] is None
 

@@ -13,7 +13,6 @@ from engine.mapreduce.execution.job_files import flush_job_files, watch_job_file
 from engine.mapreduce.execution.task_runner import attach_any_probe, make_executor
 from engine.mapreduce.job import Job
 from engine.mapreduce.loading.worker_job import create_in_worker
-from engine.mapreduce.request import PROBE_VARIABLE as PROBE_VARIABLE
 from engine.mapreduce.request import NotForWorkers, probed
 from engine.runtime.system import raise_descriptor_limit
 from engine.runtime.workers.thread_pools import limit_new_pools

@@ -1,8 +1,9 @@
-"""Pages of `engine bench mr` and `engine bench kv` in a real browser."""
+"""Pages of `engine bench` in a real browser."""
 
 from __future__ import annotations
 
 import json
+import shutil
 
 import pytest
 from support import engine
@@ -14,6 +15,7 @@ from engine.web.plots import axis_for
 pytestmark = pytest.mark.processes
 
 HOSTILE = '<img src=x onerror="window.planted=1">&amp;' + "z" * 150
+PROGRAM = "<img src=x>"
 JOB = """
 from engine.mapreduce import Job
 
@@ -30,6 +32,11 @@ COMMANDS = {
     "mr": [
         *("mr", "job.py", f"{HOSTILE}.txt", "--set", f"label={HOSTILE}"),
         *("--workers", "2", "--profile"),
+    ],
+    "count": ["count", f"{HOSTILE}.txt", "--workers=2", "--ngram={n}", "--parameter=n=1,2"],
+    "run": [
+        *("run", f"'./{PROGRAM}' 0.{{n}} # {HOSTILE}", "sleep 0.{n}", "--parameter=n=1,2"),
+        *("--name", HOSTILE, "--name", "B", "--threshold=1000"),
     ],
     "kv": ["kv", "--mix", "A", "--clients", "1,4", "--records", "100", "--seconds", "0.1"],
 }
@@ -60,8 +67,9 @@ def tab(tmp_path_factory):
 def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
     (tmp_path / "job.py").write_text(JOB)
     (tmp_path / f"{HOSTILE}.txt").write_text("a line\nanother one\n" * 10_000)
+    shutil.copy(shutil.which("sleep"), tmp_path / PROGRAM)
     ran = engine("bench", *COMMANDS[kind], "--rounds", "2", "--json", cwd=tmp_path)
-    assert ran.code == 0, ran.err
+    assert ran.code in ((0, 5) if kind == "run" else (0,)), ran.err
     assert "round 2" in ran.err
     result, address = json.loads(ran.out), (tmp_path / f"bench-{kind}.html").as_uri()
     for width, dark in ((1360, False), (390, True)):
@@ -71,7 +79,7 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
 
     assert result["findings"][0].replace("`", "") in tab.text("#verdict")
     assert all(case["name"] in tab.text("#results") for case in result["cases"])
-    assert (HOSTILE in tab.text("body")) == (kind == "mr")
+    assert (HOSTILE in tab.text("body")) == (kind != "kv")
     assert tab.run("[window.planted ?? 0, document.images.length]") == [0, 0]
     assert tab.errors == []
     assert {url for url in tab.requests if not url.startswith(("data:", "file:"))} == set()
@@ -91,7 +99,7 @@ def test_page_shows_the_figures_and_loads_nothing(kind, tab, tmp_path):
         assert heights == pytest.approx([axis.percent(y) / 100 for y in values], abs=0.01)
         # If the disk stalls, the throughput is 0 for all of so short a turn.
         assert ordered[-1] > 0.01 or max(values) <= 1.1 * axis.ticks[0]
-    assert kind == "kv" or "ideal" in figures[0]["legend"]
+    assert kind != "mr" or "ideal" in figures[0]["legend"]
 
     (tmp_path / "a.json").write_text(ran.out)
     same = engine("bench", "compare", "a.json", "a.json", cwd=tmp_path)
