@@ -121,4 +121,4 @@ def _sentences(entries: list[dict[str, Any]]) -> str:
         text += f" Faster than linear: {faster}."
     if unknown:
         text += f" Perhaps faster than linear: {unknown}; give more --rounds or larger values."
-    return text if faster or unknown else f"{text} None grows faster than linearly."
+    return text if faster or unknown else f"{text} None is measurably faster than linear."
