@@ -25,13 +25,12 @@ from run import MODULES
 HEADLINES = ("wordcount", "corpora", "store", "checker")
 """The benchmarks that run by default. Each has `--quick`."""
 FULL_OPTIONS = {
-    "wordcount": "--parts all --corpora books,repeated,natural,cardinal --large-size 10G",
+    "wordcount": "--corpora books,repeated,natural,cardinal --large-size 10G",
     "corpora": "--large",
     "count": "--rounds 3",
     "everyday": "--patience 120",
     "tables": "--rounds 3",
     "hyperfine": "--size 128M",
-    "verdicts": "--parts separate",
     "store": "--kills 3 --keys 1000000",
     "release": "--rounds 5",
     "crowds": "--lanes 1 --rounds 3",

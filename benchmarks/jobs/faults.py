@@ -1,8 +1,9 @@
-"""Cost of faults in a job with eight workers on two cores, for a Python job and for word count.
+"""Cost of faults in a job on two cores, for a Python job and for word count.
 
 Runs with and without faults alternate, and all are observed in the same way:
 
-* two killed: the two workers with the most CPU time get SIGKILL at half of the clean time;
+* one or two killed: the workers with the most CPU time get SIGKILL at half of the clean time. A
+  kill is *noticed* when the dead process has been reaped, as seen from outside;
 * one stopped: from its start, one worker is stopped for 90 of every 100 ms, with and without copies
   of its tasks;
 * coordinator killed: SIGKILL when its journal has a third of the splits, then `--resume`. Tasks
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -22,7 +24,8 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from statistics import median
+from typing import Any, NamedTuple
 
 import psutil
 from harness.rounds import Competitor, Rounds, run_rounds
@@ -39,16 +42,15 @@ from harness.workload import (
 
 from engine.errors import EngineError
 from engine.mapreduce.scheduling.job_state import JobState
+from engine.runtime.system import CAN_PIN
 from engine.storage.journal import Journal
 from engine.waiting import wait_until
 from jobs.inputs import Corpus, generated, parse_size
-from jobs.worker_failure import find_workers
 
-WORKERS, CORES = 8, 2
-POLL_SECONDS = 0.01
+CORES = 2
+POLL_SECONDS, REAPING_POLL_SECONDS = 0.01, 0.001
 STOPPED_SECONDS, RUNNING_SECONDS = 0.09, 0.01
-CLEAN, KILLED, STOPPED, NO_COPIES = "clean", "two killed", "one stopped", "one stopped, no copies"
-TARGETS = {KILLED: 1.25, STOPPED: 1.15}
+NOTICED_MS_MAX = 20
 WITHOUT_COPIES = (
     "import sys, engine.mapreduce.scheduling.dispatcher as dispatcher, engine_cmd.main as command\n"
     "dispatcher.COPIES_MAX = 0\n"
@@ -56,53 +58,93 @@ WITHOUT_COPIES = (
 )
 
 
-class FaultInjector:
-    """Observer of runs that injects one kind of fault, and counts the runs in which it did."""
+class Fault(NamedTuple):
+    name: str
+    ratio_max: float | None = None
+    """Target for the time, relative to that of a clean run."""
+    kills: int = 0
+    stops: bool = False
+    copies: bool = True
 
-    def __init__(self, fault: str, kill_after: float) -> None:
-        self.fault, self.kill_after = fault, kill_after
-        self.runs = self.struck_runs = 0
+
+class Scenario(NamedTuple):
+    app: str
+    corpus_kind: str
+    workers: int
+    faults: tuple[Fault, ...]
+
+
+FAULTS = (
+    Fault("two killed", 1.25, kills=2),
+    Fault("one stopped", 1.15, stops=True),
+    Fault("one stopped, no copies", stops=True, copies=False),
+)
+SCENARIOS = (
+    Scenario(str(HERE / "jobs/word_pairs.py"), "natural", 8, FAULTS),
+    Scenario("wordcount", "natural", 8, FAULTS),
+    Scenario("wordcount", "natural", 4, (Fault("one killed", 1.1, kills=1),)),
+    Scenario("wordcount", "cardinal", 4, (Fault("one killed", 1.4, kills=1),)),
+)
+
+
+class FaultInjector:
+    """Observer of runs that injects one kind of fault, and records the runs in which it did."""
+
+    def __init__(self, fault: Fault, workers: int, kill_after: float) -> None:
+        self.fault, self.worker_count, self.kill_after = fault, workers, kill_after
+        self.runs = 0
+        self.struck_runs: set[int] = set()
+        self.noticed_ms: list[float] = []
         self._workers: list[psutil.Process] = []
-        self._started_at, self._struck = 0.0, False
+        self._kill_at = 0.0
 
     def begin(self) -> None:
         """Reset the state for a new run."""
         self.runs += 1
-        self._workers, self._started_at, self._struck = [], time.monotonic(), False
+        self._workers, self._kill_at = [], time.monotonic() + self.kill_after
 
-    def poll(self, root: psutil.Process) -> None:
-        """Called repeatedly during a run. `root` is the launcher."""
+    def poll(self, launcher: psutil.Process) -> float:
+        """Inject the fault if it is due, and return the seconds until the next call."""
         with suppress(psutil.NoSuchProcess):
-            if len(self._workers) < WORKERS:
-                self._workers = find_workers(root)
-            elif self.fault in (STOPPED, NO_COPIES):
+            if len(self._workers) < self.worker_count:
+                self._workers = list(filter(is_worker, launcher.children(recursive=True)))
+            elif self.fault.stops:
                 self._workers[0].suspend()
-                self._count_strike()
+                self.struck_runs.add(self.runs)
                 time.sleep(STOPPED_SECONDS)
                 self._workers[0].resume()
-                time.sleep(RUNNING_SECONDS)
-                return
-            elif self.fault == KILLED and not self._struck and self._is_time_to_kill():
-                for worker in sorted(self._workers, key=lambda one: one.cpu_times().user)[-2:]:
-                    worker.kill()
-                self._count_strike()
-        time.sleep(POLL_SECONDS)
+                return RUNNING_SECONDS
+            elif self.fault.kills and time.monotonic() >= self._kill_at:
+                self._kill_at = math.inf
+                self._kill_busiest()
+        return POLL_SECONDS
 
-    def _is_time_to_kill(self) -> bool:
-        return time.monotonic() - self._started_at >= self.kill_after
+    def _kill_busiest(self) -> None:
+        victims = sorted(self._workers, key=lambda one: -one.cpu_times().user)[: self.fault.kills]
+        begin = time.monotonic()
+        for victim in victims:
+            victim.kill()
+        self.struck_runs.add(self.runs)
+        # A zombie counts as running.
+        wait_until(
+            lambda: not any(one.is_running() for one in victims), 5, poll=REAPING_POLL_SECONDS
+        )
+        self.noticed_ms.append(1000 * (time.monotonic() - begin))
 
-    def _count_strike(self) -> None:
-        self.struck_runs += not self._struck
-        self._struck = True
+
+def is_worker(process: psutil.Process) -> bool:
+    with suppress(psutil.Error):  # it has ended meanwhile
+        return "engine: worker" in " ".join(process.cmdline())
+    return False
 
 
 class JobUnderFaults:
     """Runs a job on a corpus with each fault, and measures it."""
 
-    def __init__(self, app: str, corpus: Corpus, work: Path) -> None:
-        self.corpus, self.work = corpus, work
-        paths = map(str, corpus.inputs.paths)
-        self._words = ["mr", "run", app, *paths, "--workers", str(WORKERS), "--json", "--out"]
+    def __init__(self, scenario: Scenario, corpus: Corpus, work: Path) -> None:
+        self.scenario, self.corpus, self.work = scenario, corpus, work
+        self._words = ["mr", "run", scenario.app, *map(str, corpus.inputs.paths)]
+        self._words += [f"--workers={scenario.workers}", "--json", "--out"]
         out = work / "reference"
         reference = self._run(out)
         self.seconds: float = reference["seconds"]
@@ -120,8 +162,8 @@ class JobUnderFaults:
 
     def measure_faults(self, rounds: Rounds) -> dict[str, Any]:
         """Return the median time of each kind of run, and its ratio to that of clean runs."""
-        faults = (CLEAN, KILLED, STOPPED, NO_COPIES)
-        injectors = [FaultInjector(fault, self.seconds / 2) for fault in faults]
+        faults, workers = (Fault("clean"), *self.scenario.faults), self.scenario.workers
+        injectors = [FaultInjector(fault, workers, self.seconds / 2) for fault in faults]
         competitors = [self._make_competitor(injector) for injector in injectors]
         paths, size = self.corpus.inputs.paths, self.corpus.bytes
         results = run_rounds(competitors, paths, size, self.work, rounds)
@@ -129,24 +171,27 @@ class JobUnderFaults:
             result.name: {
                 "seconds": result.wall,
                 "ratio": result.wall / results[0].wall,
+                "ratio_max": injector.fault.ratio_max,
                 "cpu": result.cpu,
                 "runs": injector.runs,
-                "struck": injector.struck_runs,
+                "struck": len(injector.struck_runs),
+                "noticed_ms": injector.noticed_ms,
                 "answer": result.answer,
             }
             for result, injector in zip(results, injectors, strict=True)
         }
 
     def _make_competitor(self, injector: FaultInjector) -> Competitor:
-        without_copies = injector.fault == NO_COPIES
-        program = [sys.executable, "-c", WITHOUT_COPIES] if without_copies else engine_command()
+        fault, workers = injector.fault, injector.worker_count
+        program = engine_command() if fault.copies else [sys.executable, "-c", WITHOUT_COPIES]
 
         def command(folder: Path) -> list[str]:
             injector.begin()
             return [*program, *self._words, str(folder / "answer")]
 
-        name = injector.fault
-        return Competitor(name, "engine", WORKERS, command, self._compare, watch=injector.poll)
+        return Competitor(
+            fault.name, "engine", workers, command, self._compare, watch=injector.poll
+        )
 
     def kill_coordinator(self) -> dict[str, Any]:
         """Kill and resume the job; return how many tasks were finished, and done again."""
@@ -197,22 +242,24 @@ def read_job_state(out: Path, copy: Path, splits: int) -> JobState | None:
 class JobFaults(Workload):
     def __init__(self, options: argparse.Namespace, work: Path) -> None:
         super().__init__(options, work)
-        self.corpora: dict[str, Corpus] = {}
+        self.corpora: dict[Scenario, Corpus] = {}
         self.results: dict[str, Any] = {}
 
     def prepare(self) -> None:
-        if hasattr(os, "sched_setaffinity"):
+        if CAN_PIN:
             os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
         warm_bytecode()
 
     def generate(self) -> None:
         folder, options = self.options.folder / "corpora", self.options
-        sizes = {str(HERE / "jobs/word_pairs.py"): options.python_size, "wordcount": options.size}
-        self.corpora = {app: generated(folder, "natural", size) for app, size in sizes.items()}
+        for scenario in SCENARIOS:
+            size = options.size if scenario.app == "wordcount" else options.python_size
+            self.corpora[scenario] = generated(folder, scenario.corpus_kind, size)
 
     def execute(self) -> None:
-        for app, corpus in self.corpora.items():
-            job, name = JobUnderFaults(app, corpus, self.work), f"{Path(app).name}, {corpus.name}"
+        for scenario, corpus in self.corpora.items():
+            job = JobUnderFaults(scenario, corpus, self.work)
+            name = f"{Path(scenario.app).name}, {corpus.name}, {scenario.workers} workers"
             runs, resumed = job.measure_faults(Rounds(self.options.rounds)), job.kill_coordinator()
             self.results[name] = {"runs": runs, "resumed": resumed}
             for fault, row in {**runs, "coordinator killed": resumed}.items():
@@ -223,17 +270,22 @@ class JobFaults(Workload):
         return {"jobs": self.results}
 
 
+def with_target(value: float, limit: float | None) -> str:
+    target = f" (≤ {limit}: {'met' if value <= limit else 'missed'})" if limit else ""
+    return f"{value:.2f}{target}"
+
+
 def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
     print_machine(machine)
     for name, job in report["jobs"].items():
-        print(f"\n{name}, {WORKERS} workers on {CORES} cores\n")
-        print("| run | seconds | CPU seconds | × clean | target | runs with the fault |")
-        print("|---|--:|--:|--:|---|--:|")
+        print(f"\n{name} on {CORES} cores\n")
+        print("| run | seconds | CPU seconds | × clean | noticed, ms | runs with the fault |")
+        print("|---|--:|--:|--:|--:|--:|")
         for fault, row in job["runs"].items():
-            limit = TARGETS.get(fault)
-            target = f"≤ {limit}: {'met' if row['ratio'] <= limit else 'missed'}" if limit else ""
-            figures = f"{row['seconds']:.2f} | {row['cpu']:.2f} | {row['ratio']:.2f}"
-            print(f"| {fault} | {figures} | {target} | {row['struck']} of {row['runs']} |")
+            ratio, delays = with_target(row["ratio"], row["ratio_max"]), row["noticed_ms"]
+            noticed = with_target(median(delays), NOTICED_MS_MAX) if delays else ""
+            figures = f"{row['seconds']:.2f} | {row['cpu']:.2f} | {ratio} | {noticed}"
+            print(f"| {fault} | {figures} | {row['struck']} of {row['runs']} |")
         resumed = job["resumed"]
         print(
             f"\nCoordinator killed with {resumed['finished']} of {resumed['tasks']} tasks "

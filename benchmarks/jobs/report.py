@@ -32,7 +32,7 @@ class Table(NamedTuple):
     about: str
     rows: tuple[Result, ...]
     figures: Mapping[str, float] = MappingProxyType({})
-    """Additional figures, such as "noticed" (milliseconds)."""
+    """Additional figures, such as "memory" (bytes)."""
 
 
 class Results(NamedTuple):

@@ -108,15 +108,6 @@ def cardinal(table: Table) -> Iterable[Target]:
     yield Target(title, relative_to_limit(table, "512 MB"), 1.5, "x")
 
 
-def killed(bound: float) -> Callable[[Table], Iterable[Target]]:
-    def goals(table: Table) -> Iterable[Target]:
-        value = ratio(find(table, "engine", "killed"), find(table, "engine", "clean"))
-        yield Target(f"{table.title}, beside a clean run", value, bound, "x")
-        yield Target(f"{table.title}, noticed", table.figures.get("noticed"), 20, "ms")
-
-    return goals
-
-
 def python_job(table: Table) -> Iterable[Target]:
     ours = find(table, "engine")
     by_hand = ratio(ours, find(table, "limit"))
@@ -159,8 +150,6 @@ RULES: dict[str, Callable[[Table], Iterable[Target]]] = {
     "repeated": gigabyte,
     "natural": gigabyte,
     "cardinal": cardinal,
-    "killed natural": killed(1.1),
-    "killed cardinal": killed(1.4),
     "python job": python_job,
     "everyday": everyday,
     "tables": batches,

@@ -6,8 +6,7 @@ shell, and every output is compared with the exact counts. Parts, in the order t
 * start: start-up time of the command line, and of Python alone;
 * words: the corpora of `--corpora`, which are 8 books, 15 MB of natural text (small), and `--size`
   of the books repeated, of natural text, and of very many distinct words (cardinal); with
-  `--large-size`, also engine and the limit on that much repeated text;
-* faults (worker_failure.py): a worker killed at half of the bytes.
+  `--large-size`, also engine and the limit on that much repeated text.
 
 Unless `--workers` is given, engine runs with its default flags and the others on every core;
 `engine bench mr` measures how it scales. The exit code is 1 if an output of engine was wrong; a
@@ -24,7 +23,6 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from pathlib import Path
 
-import psutil
 from harness import system_info
 from harness.rounds import Competitor, Result, Rounds, run_rounds
 from harness.targets import target_lines
@@ -39,12 +37,12 @@ from harness.workload import (
 )
 
 from engine.runtime.system import usable_cores
-from jobs import competitors, inputs, report, worker_failure
+from jobs import competitors, inputs, report
 from jobs.competitors import Build, Candidate, Inputs
 from jobs.inputs import Corpus, parse_size
 from jobs.targets import check_targets
 
-PARTS = ("start", "words", "faults")
+PARTS = ("start", "words")
 CORPORA = ("books", "small", "repeated", "natural", "cardinal")
 SHORT_ROUNDS = 31
 """Rounds for commands of a few milliseconds, whose times vary most."""
@@ -61,7 +59,7 @@ def parse(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     add("--workers", type=int, default=0, help="processes or threads each (default: every core)")
     add("--only", default="", help="competitors whose name contains one of these, by comma")
     add("--all-peers", action="store_true", help="also the slow ones, not only Rust")
-    add_names(parser, "--parts", PARTS, "start,words")
+    add_names(parser, "--parts", PARTS)
     add_names(parser, "--corpora", CORPORA, "books,repeated,natural")
     add("--quick", action="store_true", help="small corpora and quick peers: under a minute")
     add("--limit-source", type=Path, metavar="FILE", help="wc_limit.c, instead of limit.c")
@@ -118,7 +116,7 @@ class WordCount(Workload):
     def generate(self) -> None:
         flags = self.options
         if "words" not in flags.parts:
-            return  # the other parts ask for their own corpora
+            return
         self.corpora = [self.corpus(kind, flags.size) for kind in CORPORA if kind in flags.corpora]
         if flags.large_size and "repeated" in flags.corpora:
             large = self.corpus("repeated", flags.large_size)
@@ -223,16 +221,6 @@ class WordCount(Workload):
         self.missing[f"{who.name} on {corpus.name}"] = f"would take about {seconds:.0f} s"
         return False
 
-    def faults(self) -> None:
-        if not hasattr(psutil.Process, "io_counters"):
-            self.missing["faults"] = "this system has no I/O counters of processes"
-            return
-        for kind in ("natural", "cardinal"):
-            corpus = self.corpus(kind, self.options.size)
-            part = worker_failure.WorkerFailure(corpus, self.work, self.rounds)
-            part.execute()
-            self.show(part.table())
-
     # --- helpers -------------------------------------------------------------------------------
 
     @property
@@ -248,10 +236,8 @@ class WordCount(Workload):
         return run_rounds(selected, paths, corpus.bytes, self.work, rounds)
 
     def add(self, kind: str, title: str, about: str, rows: Sequence[Result]) -> None:
-        self.show(report.Table(kind, title, about, tuple(rows)))
-
-    def show(self, table: report.Table) -> None:
         """Print and save a table at once, so that an interrupted run keeps its results."""
+        table = report.Table(kind, title, about, tuple(rows))
         self.tables.append(table)
         print(report.table_lines(table), end="\n\n", flush=True)
         path = self.work / "wordcount.json"
