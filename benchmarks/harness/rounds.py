@@ -9,12 +9,22 @@ from __future__ import annotations
 
 import shutil
 import statistics
+import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
-from engine.bench.stopwatch import Measurement, TreeSampler, Watch, last_lines, measure, rotated
+from engine.bench.stopwatch import (
+    Launch,
+    Measurement,
+    TreeSampler,
+    Watch,
+    last_lines,
+    measure,
+    measure_duet,
+    rotated,
+)
 from harness.system_info import environment
 from harness.workload import progress
 
@@ -157,6 +167,21 @@ def run_competitor(
         outputs[competitor.name] = answer  # keep the first wrong output
     shutil.rmtree(folder)
     return turn
+
+
+def run_duet(pair: Sequence[Competitor], work: Path, turn: int, timeout: float) -> list[float]:
+    """Run two competitors at once on one core, and return their CPU times. Exit if one of them
+    fails or has a wrong output."""
+    with tempfile.TemporaryDirectory(dir=work) as parent:
+        launches = []
+        for one in pair:
+            folder = Path(tempfile.mkdtemp(dir=parent))
+            launches.append(Launch(one.command(folder), folder, environment(one.extra)))
+        runs = measure_duet(launches, turn, timeout)
+        for one, launch, run in zip(pair, launches, runs, strict=True):
+            if (answer := check_output(one, launch.folder, run)) != "equal":
+                raise SystemExit(f"WRONG ANSWER: {one.name} in a duet: {answer}")
+    return [run.cpu for run in runs]
 
 
 def check_output(competitor: Competitor, folder: Path, turn: Measurement) -> str:

@@ -5,6 +5,9 @@ release (`--baseline`) and with peers. *P* is the count of the same text as one 
 decoders discard their output, and WikiExtractor only writes the text of the articles. DuckDB and
 Polars write the same sorted table of n-grams as engine does with `--words letters`.
 
+The long counts gain from parallelism, which only turns can show. Plain text must merely be no
+slower than with the baseline, so its target is for the CPU time in duets (`harness/duets.py`).
+
 One more run, with `--many-workers`, yields the CPU time of each thread (`thread_times.py`). All CPU
 time divided by that of the busiest thread is an upper bound of the speed-up on many cores. It is
 computed, not measured, and ignores memory bandwidth, disks, and threads that wait for each other.
@@ -27,11 +30,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from harness import thread_times
-from harness.rounds import Competitor, Result, Rounds, run_rounds
+from harness.duets import THRESHOLD, release_target
+from harness.rounds import Competitor, Result, Rounds, run_duet, run_rounds
 from harness.system_info import environment
 from harness.targets import Target
 from harness.workload import add_names, engine_command, make_parser
 
+from engine.runtime.system import CAN_PIN
 from jobs import competitors, inputs, report
 from jobs.competitors import PEERS, Peer
 from jobs.corpora import Corpora, seconds
@@ -46,8 +51,6 @@ NGRAM_PEERS = (
     Peer("Polars", "ngrams_polars.py", "polars"),
 )
 SLOW_PEERS = (WIKI_PEER, *(peer.name for peer in NGRAM_PEERS))
-NOISE = 1.05
-"""Ratio of times up to which engine counts as no slower than the baseline."""
 
 
 class Count(NamedTuple):
@@ -123,16 +126,16 @@ class Scaling(Corpora):
         )
 
     def compare(
-        self, title: str, size: int, count: Count, *others: Competitor, repeat: int = 1
+        self, title: str, size: int, count: Count, *others: Competitor
     ) -> dict[str, Result]:
-        """Measure a count beside the baseline and `others`, in `repeat` times the usual rounds, and
-        then its threads. Returns the results by name."""
+        """Measure a count beside the baseline and `others`, and then its threads. Returns the
+        results by name."""
         options = self.options
         names = (ENGINE, BASELINE) if options.baseline else (ENGINE,)
         taking = [*(self.counting(name, count) for name in names), *others]
         if options.rounds:
             os.sync()  # no run may compete with the writeback of new inputs
-        rounds = Rounds(repeat * options.rounds, options.timeout, options.patience)
+        rounds = Rounds(options.rounds, options.timeout, options.patience)
         rows = run_rounds(taking, count.paths, size, self.work, rounds)
         rows += self.profile(title, size, count)
         figures = self.profiles[title]._asdict() if title in self.profiles else {}
@@ -253,10 +256,16 @@ class Scaling(Corpora):
             for peer, program in programs.items()
         ]
 
-    def plain(self, name: str, paths: tuple[Path, ...], repeat: int) -> None:
+    def plain(self, name: str, paths: tuple[Path, ...]) -> None:
         title, size = f"{name} plain text", sum(path.stat().st_size for path in paths)
-        rows = self.compare(title, size, self.exact_count(name, paths), repeat=repeat)
-        self.add_ratio(title, rows, ENGINE, [BASELINE], NOISE)
+        count, options = self.exact_count(name, paths), self.options
+        rows = self.compare(title, size, count)
+        self.add_ratio(title, rows, ENGINE, [BASELINE], None)
+        if CAN_PIN and seconds(rows[ENGINE]) and seconds(rows.get(BASELINE)):
+            pair = [self.counting(side, count) for side in (ENGINE, BASELINE)]
+            turns = range(2 * options.rounds or 1)  # each side starts first equally often
+            cpu = [run_duet(pair, self.work, turn, options.timeout) for turn in turns]
+            self.goals.append(release_target(f"{title}: CPU time", cpu, "s", 1 + THRESHOLD))
 
 
 ROWS: dict[str, Callable[[Scaling], None]] = {
@@ -265,8 +274,8 @@ ROWS: dict[str, Callable[[Scaling], None]] = {
     "xz": Scaling.xz,
     "trigrams": lambda run: run.ngrams("trigrams", 3, ".csv"),
     "bigrams": lambda run: run.ngrams("bigrams", 2, ".csv.gz"),
-    "small": lambda run: run.plain("small", (run.texts.small(),), repeat=10),
-    "large": lambda run: run.plain("large", run.texts.paths, repeat=3),
+    "small": lambda run: run.plain("small", (run.texts.small(),)),
+    "large": lambda run: run.plain("large", run.texts.paths),
 }
 
 

@@ -1,11 +1,9 @@
 """CPU time of every kernel, alone or against another build, such as one with other compiler flags.
 
-A round starts one process for each build, both on the same core. They run each workload once to
-compare their results, and then take turns in the order ABBA. The ratio of a round is the median of
-its paired ratios. The table has the median of all rounds with a confidence interval, because the
-memory layout of a process can change its speed by several percent. To see the noise, compare a
-build with itself. Both builds need the same Python and the same interfaces. `--rounds 0` only
-compares the results.
+A round starts one process for each build. They run each workload once to compare their results, and
+then repeat it in a duet (`harness/duets.py`). Each round has new processes, because the memory
+layout of a process can change its speed by several percent. Both builds need the same Python and
+the same interfaces. `--rounds 0` only compares the results.
 """
 
 from __future__ import annotations
@@ -15,16 +13,15 @@ import subprocess
 import sys
 from collections import defaultdict
 from contextlib import ExitStack
-from math import comb
+from itertools import zip_longest
+from operator import methodcaller
 from pathlib import Path
 from statistics import geometric_mean, median
 from typing import Any
 
+from harness.duets import compare_costs, duet, pin
 from harness.system_info import environment
 from harness.workload import HERE, Workload, make_parser, print_machine, progress, run_and_report
-
-TURNS = 6
-"""Timed runs of each workload in one process."""
 
 
 class Build:
@@ -34,7 +31,9 @@ class Build:
         command = [python, "-P", "-m", "kernels.worker", str(work), pattern]
         variables = environment({"PYTHONPATH": str(HERE), "PYTHONHASHSEED": "0"})
         pipe, self.python = subprocess.PIPE, python
-        process = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=variables)
+        process = subprocess.Popen(
+            command, stdin=pipe, stdout=pipe, text=True, env=variables, start_new_session=True
+        )
         self.process = stack.enter_context(process)
         self.location, self.names = self.receive()
 
@@ -52,60 +51,41 @@ class Kernels(Workload):
     def execute(self) -> None:
         options = self.options
         pythons = [sys.executable, *filter(None, [options.against])]
-        self.times: dict[str, list[float]] = defaultdict(list)
-        self.ratios: dict[str, list[float]] = defaultdict(list)
-        for number in range(max(1, options.rounds)):
-            step = -1 if number % 2 else 1
+        self.seconds: dict[str, list[list[float]]] = defaultdict(list)
+        for turn in range(max(1, options.rounds)):
             with ExitStack() as stack:
-                order = [Build(one, options.only, self.work, stack) for one in pythons[::step]]
-                builds = order[::step]
+                builds = [Build(python, options.only, self.work, stack) for python in pythons]
+                pin([build.process.pid for build in builds], turn)
                 self.locations = [build.location for build in builds]
                 self.names = builds[0].names
                 for name in self.names:
-                    progress(f"round {number + 1}: {name}")
-                    digests = {build.ask("check", name) for build in order}
+                    progress(f"round {turn + 1}: {name}")
+                    digests = set(duet(methodcaller("ask", "check", name), builds, turn))
                     if len(digests) > 1 or None in digests:
                         self.wrong.append(f"The results of {name} differ or are empty.")
                     if options.rounds:
-                        self.measure(name, builds, order)
-
-    def measure(self, name: str, builds: list[Build], order: list[Build]) -> None:
-        turns = [
-            {build: build.ask("time", name) for build in order[:: 1 if turn % 2 else -1]}
-            for turn in range(TURNS)
-        ]
-        self.times[name] += [turn[builds[0]] for turn in turns]
-        if len(builds) > 1:
-            self.ratios[name].append(median(turn[builds[0]] / turn[builds[1]] for turn in turns))
+                        seconds = duet(methodcaller("ask", "time", name), builds, turn)
+                        self.seconds[name].append(seconds)
 
     def report(self) -> dict[str, Any]:
-        seconds = {name: median(times) for name, times in self.times.items()}
-        return {
-            "builds": self.locations,
-            "checked": self.names,
-            "seconds": seconds,
-            "ratios": self.ratios,
-        }
-
-
-def interval(ratios: list[float]) -> str:
-    """Return the sign test's interval of at least 90 % for the median; it needs five values."""
-    count, ordered = len(ratios), sorted(ratios)
-    rank = sum(20 * sum(comb(count, i) for i in range(k + 1)) <= 2**count for k in range(count))
-    return f"{ordered[rank - 1]:.3f} to {ordered[-rank]:.3f}" if rank else "-"
+        return {"builds": self.locations, "checked": self.names, "seconds": self.seconds}
 
 
 def show(report: dict[str, Any], machine: dict[str, Any]) -> None:
-    ratios = report["ratios"]
-    columns = ["workload", "ms", *(["this / other", "90 % interval"] if ratios else [])]
+    seconds = report["seconds"]
+    changes = compare_costs(seconds) if seconds and len(report["builds"]) > 1 else []
+    columns = ["workload", "ms", *(["this / other", "noise", "verdict"] if changes else [])]
     print(" against ".join(report["builds"]), end="\n\n")
     print(f"| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
-    for name, seconds in report["seconds"].items():
-        compared = f" {median(ratios[name]):.3f} | {interval(ratios[name])} |" if ratios else ""
-        print(f"| {name:32} | {seconds * 1000:5.2f} |{compared}")
+    for name, change in zip_longest(seconds, changes):
+        cells = [f"{name:32}", f"{1000 * median(one[0] for one in seconds[name]):5.2f}"]
+        if change:
+            noise = "" if change.noise is None else f"±{change.noise:.1%}"
+            cells += [f"{change.after:.3f}", noise, change.remark()]
+        print(f"| {' | '.join(cells)} |")
     print()
-    if ratios:
-        print(f"* geometric mean: {geometric_mean(map(median, ratios.values())):.3f}")
+    if changes:
+        print(f"* geometric mean: {geometric_mean(change.after for change in changes):.3f}")
     print_machine(machine, ("when", "cpu", "load", "python"))
 
 

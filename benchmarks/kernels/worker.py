@@ -12,10 +12,14 @@ import tempfile
 import time
 import zlib
 from pathlib import Path
+from statistics import median
 
 from engine.kernels import checksum
 from kernels import checker, inputs, shuffle, store, words  # noqa: F401 (they register workloads)
 from kernels.common import WORKLOADS, descriptor
+
+SECONDS = 0.1
+"""Duration of a measurement, in which the two sides of a duet alternate many times."""
 
 
 def check(name: str) -> int | None:
@@ -30,6 +34,15 @@ def check(name: str) -> int | None:
 
 
 def measure(name: str) -> float:
+    """Repeat a workload, and return the median CPU time of a run."""
+    end = time.monotonic() + SECONDS
+    times = [time_once(name)]
+    while time.monotonic() < end:
+        times.append(time_once(name))
+    return median(times)
+
+
+def time_once(name: str) -> float:
     run = WORKLOADS[name]()
     begin = time.process_time()
     _result = run()  # it is freed after the measurement
@@ -40,8 +53,6 @@ def main(folder: str, pattern: str) -> None:
     names = sorted(name for name in WORKLOADS if re.search(pattern, name))
     if not names:
         raise SystemExit(f"No workload matches {pattern!r}; there are {', '.join(WORKLOADS)}.")
-    if hasattr(os, "sched_setaffinity"):
-        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     gc.disable()
     print(json.dumps([str(Path(checksum.__file__).parent), names]), flush=True)
     with tempfile.TemporaryDirectory(dir=folder) as work:

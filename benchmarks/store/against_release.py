@@ -1,13 +1,14 @@
-"""The store beside that of an earlier release, in turns: requests, and a large state.
+"""The store beside that of an earlier release: requests, and a large state.
 
 `--release PYTHON` names the interpreter of an environment with release 0.3. Both stores are started
 by their own `engine kv up`, with default flags, and get the same load generator. Keys have 16 bytes
-and values 256. A ratio is the median of the ratios within the rounds.
+and values 256. A ratio is the trimmed mean of the ratios within the rounds.
 
-* *requests*: the puts and gets of `run.py store`.
+* *requests*: the stores' CPU time for the puts and gets of `run.py store`, in duets
+  (`harness/duets.py`). This is not throughput: a longer wait for the disk does not show.
 * *recovery*: the time from the start of a killed replica with a million keys until it answers with
   the last write: just after a snapshot, and after further writes in each round, so that the rounds
-  are spread evenly between two snapshots.
+  are spread evenly between two snapshots. The stores restart in turns.
 * *writes*: puts of 256 clients to random keys of today's store, 2 million against 10,000, from the
   end of one snapshot of a replica to the end of its next. Each store is stopped during the
   turns of the other, so that its snapshots cost only its own time; a long election timeout keeps
@@ -22,13 +23,15 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import product
+from functools import partial
 from pathlib import Path
-from statistics import mean, median
+from statistics import mean
 from subprocess import DEVNULL
 from time import monotonic
+from typing import Any
 
 import psutil
+from harness.duets import duet, pin, release_target
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts
 
@@ -42,7 +45,7 @@ from engine.kv.cluster_config import load_cluster
 from engine.replica.client_messages import Status
 from engine.replica.snapshots import LOG_PER_SNAPSHOT
 from engine.waiting import wait_until
-from store.installations import started_store
+from store.installations import interpreters, pids_of, started_store, thread_seconds
 from store.report import CLIENTS
 from store.servers.base import KEYS, VALUE_BYTES, WAIT_SECONDS
 from store.servers.engine_store import key_generator, run_load
@@ -50,15 +53,11 @@ from store.servers.engine_store import key_generator, run_load
 Options = argparse.Namespace
 
 
-def pythons(options: Options) -> dict[str, str]:
-    return {"ours": sys.executable} | ({"release": options.release} if options.release else {})
-
-
 @contextmanager
 def filled_store(python: str, folder: Path, keys: int, *flags: str) -> Iterator[LoadGenerator]:
     with (
         started_store(python, folder, *flags) as cluster,
-        StoreTarget(cluster, timeout=WAIT_SECONDS) as target,
+        MeteredTarget(cluster, timeout=WAIT_SECONDS) as target,
     ):
         generator = key_generator(target, keys)
         generator.fill(VALUE_BYTES)
@@ -73,28 +72,45 @@ def statuses(folder: Path) -> list[Status]:
     return found
 
 
-def paired_ratio(values: list[float], references: list[float]) -> float:
-    return median([value / other for value, other in zip(values, references, strict=True)])
+class MeteredTarget(StoreTarget):
+    """Target that counts all answers, also those of a warm-up."""
+
+    answers = 0
+
+    def exchange(self, *arguments: Any) -> list[int]:
+        done = super().exchange(*arguments)
+        self.answers += len(done)
+        return done
+
+
+def request_cost(
+    operation: str, clients: int, seconds: float, store: tuple[LoadGenerator, list[int]]
+) -> float:
+    """Run a load, and return the store's CPU time for each request in microseconds."""
+    generator, pids = store
+    cpu, answers = thread_seconds(pids), generator.target.answers
+    run_load(generator, operation, clients, seconds)
+    return 1e6 * (thread_seconds(pids) - cpu) / (generator.target.answers - answers)
 
 
 def requests(options: Options, work: Path) -> Iterator[Target]:
-    rates: dict[tuple[str, str, int], list[float]] = {}
-    loads = list(product(("put", "get"), CLIENTS))
+    costs: dict[tuple[str, int], list[list[float]]] = {}
     for turn in range(options.rounds):  # new processes, whose speed differs by some percent
         with ExitStack() as stack:
-            stores = {
-                name: stack.enter_context(filled_store(python, work / f"{name}-{turn}", KEYS))
-                for name, python in rotated(list(pythons(options).items()), turn)
-            }
-            for generator in stores.values():
-                run_load(generator, "put", 256, 2 * options.seconds)
-            for load, name in product(loads, [*stores, *reversed(stores)]):
-                rate = run_load(stores[name], *load, options.seconds / 4)["ops"]
-                rates.setdefault((name, *load), []).append(rate)
-    for operation, clients in loads:
-        ours, theirs = rates["ours", operation, clients], rates["release", operation, clients]
-        text = f"{operation}s of {clients} clients ({median(ours):,.0f} per second) ÷ the release's"
-        yield Target(text, paired_ratio(ours, theirs), 0.97, "x", at_least=True)
+            stores = []
+            for side, python in enumerate(interpreters(options.release)):
+                folder = work / f"{side}-{turn}"
+                generator = stack.enter_context(filled_store(python, folder, KEYS))
+                pin(pids := pids_of(str(folder)), turn)
+                stores.append((generator, pids))
+            for operation in ("put", "get"):
+                # The warm-up lets the background work of earlier writes finish.
+                duet(partial(request_cost, operation, 256, 4 * options.seconds), stores, turn)
+                for clients in CLIENTS:
+                    measure = partial(request_cost, operation, clients, options.seconds)
+                    costs.setdefault((operation, clients), []).append(duet(measure, stores, turn))
+    for (operation, clients), rounds in costs.items():
+        yield release_target(f"CPU time of a {operation}, {clients} at a time", rounds, "µs", 1.03)
 
 
 @contextmanager
@@ -140,29 +156,24 @@ def is_zombie(process: psutil.Process) -> bool:
 
 
 def recovery(options: Options, work: Path) -> Iterator[Target]:
-    keys, seconds, restart = options.keys, {}, {}
+    keys, stores = options.keys, []
     step = keys * LOG_PER_SNAPSHOT // (options.rounds + 1)
-    cases = {"just after a snapshot": 0, "after further writes": step}
     with ExitStack() as stack:
-        for name, python in pythons(options).items():
-            stack.enter_context(filled_store(python, work / name, keys, "--replicas", "1"))
-            restart[name] = stack.enter_context(restarts(work / name))
-        for (case, writes), turn in product(cases.items(), range(options.rounds)):
-            for name in rotated(list(pythons(options)), turn):
-                folder = work / name
-                if writes:
-                    with StoreTarget(str(folder), timeout=WAIT_SECONDS) as target:
-                        key_generator(target, writes).fill(VALUE_BYTES)
-                else:
-                    take_snapshots(folder)
-                seconds.setdefault((name, case), []).append(restart[name]())
-    for case in cases:
-        ours, text = seconds["ours", case], f"restart with {keys:,} keys {case}"
-        if theirs := seconds.get(("release", case)):
-            text += f" ({median(ours):.2f} against {median(theirs):.2f} s) ÷ the release's"
-            yield Target(text, paired_ratio(ours, theirs), 0.4, "x")
-        else:
-            yield Target(text, median(ours), None, "s")
+        for side, python in enumerate(interpreters(options.release)):
+            folder = work / str(side)
+            stack.enter_context(filled_store(python, folder, keys, "--replicas", "1"))
+            stores.append((side, folder, stack.enter_context(restarts(folder))))
+        for case, writes in ("just after a snapshot", 0), ("after further writes", step):
+            seconds = [[0.0] * len(stores) for _ in range(options.rounds)]
+            for turn in range(options.rounds):
+                for side, folder, restart in rotated(stores, turn):
+                    if writes:
+                        with StoreTarget(str(folder), timeout=WAIT_SECONDS) as target:
+                            key_generator(target, writes).fill(VALUE_BYTES)
+                    else:
+                        take_snapshots(folder)
+                    seconds[turn][side] = restart()
+            yield release_target(f"restart with {keys:,} keys {case}", seconds, "s", 0.4)
 
 
 def take_snapshots(folder: Path) -> None:
@@ -213,7 +224,7 @@ def main() -> int:
     add_names(parser, "--parts", PARTS)
     add = parser.add_argument
     add("--release", metavar="PYTHON", help="interpreter that has release 0.3")
-    add("--seconds", type=float, default=1.0, help="of each turn")
+    add("--seconds", type=float, default=1.0, help="of each turn or duet")
     add("--keys", type=int, default=1_000_000, help="for recovery; twice as many for writes")
     options = parser.parse_args()
     if not options.release:

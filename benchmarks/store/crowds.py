@@ -13,8 +13,9 @@ with one outstanding request, and in a second series with 16, while
 The report has for each phase: the latency of the probe's writes, the longest time between two
 acknowledged writes, the number of slow iterations of the leader's event loop and the slowest of
 them, and the rate of the lease or watch operations. The first phase, with the probe alone, is the
-baseline for stalls. With more than one round each figure is the median of the rounds, and the
-longest gap of each round is printed too, because a shared disk stalls occasionally by itself.
+baseline for stalls. With more than one round each figure is the median of the rounds, but
+percentiles are those of the worst round. The longest gap of each round is printed too, because a
+shared disk stalls occasionally by itself.
 """
 
 from __future__ import annotations
@@ -31,7 +32,6 @@ from contextlib import closing
 from functools import partial
 from itertools import product
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 import psutil
@@ -52,6 +52,7 @@ from engine.bench.stopwatch import rotated
 from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.cluster_config import load_cluster
 from engine.waiting import wait_until
+from store.report import over_rounds
 from store.servers.engine_store import EngineStore
 
 CLIENT_PROGRAM = HERE / "store" / "many_watches_client.py"
@@ -295,18 +296,20 @@ class ManyWatchesWorkload(Workload):
                     self.phases += series.phases
 
 
-def medians(phases: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Return the medians of the rounds for each phase and series."""
+def summaries(phases: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Yield the figures of all rounds for each phase and series."""
     for phase, lanes in dict.fromkeys((row["phase"], row["lanes"]) for row in phases):
         rows = [row for row in phases if (row["phase"], row["lanes"]) == (phase, lanes)]
-        found = {name: median([row[name] for row in rows]) for name in rows[0] if name != "phase"}
+        names = rows[0].keys() - {"phase"}
+        found = {name: over_rounds(name, [row[name] for row in rows]) for name in names}
         yield {**found, "phase": phase, "lanes": lanes, "gaps": [row["gap_ms"] for row in rows]}
 
 
 def show(phases: list[dict[str, Any]]) -> None:
+    print("Percentiles are those of the worst round.\n")
     print("| phase | lanes | s | a second | writes | p50 ms | p99 ms | max ms | gap ms ", end="")
     print("| slow turns | slowest ms | each gap |\n|" + "---|" * 12)
-    for row in medians(phases):
+    for row in summaries(phases):
         name = row["phase"]
         if "bytes_each" in row:
             name += f" ({row['bytes_each']:.0f} bytes each)"

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import psutil
+
+
+def interpreters(release: str | None) -> list[str]:
+    """Return this interpreter, and then that of `--release` if it is given."""
+    return [sys.executable, release] if release else [sys.executable]
 
 
 @contextmanager

@@ -30,8 +30,14 @@ Turns = Mapping[tuple[str, str, int], Sequence[Mapping[str, float]]]
 """(store, protocol, clients) -> ops, p50_ms, p99_ms, cpu_us and mostly load_cores of each run."""
 
 
+def over_rounds(name: str, values: Sequence[float]) -> float:
+    """Return the median of a figure, but the highest value of a percentile. That is an upper bound
+    of the percentile of all requests, while the median would hide a round with a stall."""
+    return max(values) if name in ("p50_ms", "p99_ms") else statistics.median(values)
+
+
 def rows(turns: Turns, clients: Sequence[int]) -> Iterator[dict[str, Any]]:
-    """Return medians, one row for each protocol, number of clients and store, engine first."""
+    """Yield one row for each protocol, number of clients and store, engine first."""
     stores = list(dict.fromkeys(who for who, _, _ in turns))
     for protocol in PROTOCOLS:
         for many in clients:
@@ -43,7 +49,7 @@ def rows(turns: Turns, clients: Sequence[int]) -> Iterator[dict[str, Any]]:
                 row: dict[str, Any] = {"protocol": protocol, "clients": many, "store": who}
                 for what in ("ops", "p50_ms", "p99_ms", "cpu_us", "load_cores"):
                     values = [one[what] for one in made if what in one]
-                    row[what] = statistics.median(values) if values else None
+                    row[what] = over_rounds(what, values) if values else None
                 if who == "ours":
                     ours = row["ops"]
                 elif ours:
@@ -89,6 +95,7 @@ def throughput_lines(found: Sequence[Mapping[str, Any]]) -> Iterator[str]:
             )
         yield ""
     yield (
+        "Percentiles are those of the worst round. "
         "CPU: CPU time of all servers of a store per operation. Load: cores that the load "
         "generator used, and its share of the machine; **busy** is more than "
         f"{LOAD_CORES_MAX:g} cores. Generators in Go can use several cores: busy means that they "

@@ -2,7 +2,7 @@
 
 One table has all figures with their targets. What is compared is measured in turns, and a ratio is
 that of the medians. `--release PYTHON` names the interpreter of an environment with an earlier
-release, whose blocking client and store are compared with those of today.
+release, whose blocking client and store are compared with those of today, turn by turn.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
 * *peers*: the loads of `run.py store` that have a target here.
@@ -26,6 +26,7 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 
+from harness.duets import release_target
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts, run_workload
 
@@ -33,7 +34,7 @@ from engine.bench.stopwatch import rotated
 from engine.kv.client import Store
 from engine.testing import TemporaryStore
 from store import failover, shards
-from store.installations import started_store, thread_seconds
+from store.installations import interpreters, started_store, thread_seconds
 from store.report import store_targets
 from store.servers.base import PEERS
 from store.servers.engine_store import EngineStore
@@ -43,10 +44,6 @@ from store.throughput import StoreWorkload
 Options = argparse.Namespace
 TURNS = 3
 """Turns of each blocking client in a round: short ones see the same speed of a shared machine."""
-
-
-def ratio(value: float | None, reference: float | None) -> float | None:
-    return None if value is None or reference is None else value / reference
 
 
 @contextmanager
@@ -65,9 +62,7 @@ def client_loop(python: str, store: str) -> Iterator[Callable[[str, float], list
 
 
 def clients(options: Options, work: Path) -> Iterator[Target]:
-    engines = {"ours": sys.executable}
-    if options.release:
-        engines["release"] = options.release
+    engines = dict(zip(("ours", "release"), interpreters(options.release), strict=False))
     turns: dict[tuple[str, str], list[list[float]]] = {}
     with ExitStack() as stack:
         loops = {}
@@ -86,11 +81,11 @@ def clients(options: Options, work: Path) -> Iterator[Target]:
     seconds = {key: median([one[0] for one in taken]) for key, taken in turns.items()}
     cpu = {key: median([one[1] for one in taken]) for key, taken in turns.items()}
     for operation in ("put", "get"):
-        ours, text = ("ours", operation), f"{operation} of one `Store`"
-        value = ratio(seconds[ours], seconds.get(("release", operation)))
-        yield Target(f"{text} ({1000 * seconds[ours]:.2f} ms) ÷ the release", value, None, "x")
-        value = ratio(cpu[ours], cpu.get(("redis", operation)))
-        yield Target(f"its CPU time ({1e6 * cpu[ours]:.0f} µs) ÷ redis-py's", value, None, "x")
+        sides = [[1000 * one[0] for one in turns[name, operation]] for name in engines]
+        yield release_target(f"{operation} of one `Store`", [*zip(*sides, strict=True)], "ms", None)
+        ours, peer = cpu["ours", operation], cpu.get(("redis", operation))
+        ratio = ours / peer if peer else None
+        yield Target(f"its CPU time ({1e6 * ours:.0f} µs) ÷ redis-py's", ratio, None, "x")
     many = seconds["ours", "put_many"]
     text = f"rate of `put_many` ({1 / many:,.0f} per second) ÷ a loop's"
     yield Target(text, seconds["ours", "put"] / many, 10, "x", at_least=True)

@@ -1,7 +1,8 @@
 """Benchmark of the sharded store.
 
-`--release PYTHON` names the interpreter of an environment with release 0.3. Its stores and those of
-today are measured in turns, with today's clients, and a ratio is that of the medians.
+`--release PYTHON` names the interpreter of an environment with release 0.3. Its stores get today's
+clients. *move* compares them with today's stores in duets (`harness/duets.py`), the others in
+turns.
 
 * *groups*: gets and puts per second of two groups with as many shards as `engine shards up` makes,
   relative to a store that is not sharded. The load generator of `engine bench kv` has 4,000
@@ -23,12 +24,13 @@ import asyncio
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count, islice, product
 from pathlib import Path
 from statistics import median
 
+from harness.duets import duet, pin, release_target
 from harness.targets import Target
 from harness.workload import add_names, make_parser, run_parts
 
@@ -41,26 +43,12 @@ from engine.shards.controller import ShardController
 from engine.shards.deployments import local_store
 from engine.shards.group_client import GroupClient
 from engine.shards.placement import place_shards
-from store.installations import pids_of, started_store, thread_seconds
+from store.installations import interpreters, pids_of, started_store, thread_seconds
 from store.servers.base import VALUE_BYTES
 from store.servers.engine_store import LOADS, key_generator
 
 Options = argparse.Namespace
-OURS, RELEASE = "ours", "release"
-
-
-def interpreters(options: Options) -> dict[str, str]:
-    return {OURS: sys.executable} | ({RELEASE: options.release} if options.release else {})
-
-
-def against_release(text: str, unit: str, taken: Mapping[str, list[float]], bound: float) -> Target:
-    """Return the target for today's median of a figure, relative to that of the release."""
-    each = [
-        ", ".join([f"{value:.3g}" for value in values]) + f" {unit}" for values in taken.values()
-    ]
-    text = f"{text} ({each[0]}) ÷ release 0.3" + "".join([f" ({one})" for one in each[1:]])
-    value = median(taken[OURS]) / median(taken[RELEASE]) if RELEASE in taken else None
-    return Target(text, value, bound, "x")
+OURS, RELEASE = range(2)
 
 
 # --- placement ------------------------------------------------------------------------------------
@@ -180,17 +168,17 @@ WARM_UP_TURNS = 8
 def groups(options: Options, work: Path) -> Iterator[Target]:
     with ExitStack() as stack:
         generators = {}
-        for name, python in interpreters(options).items():
-            stores = started_store(python, work / name), sharded_store(python, work)
+        for side, python in enumerate(interpreters(options.release)):
+            stores = started_store(python, work / str(side)), sharded_store(python, work)
             for number, store in enumerate(stores, 1):
                 target = stack.enter_context(StoreTarget(stack.enter_context(store)))
-                generator = generators[name, number] = key_generator(target)
+                generator = generators[side, number] = key_generator(target)
                 generator.fill(VALUE_BYTES)
                 warm_up = Load(LOADS["put"], GROUPS_CLIENTS, connections=min(GROUPS_GOALS))
                 generator.measure(warm_up, WARM_UP_TURNS * options.seconds)
         for (connections, goal), kind in product(GROUPS_GOALS.items(), ("get", "put")):
             requests = Load(LOADS[kind], GROUPS_CLIENTS, connections=connections)
-            rates: dict[tuple[str, int], list[float]] = {key: [] for key in generators}
+            rates: dict[tuple[int, int], list[float]] = {key: [] for key in generators}
             for turn in range(options.rounds):
                 for key in rotated([*generators], turn):
                     result = generators[key].measure(requests, options.seconds)
@@ -238,6 +226,7 @@ def store_with_large_shard(python: str, options: Options, work: Path) -> Iterato
     with sharded_store(python, work, "--shards", str(MOVE_SHARDS)) as folder:
         keys = keys_of(MOVED_SHARD, options.megabytes * 1_000_000 // MOVED_VALUE_BYTES)
         asyncio.run(write_keys(folder, keys, "x" * MOVED_VALUE_BYTES))
+        wait_until_idle(folder)
         yield folder
 
 
@@ -247,40 +236,46 @@ def move_to_other_group(folder: str) -> None:
     wait_until_settled(folder)
 
 
+def move_cost(folder: str) -> float:
+    before = thread_seconds(pids_of(folder))
+    move_to_other_group(folder)
+    return wait_until_idle(folder) - before
+
+
 def move(options: Options, work: Path) -> Iterator[Target]:
-    pythons = interpreters(options)
-    seconds: dict[str, list[float]] = {name: [] for name in pythons}
+    pythons, seconds = interpreters(options.release), []
     for turn in range(options.moves):
-        for name in rotated([*pythons], turn):
-            with store_with_large_shard(pythons[name], options, work) as folder:
-                before = wait_until_idle(folder)
-                move_to_other_group(folder)
-                seconds[name].append(wait_until_idle(folder) - before)
+        with ExitStack() as stack:
+            stores = [
+                stack.enter_context(store_with_large_shard(one, options, work)) for one in pythons
+            ]
+            if options.release:
+                pin([pid for store in stores for pid in pids_of(store)], turn)
+            seconds.append(duet(move_cost, stores, turn))
     text = f"CPU time for moving a quiet shard of {options.megabytes} MB"
-    yield against_release(text, "s", seconds, 0.65)
+    yield release_target(text, seconds, "s", 0.65)
 
 
-async def p99_during_move(folder: str, keys: Sequence[str], rate: float) -> float:
-    """Return the 99th percentile of the latencies of the shards that stay, in milliseconds."""
+async def latencies_during_move(folder: str, keys: Sequence[str], rate: float) -> list[float]:
+    """Return the latencies of the shards that stay, in seconds."""
     async with AsyncStore(folder) as store:
         await load(store, keys, asyncio.sleep(LOAD_SECONDS), rate=rate)
         during = await load(store, keys, asyncio.to_thread(move_to_other_group, folder), rate=rate)
-    others = [one for one, key in during if shard_of(key.encode(), MOVE_SHARDS) != MOVED_SHARD]
-    return 1000 * sorted(others)[int(0.99 * (len(others) - 1))]
+    return [one for one, key in during if shard_of(key.encode(), MOVE_SHARDS) != MOVED_SHARD]
 
 
 def busy_move(options: Options, work: Path) -> Iterator[Target]:
-    pythons, rate = interpreters(options), 0.0
+    pythons, rate = interpreters(options.release), 0.0
     keys = [key for shard in range(MOVE_SHARDS) for key in keys_of(shard, 1000)]
-    p99: dict[str, list[float]] = {name: [] for name in pythons}
+    latencies: list[list[float]] = [[] for _ in pythons]
     for turn in range(options.moves):
-        for name in rotated([*pythons], turn):
-            with store_with_large_shard(pythons[name], options, work) as folder:
-                wait_until_idle(folder)
+        for side, python in rotated([*enumerate(pythons)], turn):
+            with store_with_large_shard(python, options, work) as folder:
                 rate = rate or measure_async_rate(keys, CLIENTS, folder) / 2
-                p99[name].append(asyncio.run(p99_during_move(folder, keys, rate)))
+                latencies[side] += asyncio.run(latencies_during_move(folder, keys, rate))
+    p99 = [1000 * sorted(one)[int(0.99 * (len(one) - 1))] for one in latencies]
     text = f"p99 of the other shards during a move, at {rate:,.0f} puts per second"
-    yield against_release(text, "ms", p99, 1)
+    yield release_target(text, [p99], "ms", 1)
 
 
 PARTS = {"groups": groups, "move": move, "busy-move": busy_move, "placement": placement}

@@ -7,28 +7,33 @@ import json
 import os
 import random
 import shutil
+import subprocess
 import sys
+import threading
 from collections import Counter
 from importlib import import_module
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
+import psutil
 import pytest
 from code_rules import ROOT
-from support import ci_or_full, run
+from support import WATCHDOG, ci_or_full, run
 
 from engine.bench.machine import IN_MEMORY, filesystem
 from engine.bench.stopwatch import Measurement
 from engine.mapreduce.apps.wordcount import words
+from engine.runtime.system import CAN_PIN
 
 FOLDER = ROOT / "benchmarks"
 MODULES = {
     **{
         name: f"jobs.{name}" for name in ("competitors", "inputs", "report", "targets", "wordcount")
     },
-    **{name: f"harness.{name}" for name in ("rounds", "system_info", "workload")},
+    **{name: f"harness.{name}" for name in ("duets", "rounds", "system_info", "workload")},
     **{name: name for name in ("figures", "run", "run_all")},
     "checker": "checker.speed",
+    "faults": "jobs.faults",
     "store": "store.report",
 }
 GIGABYTE = 10**9
@@ -113,6 +118,63 @@ def test_large_corpus_is_compared_with_the_gigabyte_of_its_kind(bench):
     ]
     goals = bench.targets.check_targets(tables)
     assert outcomes(goals[-3:]) == [(1.1, True), (1.1, False), (1.2, False)]
+
+
+def test_release_is_compared_within_rounds_and_without_outliers(bench):
+    rounds = [(1.1, 1), (2.2, 2), (3.3, 3), (4.4, 4), (50, 5)]
+    target = bench.duets.release_target("a put", rounds, "s", 1.05)
+    assert (target.value, target.met) == (pytest.approx(1.1), False)
+    assert target.text.endswith("noise ±0.0%")
+    alone = bench.duets.release_target("a put", [[1], [2], [9]], "s", 1.05)
+    assert (alone.value, alone.unit, alone.met) == (2, "s", None)
+
+
+@pytest.mark.parametrize("turn", [0, 1])
+def test_sides_of_a_duet_run_at_once_and_keep_their_order(bench, turn):
+    both = threading.Barrier(2 if CAN_PIN else 1)
+
+    def measure(side):
+        both.wait(WATCHDOG)
+        return side
+
+    assert bench.duets.duet(measure, [1, 2], turn) == [1, 2]
+
+
+@pytest.mark.skipif(not CAN_PIN, reason="this system cannot pin processes")
+def test_pinning_moves_every_thread(bench):
+    program = "import sys, threading; threading.Thread(target=sys.stdin.read).start(); print()"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-uc", program], stdin=pipe, stdout=pipe) as process:
+        process.stdout.readline()
+        bench.duets.pin([process.pid], 0)
+        cores = [os.sched_getaffinity(one.id) for one in psutil.Process(process.pid).threads()]
+    assert cores == [{bench.duets.duet_core(0)}] * 2
+
+
+def test_busiest_workers_are_killed_once_in_each_run(bench):
+    killed = []
+
+    def process(title, cpu):
+        return SimpleNamespace(
+            cmdline=title.split,
+            cpu_times=lambda: SimpleNamespace(user=cpu),
+            kill=lambda: killed.append(cpu),
+            is_running=lambda: False,
+        )
+
+    tree = [process("engine mr run", 9), *(process("engine: worker", cpu) for cpu in (2, 1, 3))]
+    injector = bench.faults.FaultInjector(bench.faults.Fault("", kills=2), 3, kill_after=0)
+    for _ in range(2):
+        injector.begin()
+        for _ in range(4):
+            injector.poll(SimpleNamespace(children=lambda recursive: tree))
+    assert (killed, injector.struck_runs, len(injector.noticed_ms)) == ([3, 2] * 2, {1, 2}, 2)
+
+
+def test_stall_in_one_round_shows_in_the_percentiles_of_a_store(bench):
+    turns = [{"ops": ops, "p99_ms": p99} for ops, p99 in ((100, 2), (10, 900), (90, 3))]
+    (found,) = bench.store.rows({("ours", "put", 1): turns}, [1])
+    assert (found["ops"], found["p99_ms"]) == (90, 900)
 
 
 def test_store_targets_are_lower_bounds(bench):

@@ -8,6 +8,8 @@ import pytest
 from code_rules import ROOT
 from support import ci_or_full, import_or_skip, in_soak, run
 
+from engine.runtime.system import CAN_PIN
+
 BENCHMARK = ROOT / "benchmarks/run.py"
 
 pytestmark = pytest.mark.skipif(not BENCHMARK.exists(), reason="an sdist has no benchmarks")
@@ -100,6 +102,8 @@ def test_scaling_checks_every_output_and_reports_the_busiest_thread(tmp_path):
         if "the busiest thread" not in saved["missing"]:
             assert 0 < table["figures"]["busiest_thread"] < table["figures"]["total"]
             assert f"| {table['title']} | {table['figures']['total']:.2f} |" in ran.out
+    duets = [goal["value"] > 0 for goal in saved["goals"] if "CPU time" in goal["text"]]
+    assert duets == ([True, True] if CAN_PIN else [])
 
     for reference in tmp_path.glob("corpora/scaling-*/*/*.csv"):
         header, _, *rows = reference.read_bytes().splitlines(keepends=True)

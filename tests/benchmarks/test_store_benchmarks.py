@@ -65,10 +65,10 @@ def test_one_command_prints_the_targets_of_shards(results_of):
     assert all(goal["value"] > 0 for goal in goals)
 
 
-def test_restart_is_measured_beside_a_release(results_of):
-    flags = "--parts", "recovery", "--keys", "800", "--release", sys.executable
+def test_requests_and_restarts_are_measured_beside_a_release(results_of):
+    flags = "--parts", "requests,recovery", "--keys", "800", "--release", sys.executable
     goals = results_of("release", *SHORT, *flags)["goals"]
-    assert [goal["value"] > 0 for goal in goals] == [True, True]
+    assert [goal["value"] > 0 for goal in goals] == [True] * 12
 
 
 @pytest.fixture

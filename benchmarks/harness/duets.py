@@ -1,0 +1,67 @@
+"""Comparisons with another build, with the duets and the statistics of `engine bench`.
+
+A duet runs both builds at once on one core, each in a session of its own, so that both see the same
+speed of the machine. It compares CPU time, and cannot see waiting or parallelism. These functions
+are for processes that outlive a measurement; `rounds.run_duet` is for whole commands.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from statistics import median
+from typing import TypeVar
+
+import psutil
+
+from engine.bench.compare import Change, compare_cases
+from engine.bench.results import Case, Metric
+from engine.bench.stopwatch import duet_core, rotated
+from engine.runtime.system import CAN_PIN
+from engine.web.plots import format_number
+from harness.targets import Target
+
+T = TypeVar("T")
+Costs = Sequence[Sequence[float]]
+"""For each round, the cost with this build, and then with the other one if there is one."""
+THRESHOLD = 0.05
+
+
+def pin(pids: Iterable[int], turn: int) -> None:
+    """Move all threads of these processes to the core of a round, where the system allows it."""
+    for pid in pids if CAN_PIN else ():
+        with suppress(psutil.NoSuchProcess):
+            for thread in psutil.Process(pid).threads():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread.id, {duet_core(turn)})
+
+
+def duet(measure: Callable[[T], float], sides: Sequence[T], turn: int) -> list[float]:
+    """Measure pinned sides at once, or in turns on a system that cannot pin them."""
+    with ThreadPoolExecutor(len(sides) if CAN_PIN else 1) as pool:
+        return rotated(list(pool.map(measure, rotated(sides, turn))), -turn)
+
+
+def compare_costs(costs: Mapping[str, Costs]) -> list[Change]:
+    """Compare each cost by its ratios within the rounds, so that `Change.after` is the ratio."""
+
+    def cases(side: int) -> list[Case]:
+        return [
+            Case(name, [Metric("cost", "", [one[side] / one[1] for one in rounds], "lower")])
+            for name, rounds in costs.items()
+        ]
+
+    return compare_cases(cases(1), cases(0), THRESHOLD, paired=True)
+
+
+def release_target(text: str, rounds: Costs, unit: str, bound: float | None) -> Target:
+    """Return a cost relative to that of the release, or without a release the cost itself."""
+    ours, *theirs = map(median, zip(*rounds, strict=True))
+    if not theirs:
+        return Target(text, ours, None, unit)
+    (change,) = compare_costs({text: rounds})
+    text += f" ({format_number(ours)} {unit}) ÷ the release's ({format_number(theirs[0])} {unit})"
+    noise = "" if change.noise is None else f", noise ±{change.noise:.1%}"
+    return Target(text + noise, change.after, bound, "x")
