@@ -111,6 +111,8 @@ def finish(flags: Namespace, report: Report, interruption: KeyboardInterrupt | N
         raise interruption
     print_report(flags, report)
     details = report.details or {}
-    if not details.get("outputs_equal", True):
-        return 1
-    return EXIT_CODES[details["comparison"]["verdict"]] if "comparison" in details else 0
+    verdict = details["comparison"]["verdict"] if "comparison" in details else "ok"
+    are_equal = details.get("outputs_equal", True)
+    if are_equal is None and verdict == "ok":  # there were no outputs to compare
+        verdict = "undecided"
+    return 1 if are_equal is False else EXIT_CODES[verdict]

@@ -6,7 +6,8 @@ that sees one core may start fewer threads. The critical path combines both.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -23,9 +24,10 @@ from engine.bench.schedule import play_rounds
 from engine.mapreduce.units import plural
 from engine.runtime.system import usable_cores
 
-PARALLEL_CORES, STRETCH_MAX = 1.2, 2.0
-"""If other load stretches a command with this parallelism by more than this factor, the waits of
-one thread hide behind the delayed work of the others."""
+HIDDEN_SHARE = 0.05
+"""Loss beyond the threshold that other load may hide, which leaves room for errors of sampling."""
+WARM_UP_FACTOR, WARM_UP_SECONDS = 3, 0.03
+"""A warm-up has done other work than the rounds if its CPU time exceeds theirs by both."""
 SAMPLED_MB_MIN = 300
 """The threshold for sampled memory is relative to at least this, since small peaks depend on the
 moments of the samples."""
@@ -94,7 +96,7 @@ class CommandBenchmark:
         pairs = []
         for first, *others in self._groups:
             for other in others:
-                pairs += _pairs(first, other)
+                pairs += _pairs(first, other, self._threshold)
         changes = compare_pairs(pairs, self._threshold, sequential=self.rounds.has_duets)
         return Comparison(changes, [])
 
@@ -130,34 +132,36 @@ class CommandBenchmark:
     def _add_outputs(self, report: Report) -> Report:
         runs = [[run for program in group for run in program.runs] for group in self._groups]
         difference = next(filter(None, map(find_difference, runs)), "")
-        if not difference and any(group[0].output.has_result for group in runs):
+        if not difference and not any(group[0].output.has_result for group in runs):
+            text = "No outputs were compared: the commands must write to stdout or into {dir}."
+            details = {**(report.details or {}), "outputs_equal": None}
+            return report._replace(findings=[text, *report.findings], details=details)
+        if not difference:
             report.findings.append(f"The outputs of all {sum(map(len, runs))} runs are equal.")
-        elif not difference:
-            report.warnings.append(
-                "No outputs were compared: nothing was written to standard output or into {dir}."
-            )
         return run_report.add_difference(report, difference)
 
     def _warnings(self) -> list[str]:
-        short, lingering = [], []
+        cases: defaultdict[str, list[str]] = defaultdict(list)
         for program in self._programs:
-            costs = [run.measurement for run in program.turns]
-            if median(cost.wall for cost in costs) < SHORT_SECONDS:
-                short.append(program.case)
-            if median(cost.lingered for cost in costs) > LINGERING_SECONDS:
-                lingering.append(program.case)
-        warnings = []
-        if short:
-            warnings.append(
-                f"Runs of less than {1000 * SHORT_SECONDS:g} ms ({'; '.join(short)}) include much "
-                "of the shell's start, and their memory is an upper bound: give them more work."
-            )
-        if lingering:
-            warnings.append(
-                f"Processes have outlived their command ({'; '.join(lingering)}), whose time does "
-                "not include theirs: end it with `wait`."
-            )
-        return warnings
+            for text in _warnings_of(program):
+                cases[text].append(program.case)
+        return [f"{'; '.join(names)}: {text}" for text, names in cases.items()]
+
+
+def _warnings_of(program: CommandProgram) -> Iterator[str]:
+    costs = [run.measurement for run in program.turns]
+    usual_cpu = median(cost.cpu for cost in costs)
+    if program.warm_ups[0].measurement.cpu > WARM_UP_FACTOR * usual_cpu + WARM_UP_SECONDS:
+        yield (
+            "the warm-up did far more work than the rounds; if they only reuse its results, "
+            "remove those with --prepare."
+        )
+    elif median(cost.wall for cost in costs) < SHORT_SECONDS:
+        yield "the shell's start is a large part of so short a run; give it more work."
+    if median(cost.lingered for cost in costs) > LINGERING_SECONDS:
+        yield "processes outlive the command, whose time lacks theirs; end it with `wait $!`."
+    if line := program.turns[-1].output.stderr:
+        yield f"exit code 0, but stderr ends with: {line}"
 
 
 def _seconds(program: CommandProgram) -> Metric:
@@ -168,8 +172,8 @@ def _case(program: CommandProgram, group: Sequence[CommandProgram]) -> Case:
     seconds, costs = _seconds(program), [run.measurement for run in program.turns]
     metrics = [seconds]
     if len(group) > 1:
-        pairs = zip(seconds.samples, _seconds(group[0]).samples, strict=True)
-        metrics.append(Metric("relative", "relative", [own / first for own, first in pairs]))
+        first = _seconds(group[0]).median
+        metrics.append(Metric("relative", "relative", [own / first for own in seconds.samples]))
     if program.command.inputs:
         metrics.append(Metric("mb_per_second", "MB/s", run_report.speeds_of(program.turns)))
     metrics += cost_metrics(program.turns)
@@ -192,7 +196,7 @@ def _serial_share(program: CommandProgram) -> float | None:
     return median(shares) if shares and usable_cores() > 1 else None
 
 
-def _pairs(first: CommandProgram, other: CommandProgram) -> list[MetricPair]:
+def _pairs(first: CommandProgram, other: CommandProgram, threshold: float) -> list[MetricPair]:
     """Return the metrics by which a command is compared with the first."""
     case, versions = other.case, (first, other)
     old_cpu, new_cpu = (cost_metrics(one.duets or one.turns)[0] for one in versions)
@@ -200,7 +204,7 @@ def _pairs(first: CommandProgram, other: CommandProgram) -> list[MetricPair]:
     new_alone, new_peak, new_largest = cost_metrics(other.turns)
     pairs = [run_report.cpu_pair(case, old_cpu, new_cpu, _seconds(first))]
     if other.duets:
-        doubt = "other load may hide waits" if any(map(_may_hide_waits, versions)) else ""
+        doubt = "other load may hide waits" if _may_hide_waits(first, other, threshold) else ""
         pairs.append(MetricPair(case, _path(first), _path(other), doubt=doubt))
         new_alone = new_alone._replace(key="cpu_seconds_in_turns", label="CPU s in turns")
         pairs.append(pairs[0]._replace(old=old_alone, new=new_alone, is_cross_check=True))
@@ -217,7 +221,13 @@ def _path(program: CommandProgram) -> Metric:
     return run_report.path_metric([turn.path(duet.measurement.cpu) for turn, duet in rounds])
 
 
-def _may_hide_waits(program: CommandProgram) -> bool:
-    turns, costs = _concurrencies(program), [run.measurement for run in program.turns]
-    stretches = [cost.wall / turn.path(cost.cpu) for turn, cost in zip(turns, costs, strict=True)]
-    return median(turn.cores for turn in turns) > PARALLEL_CORES and median(stretches) > STRETCH_MAX
+def _may_hide_waits(first: CommandProgram, other: CommandProgram, threshold: float) -> bool:
+    """Return whether `other` might be too slow without load, which has stretched the work beside
+    its waits. It would take no longer than its fastest run, nor than its path and those waits."""
+    factor = 1 + threshold + HIDDEN_SHARE
+    old = zip(_concurrencies(first), first.turns, strict=True)
+    allowed = factor * median(one.path(run.measurement.cpu) for one, run in old)
+    if min(_seconds(other).samples) <= allowed:
+        return False
+    covered = median(one.covered for one in _concurrencies(other))
+    return _path(other).median + covered > factor * _path(first).median

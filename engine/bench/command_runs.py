@@ -20,6 +20,7 @@ from engine.record import Record
 from engine.terminal import quote_path
 
 FOLDER_VARIABLE = "ENGINE_BENCH_DIR"
+NOT_STARTED = (126, 127)
 BROKEN_PIPE = 128 + signal.SIGPIPE
 
 
@@ -67,7 +68,8 @@ class CommandProgram(Program):
                 outputs[f"{{dir}}/{path.relative_to(folder / 'dir')}"] = path
         digests = {output: digest_of(path) for output, path in outputs.items()}
         has_result = any(path.stat().st_size for path in outputs.values())
-        return RunOutput(self._input_bytes, digests, has_result, {})
+        stderr = last_lines(folder / "stderr", 1)
+        return RunOutput(self._input_bytes, digests, has_result, {}, stderr=stderr)
 
 
 def _in_shell(text: str) -> list[str]:
@@ -86,7 +88,9 @@ def _check_exit(text: str, name: str, folder: Path, code: int) -> None:
         return
     reason = last_lines(folder / "stderr").rstrip(".") or "no message"
     advice = "correct it, or append `|| true` to the step that may fail"
-    if code == BROKEN_PIPE:
+    if code in NOT_STARTED:
+        advice = "put each command with its arguments in one pair of quotes, and check its name"
+    elif code == BROKEN_PIPE:
         reason, advice = "a broken pipe", "if that is intended, begin it with `set +o pipefail;`"
     raise EngineError(
         f"`{text}` ended with {describe_exit(code)} in the {name}: {reason}; {advice}."

@@ -15,7 +15,7 @@ import psutil
 from engine.bench.job_limits import TaskTime
 from engine.bench.stopwatch import Measurement
 from engine.record import Record
-from engine.runtime.system import runnable_threads
+from engine.runtime.system import thread_states, waits_for_a_thread
 
 SAMPLE_SECONDS = 0.003
 TURN_SHARE, DUET_SHARE = 0.03, 0.08
@@ -25,7 +25,7 @@ SAMPLES_MIN = 10
 """With fewer samples, a run's waits are estimated from its totals."""
 
 Threads = Sequence[tuple[int, ...]]
-"""See `runnable_threads`."""
+"""Keys of `thread_states`."""
 
 
 class Interval(Record):
@@ -34,6 +34,8 @@ class Interval(Record):
     start: float
     end: float
     threads: Threads
+    has_waiter: bool = False
+    """Whether a further thread may have waited for a timer, the disk or the network."""
 
 
 class ThreadSampler:
@@ -42,24 +44,37 @@ class ThreadSampler:
     The launcher counts too: on a busy machine it may notice the command's exit late.
     """
 
-    def __init__(self, share: float) -> None:
-        self._share, self._cost = share, 0.0
-        self._samples: list[tuple[float, Threads]] = []
+    def __init__(self, *, in_duet: bool) -> None:
+        self._in_duet, self._cost = in_duet, 0.0
+        self._samples: list[Interval] = []
+        self._waiters: dict[int, bool] = {}
 
     def __call__(self, launcher: psutil.Process) -> float:
         cpu_before, now = time.thread_time(), time.monotonic()
-        self._samples.append((now, runnable_threads(launcher.pid)))
+        states = thread_states(launcher.pid)
+        runnable = [path for path, state in states.items() if state == b"R"]
+        # The paths of the launcher's own threads have two parts. In duets, tasks time their waits.
+        asleep = [path[-1] for path, state in states.items() if len(path) > 2 and state in b"SD"]
+        has_waiter = not self._in_duet and any(map(self._is_waiter, asleep))
+        self._samples.append(Interval(now, now, runnable, has_waiter))
         self._cost += time.thread_time() - cpu_before
         # With the cost of the last sample, a state that is slow to read would seem to last longer.
-        cost, elapsed = self._cost / len(self._samples), now - self._samples[0][0]
-        return max(SAMPLE_SECONDS, cost / self._share, elapsed / SAMPLES_PER_RUN)
+        cost, elapsed = self._cost / len(self._samples), now - self._samples[0].start
+        share = DUET_SHARE if self._in_duet else TURN_SHARE
+        return max(SAMPLE_SECONDS, cost / share, elapsed / SAMPLES_PER_RUN)
+
+    def _is_waiter(self, thread: int) -> bool:
+        """Classify a sleeping thread; if its wait is unknown, by its last known one."""
+        if (is_internal := waits_for_a_thread(thread)) is not None:
+            self._waiters[thread] = not is_internal
+        return self._waiters.get(thread, True)
 
     def intervals(self, run: Measurement) -> list[Interval]:
         """Return the intervals from the first sample of the command to its exit."""
         end = run.started_at + run.wall
-        samples = [sample for sample in self._samples if run.started_at <= sample[0] < end]
-        pairs = pairwise([*samples, (end, ())])
-        return [Interval(start, later, threads) for (start, threads), (later, _) in pairs]
+        samples = [sample for sample in self._samples if run.started_at <= sample.start < end]
+        pairs = pairwise([*samples, Interval(end, end, ())])
+        return [sample._replace(end=later.start) for sample, later in pairs]
 
 
 # --- commands ------------------------------------------------------------------------------------
@@ -74,6 +89,9 @@ class Concurrency(Record):
     """Mean number of the cores that it could use in the remaining time."""
     serial_share: float | None = None
     """Share of its waits and work that overlapped no other work; None if the run was too short."""
+    covered: float = 0.0
+    """Seconds in which one thread waited while another was runnable. They are not on the path,
+    but might be if other load had not delayed that work."""
 
     def path(self, cpu: float) -> float:
         """Return the critical path for this CPU time, which is best taken from a duet."""
@@ -93,7 +111,8 @@ def concurrency_of(run: Measurement, intervals: Sequence[Interval], cores: int) 
     # A sample can miss a thread that is just starting, but cannot make the run longer than it was.
     waiting = max(0.0, min(idle, run.wall - run.cpu / used))
     serial = waiting + run.cpu * seconds[1] / work
-    return Concurrency(waiting, used, serial / (waiting + run.cpu))
+    covered = sum(one.end - one.start for one in intervals if one.threads and one.has_waiter)
+    return Concurrency(waiting, used, serial / (waiting + run.cpu), covered)
 
 
 # --- jobs ----------------------------------------------------------------------------------------

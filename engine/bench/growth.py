@@ -81,7 +81,7 @@ def add_growth(
 
 
 def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_cost: bool) -> str:
-    """Return "superlinear", "unknown" if noise may explain that, or "linear", also for less.
+    """Return "superlinear", "unknown" if that is possible, or "linear", also for less.
 
     The last figure is compared with an extrapolation from about half of its x. A fixed cost, such
     as the start, is taken from the first figure. Memory has none: a peak that is the larger of a
@@ -89,8 +89,10 @@ def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_
     """
     halves = [index for index, x in enumerate(xs) if 0 < x <= xs[-1] / 2 and index]
     middle = halves[-1] if halves else min(1, len(xs) - 2)
+    # Of two figures, nearly all may be the fixed cost.
+    at_most_linear = "unknown" if has_fixed_cost and len(xs) == 2 else "linear"
     if metrics[-1].median < GROWTH_MIN * metrics[middle].median:
-        return "linear"
+        return at_most_linear
     if not xs[middle]:
         return "unknown"
     origin, fixed_costs = 0.0, [0.0] * len(metrics[0].samples)
@@ -100,7 +102,7 @@ def growth_verdict(xs: Sequence[float], metrics: Sequence[Metric], *, has_fixed_
     rounds = zip(fixed_costs, metrics[middle].samples, metrics[-1].samples, strict=True)
     excess = [last - fixed - scale * abs(half - fixed) for fixed, half, last in rounds]
     if median(excess) <= 0:
-        return "linear"
+        return at_most_linear
     return "superlinear" if len(excess) > 1 and lower_bound(excess) > 0 else "unknown"
 
 
@@ -118,7 +120,7 @@ def _sentences(entries: list[dict[str, Any]]) -> str:
     text = ", ".join(f"{FIGURES[one['metric']]} ×{one['factor']:.3g}" for one in entries) + "."
     faster, unknown = names("superlinear"), names("unknown")
     if faster:
-        text += f" Faster than linear: {faster}."
+        text += f" Faster than linear, apart from a fixed cost: {faster}."
     if unknown:
-        text += f" Perhaps faster than linear: {unknown}; give more --rounds or larger values."
+        text += f" Perhaps faster than linear: {unknown}; give more values or more --rounds."
     return text if faster or unknown else f"{text} None is measurably faster than linear."

@@ -108,7 +108,7 @@ class JobBenchmark:
         return Comparison(changes, warnings)
 
     def _is_decided(self) -> bool:
-        return bool(self._difference()) or self._compare().verdict != "undecided"
+        return self._compare().verdict != "undecided"
 
     def _needs_turns(self) -> bool:
         """Return whether there are too few turns, or they show a loss that the duets do not."""
@@ -181,6 +181,10 @@ class JobBenchmark:
         runs = [run for versions in self._groups for one in versions for run in one.turns]
         if deaths := sum(run.output.summary["deaths"] for run in runs):
             warnings.append(f"{plural(deaths, 'worker')} died during the rounds, which took time.")
+        if skipped := max(run.output.summary["skipped"] for run in runs):
+            warnings.append(
+                f"A run has skipped {plural(skipped, 'bad record')}, whose errors took time too."
+            )
         if machine["filesystem"] in IN_MEMORY:
             warnings.append(
                 f"Runs and outputs were written to memory ({machine['filesystem']}), where syncs "

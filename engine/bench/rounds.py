@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from engine.bench.conflicts import Footprint, find_conflict
-from engine.bench.critical_path import DUET_SHARE, TURN_SHARE, Interval, ThreadSampler
+from engine.bench.critical_path import Interval, ThreadSampler
 from engine.bench.job_limits import TaskTime
 from engine.bench.stopwatch import (
     Launch,
@@ -46,6 +46,8 @@ class RunOutput(Record):
     tasks: Sequence[TaskTime] = ()
     fallback: str = ""
     """The reason why a job ran without workers, from "since" to the end of its sentence."""
+    stderr: str = ""
+    """The last line that a command has printed there."""
 
 
 class Run(Record):
@@ -174,7 +176,7 @@ class RoundRunner:
         """Run a program on all cores, and add its footprint to `footprints` if they are given."""
         name = purpose + program.label
         self._progress(name + left)
-        memory, threads = TreeSampler(proportional=True), ThreadSampler(TURN_SHARE)
+        memory, threads = TreeSampler(proportional=True), ThreadSampler(in_duet=False)
         watches: list[Watch] = [memory, threads] if program.samples_threads else [memory]
         with run_folder(self._work) as folder:
             launch = program.prepare(folder, in_duet=False)
@@ -208,7 +210,7 @@ class RoundRunner:
     def _duet(self, group: Sequence[Program], purpose: str) -> list[Run]:
         alone = [program.warm_ups[0].measurement for program in group]
         timeout = HANG_SECONDS + HANG_FACTOR * sum(max(cost.wall, cost.cpu) for cost in alone)
-        samplers, launches, runs = [ThreadSampler(DUET_SHARE) for _ in group], [], []
+        samplers, launches, runs = [ThreadSampler(in_duet=True) for _ in group], [], []
         with ExitStack() as stack:
             for program, sampler in zip(group, samplers, strict=True):
                 launch = program.prepare(stack.enter_context(run_folder(self._work)), in_duet=True)

@@ -71,7 +71,7 @@ def add_conditions(report: Report, rounds: RoundRunner, busy: list[str]) -> Repo
             "rounds; measure again when it is idle."
         )
     if warnings and rounds.has_duets:
-        warnings = ["The machine is busy, which affects the times in turns, but hardly the duets."]
+        warnings = ["The machine is busy, which stretches the times of the runs in turns."]
     if rounds.interruption:
         finished = plural(rounds.finished, "finished round")
         warnings.append(f"Interrupted: the figures are from {finished}.")
@@ -127,8 +127,8 @@ def add_difference(report: Report, difference: str) -> Report:
 def serial_finding(subject: str, share: float, cores: int) -> str:
     """Return the speed-ups that Amdahl's law allows on more than `cores` cores."""
     text = f"{share:.0%} of {subject} runs alone"
-    if share > 0.95:
-        return f"{text}, so more cores do not help."
+    if share > 0.9:
+        return f"{text}, so more cores hardly help."
     more, many = (1 / (share + (1 - share) / count) for count in (2 * cores, 8 * cores))
     return (
         f"{text}, which allows a speed-up over one core of at most {more:.1f} on {2 * cores} "

@@ -223,9 +223,11 @@ def _measurement(launch: Launch, text: bytes, foreign: float) -> Measurement:
         raise EngineError(f"{program} could not be started and measured: see the lines above.")
     cost = json.loads(text)
     samplers = [watch for watch in launch.watches if isinstance(watch, TreeSampler)]
+    executed_at = cost.pop("executed_at")  # until then, the command has the launcher's memory
+    samples = [sample for one in samplers for sample in one.samples if sample.at >= executed_at]
     return Measurement(
         **cost,
-        tree=max((sample.resident for one in samplers for sample in one.samples), default=0),
+        tree=max((sample.resident for sample in samples), default=0),
         foreign=foreign if cost["wall"] >= FOREIGN_WALL_MIN else None,
     )
 

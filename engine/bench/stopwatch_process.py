@@ -94,6 +94,7 @@ def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> No
     io_before = own_figures("io")
     begin = time.monotonic()
     pid = start(stdout, stderr, list(command))
+    executed_at = time.monotonic()
     killed, interrupted = 0, False
 
     def expire(*_: object) -> None:
@@ -143,6 +144,7 @@ def main(timeout: str, core: str, stdout: str, stderr: str, *command: str) -> No
         "timed_out": timed_out,
         "left_behind": killed,
         "started_at": begin,
+        "executed_at": executed_at,
         "read": io.get("rchar"),
         "written": io.get("wchar"),
         "inherited": own_figures("status").get("VmHWM", 0) * 1024,

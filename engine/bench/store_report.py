@@ -137,7 +137,10 @@ def _headline(results: Turns) -> str:
 
 def _p99(turns: list[Turn]) -> str:
     p99 = all_latencies(turns).reliable_ms(0.99)
-    return "too few operations for a p99" if p99 is None else f"a p99 of {format_number(p99)} ms"
+    if p99 is None:
+        return "too few operations for a p99"
+    bound = "at least " if any(turn.unsent for turn in turns) else ""
+    return f"a p99 of {bound}{format_number(p99)} ms"
 
 
 def remarks(results: Turns) -> Iterator[str]:
@@ -189,6 +192,11 @@ def warnings(results: Turns) -> Iterator[str]:
         yield (
             f"A request took {unseen:,.0f} ms during a warm-up, which the figures leave out: raise "
             "--seconds to see whether the server stalls now and then."
+        )
+    if count := sum(turn.unsent for turn in every):
+        yield (
+            f"{count:,} planned operations were never sent. The tables count each with the time "
+            "for which it had waited when its round ended, so the real latencies are higher."
         )
     if count := sum(turn.retried for turn in every):
         yield (

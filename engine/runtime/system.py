@@ -422,23 +422,32 @@ def thread_clocks() -> tuple[float, float, float]:
     return now, cpu, waited
 
 
-def runnable_threads(pid: int) -> list[tuple[int, ...]]:
-    """Return the threads of a process tree that run or wait for a core; none on macOS.
-
-    Each is a path in the tree: the processes from `pid` down, and then the thread.
-    """
-    found: list[tuple[int, ...]] = []
+def thread_states(pid: int) -> dict[tuple[int, ...], bytes]:
+    """Return the state letter of each thread in a process tree, such as R for runnable; none on
+    macOS. A key is a path in the tree: the processes from `pid` down, and then the thread."""
+    states: dict[tuple[int, ...], bytes] = {}
     paths: list[tuple[int, ...]] = [(pid,)]
     for path in paths:
         for folder in _thread_folders(path[-1]):
-            if _stat_fields(folder)[:1] == [b"R"]:
-                found.append((*path, int(os.path.basename(folder))))
+            if fields := _stat_fields(folder):
+                states[(*path, int(os.path.basename(folder)))] = fields[0]
             paths += [(*path, int(child)) for child in _read(f"{folder}/children").split()]
-    return found
+    return states
+
+
+def waits_for_a_thread(thread: int) -> bool | None:
+    """Return whether only another thread can end the sleep of this one, and no timer or device: it
+    waits for a child, a pipe, or a lock without a timeout. Returns None if that is unknown."""
+    function = _read(f"/proc/{thread}/wchan")
+    if function in (b"", b"0"):  # also while a thread that has just fallen asleep is in a run queue
+        return None
+    if b"futex" in function:
+        return _read(f"/proc/{thread}/syscall").split()[4:5] == [b"0x0"]  # the call's timeout
+    return function == b"do_wait" or b"pipe" in function
 
 
 def can_watch_threads() -> bool:
-    """Return whether the kernel has the files for `thread_clocks` and `runnable_threads`."""
+    """Return whether the kernel has the files for `thread_clocks` and `thread_states`."""
     has_statistics = any(map(int, _read("/proc/thread-self/schedstat").split()))
     return has_statistics and os.path.exists("/proc/thread-self/children")
 

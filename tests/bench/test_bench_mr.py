@@ -291,6 +291,7 @@ def test_flags_of_the_job_reach_it(folder):
     flags = ["--field=t", "--fold-case", "--skip-bad=1", "--format=csv", "--memory=64M"]
     ran = engine("bench", "mr", *ONCE, "--json", *flags, "--", "wordcount", "-a.jsonl.gz")
     assert (ran.code, json.loads(ran.out)["settings"]["flags"]) == (0, flags)
+    assert "has skipped 1 bad record," in ran.err
     flags.remove("--skip-bad=1")
     assert "-a.jsonl.gz" in bench("wordcount", "./-a.jsonl.gz", *flags, code=1)["error"]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from support import engine, eventually, is_running, status_after
+from support import WATCHDOG, engine, eventually, is_running, status_after
 
 from engine.bench import conflicts, rounds
 from engine.bench.conflicts import Footprint, find_conflict
@@ -100,6 +100,7 @@ def test_command_that_only_waits_longer_is_never_ok():
     [
         ("'echo oh >&2; exit 3'", 70, "exit code 3 in the warm-up (A): oh; "),
         ("true 'cat missing | wc'", 70, "missing"),
+        ("true missing.txt", 70, "in one pair of quotes"),
         ("'false; true'", 70, "exit code 1"),
         ("'kill -9 $$'", 70, "signal 9"),
         ("'mkdir once'", 70, "in the round 1 of 5 (A)"),
@@ -135,11 +136,22 @@ def test_different_outputs_come_first_and_fail(other, what):
     assert ran.out.startswith(f"The outputs are not equal: {what} differs")
 
 
+def test_check_of_outputs_that_do_not_exist_is_no_success():
+    assert bench("true", "--same-output", code=UNDECIDED)["outputs_equal"] is None
+
+
+def test_ignored_failure_and_reused_result_get_warnings():
+    burn = python("import time\nwhile time.process_time() < 0.3: pass")
+    warnings = bench(f"[ -e built ] || {burn} > built; cat missing & wait")["warnings"]
+    assert "remove those with --prepare" in warnings[-2]
+    assert "stderr ends with: cat: missing" in warnings[-1]
+
+
 def test_series_says_that_memory_grows_faster_than_linearly():
     result = bench(python("b'x' * {n}**2 * 10**7"), "--parameter=n=1,2,4", count=3)
     assert [case["name"] for case in result["cases"]] == ["n=1, A", "n=2, A", "n=4, A"]
     assert result["growth"][-1]["verdict"] == "superlinear"
-    assert "memory." in result["findings"][0].partition("Faster than linear: ")[2]
+    assert "memory." in result["findings"][0].partition("Faster than linear")[2]
 
 
 def test_markdown_keeps_commands_as_text_and_results_compare():
@@ -194,6 +206,7 @@ def watch_until(code, watch, is_seen):
         watch(launcher)
         if is_seen():
             launcher.terminate()
+            return WATCHDOG
         return 0.01
 
     command = [sys.executable, "-c", f"{code}\nimport signal; signal.pause()"]
@@ -232,14 +245,25 @@ def test_each_process_is_sampled():
     assert sample.resident == sum(one.resident for one in sample.processes) > 0
 
 
-def test_only_the_threads_that_can_run_are_sampled():
-    sampler = ThreadSampler(1)
+@pytest.mark.parametrize(
+    ("wait", "has_waiter"),
+    [
+        ("time.sleep(600)", True),
+        ("Event().wait(600)", True),
+        ("Event().wait()", False),
+        ("os.wait()", False),
+    ],
+)
+def test_wait_for_a_timer_is_told_from_one_for_a_thread(wait, has_waiter):
+    sampler = ThreadSampler(in_duet=False)
 
-    def only_the_child(threads):
-        return [len(path) for path in threads] == [4]  # launcher, parent, child and its thread
+    def beside_the_child():
+        """A path of four parts has the launcher, the parent, the child and its thread."""
+        return [one for one in sampler._samples if [*map(len, one.threads)] == [4]]
 
-    ran = watch_until(BUSY_CHILD, sampler, lambda: only_the_child(sampler._samples[-1][1]))
-    assert any(only_the_child(one.threads) for one in sampler.intervals(ran))
+    code = f"import time\nfrom threading import Event\n{BUSY_CHILD}\n{wait}"
+    watch_until(code, sampler, lambda: len(beside_the_child()) >= 20 and sampler._waiters)
+    assert beside_the_child()[-1].has_waiter == has_waiter
 
 
 # --- signals -------------------------------------------------------------------------------------

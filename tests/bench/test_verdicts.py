@@ -80,10 +80,11 @@ def compare(monkeypatch, tmp_path):
     varies by 12 % between runs, and by 1 % between the commands of a duet."""
     draw, versions = random.Random(1), {}
 
-    def run(name, speed, in_duet, cpu=1, sleep=0, threads=ONE, load=1, contention=1):
+    def run(name, speed, in_duet, cpu=1, sleep=0, threads=ONE, load=1, contention=1, waiter=False):
         cpu *= speed if in_duet else speed * contention
         busy, output = load * cpu / len(threads), RunOutput(0, {}, False, {})
         samples = intervals((busy, threads), (sleep, []))
+        samples = [sample._replace(has_waiter=waiter) for sample in samples]
         return Run(name, cost(busy + sleep, cpu), output, [], samples)
 
     def alone(_, program, purpose, *rest):
@@ -135,8 +136,9 @@ def test_loss_just_beyond_the_threshold_rarely_passes_despite_early_stops(compar
     assert sum(compare({}, {"cpu": 1.051})["verdict"] == "ok" for _ in range(200)) <= 10
 
 
-def test_parallel_command_under_heavy_load_has_separate_verdicts(compare):
-    found = compare(*[{"threads": TWO, "load": 5}] * 2)
+def test_wait_that_other_load_may_cover_is_not_ok(compare):
+    assert compare({}, {"waiter": True})["verdict"] == "ok"
+    found = compare({"load": 2}, {"load": 2, "waiter": True})
     assert found["verdicts"] == {"B": {"cpu": "ok", "elapsed": "undecided", "memory": "ok"}}
     assert "other load may hide waits" in found["summary"]
 
@@ -172,6 +174,8 @@ def test_stall_in_one_round_does_not_pass():
 def test_growth_is_told_from_a_fixed_cost_and_from_a_sort(xs, curve, verdict):
     draw = random.Random(1)
     metrics = [Metric("", "", [curve(x) * draw.gauss(1, 0.03) for _ in range(5)]) for x in xs]
+    if len(xs) == 2 and verdict == "linear":
+        verdict = "unknown"
     assert growth_verdict(xs, metrics, has_fixed_cost=True) == verdict
 
 
