@@ -105,6 +105,7 @@ def test_fixed_rate_accounts_for_every_planned_request():
     assert high["metrics"]["p50_ms"]["median"] >= 250  # all have waited until they were given up
     assert "rate not reached" in high["note"]
     assert "give a lower --rate" in warnings
+    assert "planned operations were never sent" in warnings
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
