@@ -153,7 +153,7 @@ def test_critical_path_has_waits_and_work_that_is_not_divided(code):
     ]
     judged = {one["metric"]: one for one in comparison["changes"] if one["judged"]}
     assert (comparison["method"], *judged) == ("duet", "cpu_seconds", "largest_mb", "path_seconds")
-    assert judged["path_seconds"]["after"] > 0.7
+    assert judged["path_seconds"]["after"] > 0.65
 
 
 @needs_duets

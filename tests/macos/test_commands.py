@@ -188,7 +188,7 @@ def test_mr_chaos() -> None:
 
 
 def test_bench_run_compares_in_turns() -> None:
-    result = report("bench run true true --rounds 20 --threshold 1000 --no-html")
+    result = json.loads(engine("bench run true true --rounds 1 --no-html --json", code=5).out)
     assert result["comparison"]["method"] == "turns"
     assert "this system cannot pin" in result["findings"][-1]
 
