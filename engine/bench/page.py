@@ -14,6 +14,8 @@ from engine.web.plots import plot_html
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine bench">\n'
 """Beginning of every page, by which an earlier one is recognised."""
 STYLE = JOB_STYLE + read_static("web", "plots.css") + read_static("bench", "report.css")
+PLOTS_ABOVE = 2
+"""Number of plots above the tables. The others follow, so that the tables stay near the top."""
 _CELL = '<td{} data-of="{}">{}</td>'
 
 
@@ -28,14 +30,16 @@ def render_page(report: Report) -> bytes:
         f"<div><dt>{escape_text(key)}</dt><dd>{escape_text(_setting(value))}</dd></div>"
         for key, value in report.settings.items()
     )
+    plots = [plot_html(plot) for plot in report.plots]
     return (
         f"{page_head(HEAD, title, STYLE, saved=True)}"
         f"<h1>{title} <span>· engine bench {report.kind}</span></h1>\n<main>\n"
         f'<div id="verdict">{findings}</div>\n<section id="warnings">{warnings}</section>\n'
-        f'<section class="plots">{"".join(map(plot_html, report.plots))}</section>\n'
+        f'<section class="plots">{"".join(plots[:PLOTS_ABOVE])}</section>\n'
         f'<section id="results"><h2>Results</h2><p class="note">A figure with ± is the median of '
         "the rounds, with half of their range.</p>"
         f"{''.join(map(_table, tables_of(report)))}</section>\n"
+        f'<section class="plots">{"".join(plots[PLOTS_ABOVE:])}</section>\n'
         f'<section id="settings"><h2>Settings</h2><dl class="card pairs">{settings}</dl>'
         f'<p class="note">{escape_text(machine_line(report.machine))}</p></section>\n'
         "</main>\n</body>\n</html>\n"

@@ -154,7 +154,7 @@ def process_plots(run: Run, subject: str) -> list[Plot]:
     window = min(CPU_WINDOW_SECONDS, run.measurement.wall / 4)
     for pid in sorted(busiest):
         history = histories[pid]
-        name = f"{history[-1][1].name} {pid}"
+        name = f"{history[-1][1].name.strip()} {pid}"
         memory.append(Series(name, [(at, round(one.resident / MB, 1)) for at, one in history]))
         cpu.append(Series(name, _cores_used([(at, one.cpu) for at, one in history], window)))
     plots = [Plot(f"Memory of {subject}", "seconds", "MB", memory)]
