@@ -81,7 +81,7 @@ class ThreadSampler:
 
 
 class Concurrency(Record):
-    """How a command has used the cores in a run of its own."""
+    """The waits and the parallelism of a command in one run on all cores."""
 
     waiting: float
     """Seconds in which none of its threads was runnable."""

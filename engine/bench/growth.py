@@ -15,7 +15,7 @@ from engine.web.plots import Plot, Series
 EXPONENT = 1.25
 """Growth up to this power counts as linear, which leaves room for a sort and for caches."""
 GROWTH_MIN = 1.25
-"""A figure that has grown by a smaller factor is nearly constant, whatever its curve."""
+"""Smallest factor of growth that can count as faster than linear."""
 FIGURES = {"seconds": "time", "cpu_seconds": "CPU time", "memory_mb": "memory"}
 _NUMBER = re.compile(r"(\d{1,18}(?:\.\d{1,18})?(?:e-?\d{1,2})?)([KMGT]?)", re.IGNORECASE)
 

@@ -64,7 +64,7 @@ class Program(ABC):
     """A job or a command with fixed arguments, and its finished runs."""
 
     samples_threads = False
-    """Whether its threads are sampled in turns. Otherwise they are sampled in duets."""
+    """True if the program's threads are sampled in turns, and False if in duets."""
 
     def __init__(self, name: str, label: str, paths: Sequence[str]) -> None:
         """`name` is that of the version, such as "A". `label` ends the name of each run. `paths`

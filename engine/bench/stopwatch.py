@@ -3,7 +3,7 @@
 Figures of different hours cannot be compared, but those of the same rounds can. In each *round*
 every competitor runs once, after one run of each that warms byte code and page cache.
 
-In a *duet*, commands run at once on one core. Whatever slows that core slows all of them, so the
+In a *duet*, commands run at once on one core. A slowdown of that core affects them all, so the
 ratio of their CPU times varies far less than in turns.
 """
 
