@@ -17,6 +17,9 @@ from engine.storage.log_format import HEAD_BYTES, STATE_BYTES, record_bytes, seg
 
 NO_POSITION = 1 << 63
 """Position for a group without entries, which needs no segment: greater than any other."""
+CACHED_ENTRIES_MAX = 4096
+"""Number of entries in memory. Each takes 300 bytes more there than in the log, so a limit of bytes
+alone would let small ones take several times as much."""
 
 
 def encoded_size(write: Append | HardState | SnapshotMarker) -> int:
@@ -259,22 +262,35 @@ class GroupIndex:
 
 
 class EntryCache:
-    """Limits the entries that all groups keep in memory to the most recently written ones."""
+    """Limits the entries that all groups keep in memory to the most recently written ones: `limit`
+    bytes of the log, and `CACHED_ENTRIES_MAX` entries."""
 
     def __init__(self, limit: int) -> None:
-        self._spans: deque[tuple[GroupIndex, int, int]] = deque()
-        """(group, position after the last entry, size in the log) of each write, oldest first."""
-        self._bytes_left = limit
+        self._spans: deque[tuple[GroupIndex, int, int, int]] = deque()
+        """(group, position after the last entry, size in the log, number of entries) of each write,
+        oldest first."""
+        self._bytes_left, self._entries_left = limit, CACHED_ENTRIES_MAX
 
-    def add(self, group: GroupIndex, end: int, size: int) -> None:
-        """Count entries that take the `size` bytes before position `end`, and evict the oldest ones
-        over the limit."""
-        self._spans.append((group, end, size))
+    def add(self, group: GroupIndex, end: int, size: int, count: int) -> None:
+        """Record `count` entries that take the `size` bytes before position `end`, and evict the
+        oldest ones over a limit."""
+        self._spans.append((group, end, size, count))
         self._bytes_left -= size
-        while self._bytes_left < 0:
-            group, end, size = self._spans.popleft()
+        self._entries_left -= count
+        if self._bytes_left < 0 or self._entries_left < 0:
+            self._evict()
+
+    def _evict(self) -> None:
+        """Evict the oldest entries. Small ones go many at a time, which costs each write less."""
+        begins: dict[GroupIndex, int] = {}
+        ends: dict[GroupIndex, int] = {}
+        while self._bytes_left < 0 or self._entries_left < CACHED_ENTRIES_MAX // 16:
+            group, end, size, count = self._spans.popleft()
             self._bytes_left += size
-            if group.positions and group.positions[0] < end:  # no snapshot covers them yet
-                start = bisect_left(group.positions, end - size)
-                stop = bisect_left(group.positions, end, start)
-                group.cached[start:stop] = [None] * (stop - start)
+            self._entries_left += count
+            begins.setdefault(group, end - size)
+            ends[group] = end
+        for group, end in ends.items():
+            start = bisect_left(group.positions, begins[group])
+            stop = bisect_left(group.positions, end, start)
+            group.cached[start:stop] = [None] * (stop - start)

@@ -245,7 +245,7 @@ class WriteAheadLog:
         seed = self._active.seed
         batch = RecordBatch(size + STATE_BYTES, seed, self._end, self._chain, self._durable)
         group.write_entries(batch, first, entries)
-        self._cache.add(group, batch.position, size)
+        self._cache.add(group, batch.position, size, len(entries))
         group.write_state(batch)
         self._add_records(batch)
         group.pin(self._end)
@@ -300,7 +300,7 @@ class WriteAheadLog:
         if isinstance(write, Append):
             begin = batch.position
             group.write_entries(batch, write.first, write.entries)
-            self._cache.add(group, batch.position, batch.position - begin)
+            self._cache.add(group, batch.position, batch.position - begin, len(write.entries))
         elif isinstance(write, HardState):
             _, group.term, group.vote = write
             group.write_state(batch)

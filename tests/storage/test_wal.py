@@ -17,7 +17,7 @@ from engine.errors import EngineError
 from engine.storage.entries import CONFIG, Append, HardState, LogEnd, SnapshotMarker
 from engine.storage.filesystem import LocalDirectory
 from engine.storage.log_format import STATE_BYTES, segment_of
-from engine.storage.log_index import GroupIndex, encoded_size
+from engine.storage.log_index import CACHED_ENTRIES_MAX, GroupIndex, encoded_size
 from engine.storage.segments import SPARE_MIN, WalConfig
 from engine.storage.wal import DiskFull, WriteAheadLog
 
@@ -134,6 +134,16 @@ def test_cached_entries_need_no_disk_read_and_cache_is_bounded() -> None:
     assert log.entries(1, 28, 28, 1000)[0].body == b"new"
     with pytest.raises(ValueError, match="entries 27 to 28"):
         log.entries(1, 27, 28, 1000)
+
+
+@pytest.mark.parametrize("count", [1, 50])
+def test_cache_holds_a_limited_number_of_small_entries(count: int) -> None:
+    log = opened(MemoryDirectory(), WalConfig(1 << 20))
+    for first in range(1, 2 * CACHED_ENTRIES_MAX, count):
+        log.append([Append(1, first, (entry(1),) * count)])
+    is_cached = [one is not None for one in log._groups[1].cached]
+    assert is_cached == sorted(is_cached), "the newest entries stay"
+    assert 0.9 * CACHED_ENTRIES_MAX < sum(is_cached) <= CACHED_ENTRIES_MAX
 
 
 @pytest.mark.parametrize(
