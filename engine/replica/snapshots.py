@@ -40,6 +40,9 @@ LOG_PER_SNAPSHOT = 1
 """Size of the entries between two large snapshots, relative to the first of them. A snapshot then
 adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
 but the log takes more disk, and a start more time."""
+MANY_ENTRIES, ENTRY_BYTES_MIN = 1 << 16, 1024
+"""Number of entries since the last snapshot from which on each counts with at least this size. Even
+an empty entry takes memory in the log's index, space on disk, and time at a start."""
 
 
 class WriteChunk(Record):
@@ -162,12 +165,15 @@ class SnapshotTaker:
         """Return whether the entries since the last snapshot have reached a limit."""
         limits, applier, snapshots = self._limits, self._applier, self._raft.snapshots.retained
         last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
-        if 0 < limits.snapshot_every <= applier.applied_index - last:
+        entries, applied = applier.applied_index - last, applier.applied_bytes
+        if 0 < limits.snapshot_every <= entries:
             return True
-        if not 0 < limits.snapshot_bytes <= applier.applied_bytes:
+        if entries >= MANY_ENTRIES:
+            applied = max(applied, entries * ENTRY_BYTES_MIN)
+        if not 0 < limits.snapshot_bytes <= applied:
             return False
         distance = max(limits.snapshot_bytes, LOG_PER_SNAPSHOT * size) + self._copied_bytes
-        return applier.applied_bytes >= min(distance, limits.snapshot_bytes_max)
+        return applied >= min(distance, limits.snapshot_bytes_max)
 
     def add_copied_bytes(self, size: int) -> None:
         """Postpone the next snapshot for entries that hold this much of the state as compactly as a

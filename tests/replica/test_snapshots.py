@@ -11,6 +11,7 @@ from storage.memory_directory import MemoryDirectory, MemoryFile
 
 from engine.errors import DamagedData
 from engine.raft.config import LAB_TIMEOUTS
+from engine.replica.config import ServerLimits
 from engine.replica.server import recover
 from engine.replica.snapshots import JOB_BYTES, SnapshotTaker
 from engine.sansio import SECOND
@@ -95,6 +96,23 @@ def test_distance_between_snapshots_grows_with_the_state(snapshot_size, bytes_ma
     server.taker._limits = limits
     for server.applier.applied_bytes in distance - 1, distance:
         assert server.taker.has_applied_enough() == (server.applier.applied_bytes == distance)
+
+
+@pytest.mark.parametrize(
+    ("snapshot_bytes", "snapshot_size", "entries"),
+    [(64 << 20, 10, 65_536), (64 << 20, 1 << 30, 1 << 20), (1 << 20, 10, 65_536), (0, 10, None)],
+)
+def test_many_small_entries_bring_a_snapshot(snapshot_bytes, snapshot_size, entries):
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20, snapshot_every=20)
+    wait(cluster, 3 * SECOND)
+    propose(cluster, 30)
+    server = leader(cluster).server
+    retained = server.raft.snapshots.retained
+    retained[0] = retained[0]._replace(size=snapshot_size)
+    server.taker._limits = ServerLimits(0, snapshot_bytes, snapshot_bytes_max=1 << 40)
+    for count in (entries - 1, entries) if entries else (1 << 30,):
+        server.applier.applied_index = retained[0].last + count
+        assert server.taker.has_applied_enough() == (count == entries)
 
 
 def test_large_snapshot_is_written_in_few_jobs_of_limited_size(monkeypatch):
