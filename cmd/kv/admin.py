@@ -171,7 +171,7 @@ def status(argv: list[str]) -> int:
         "group and the controller in `groups`. A replica that is `reachable` has, among\n"
         "others, pid, version, role, commit, applied, revision, disk_full, redis (its\n"
         "port), slow (requests, with their keys) and quota. The quota has bytes,\n"
-        "used_bytes, limited_by_memory and state, which is ok, warning or full.",
+        "used_bytes, limited_by_memory, limited_by_disk and state: ok, warning or full.",
     )
     group_flag(parser)
     flags = parse_flags(parser, argv)

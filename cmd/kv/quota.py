@@ -21,7 +21,8 @@ HELP = """\
 Print the quota and its use, or set it. The quota limits the keys, values and sessions of a replica,
 with all its shards; at the quota, writes that need space are refused. It is lower than SIZE if a
 replica has too little memory for that. SIZE replaces --quota of the replicas, and is kept across
-restarts; `default` returns to --quota, or to 8G. It needs the admin's key.
+restarts; `default` returns to --quota, or else to what fits on the disk, at most 8G. It needs the
+admin's key.
 """
 
 
@@ -37,7 +38,9 @@ def size_in_bytes(text: str) -> int:
 
 
 def quota_flag(parser: Parser) -> None:
-    help_text = "limit of a replica's data, like 512M (default: what fits into memory, at most 8G)"
+    help_text = (
+        "limit of a replica's data, like 512M (default: what memory and disk hold, up to 8G)"
+    )
     parser.option("--quota", "SIZE", help_text, type=size_in_bytes, default=0)
 
 

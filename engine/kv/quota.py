@@ -9,6 +9,8 @@ from engine.record import Record
 WARNING_PERCENT = 80
 MOVE_PERCENT = 90
 """Use of the quota up to which shards are copied to a group; the rest is left for writes."""
+BY_DISK = "disk"
+"""Last field of a refusal if the disk has lowered the quota."""
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
@@ -19,9 +21,11 @@ class QuotaFigures(Record):
     quota_used_bytes: int
     """Size of the keys, records and sessions of all shards, also of those that move."""
     quota_by_memory: int
-    """1 if the memory of a replica allows less than the quota that was set."""
+    """1 if the memory of a replica has lowered the quota."""
     quota_full: int
     """1 while writes are refused."""
+    quota_by_disk: int = 0
+    """1 if the disk of a replica has lowered the quota; releases before 0.5 do not report it."""
 
     @property
     def percent(self) -> int:
@@ -38,15 +42,24 @@ class QuotaFigures(Record):
         """Return the quota for people, such as `1.7 MiB of 2.0 MiB (85 %, nearly full)`."""
         notes = [f"{self.percent} %"]
         notes += {"ok": [], "warning": ["nearly full"], "full": ["full"]}[self.state]
-        notes += ["limited by memory"] * self.quota_by_memory
+        if self.quota_by_memory:
+            notes.append("limited by memory")
+        if self.quota_by_disk:
+            notes.append("limited by the disk")
         used, quota = format_size(self.quota_used_bytes), format_size(self.quota_bytes)
         return f"{used} of {quota} ({', '.join(notes)})"
+
+    def in_refusal(self) -> tuple[int, int] | tuple[int, int, str]:
+        """Return the fields that the leader adds to the answer to a write beyond the quota."""
+        sizes = self.quota_used_bytes, self.quota_bytes
+        return (*sizes, BY_DISK) if self.quota_by_disk else sizes
 
     def as_json(self) -> dict[str, object]:
         return {
             "bytes": self.quota_bytes,
             "used_bytes": self.quota_used_bytes,
             "limited_by_memory": bool(self.quota_by_memory),
+            "limited_by_disk": bool(self.quota_by_disk),
             "state": self.state,
         }
 
@@ -55,7 +68,7 @@ def quota_of(figures: Mapping[str, int]) -> QuotaFigures | None:
     """Return the quota among the figures of a status; None for releases before 0.3."""
     if "quota_bytes" not in figures:
         return None
-    return QuotaFigures(*[figures[name] for name in QuotaFigures._fields])
+    return QuotaFigures(*[figures.get(name, 0) for name in QuotaFigures._fields])
 
 
 def format_size(size: float) -> str:

@@ -21,21 +21,21 @@ LOW_SPACE_FACTOR = 4
 WRITES_PER_MAINTENANCE = 16
 """Number of groups of writes between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
-"""A snapshot is taken early when the log since the last one has this fraction of the free space.
-The whole log then takes about half as much as remains free, however many replicas share a disk."""
+"""A snapshot is taken early when it frees this fraction of the member's share of the free space."""
 EARLY_SNAPSHOT_BYTES_MIN = 1 << 20
 ENTRY_OVERHEAD = HEAD_BYTES + 2 * STATE_BYTES
 """Log space of an entry besides its body, if it is synced alone."""
 
 
 def needs_early_snapshot(log: WriteAheadLog, entries: int, size: int, snapshot_size: int) -> bool:
-    """Return whether so many entries of this total size have to be removed from the log before the
-    disk is full, and whether a snapshot of about `snapshot_size` bytes may still fit."""
+    """Return whether so many entries and `size` obsolete bytes have to be removed before the disk
+    is full, and whether a snapshot of about `snapshot_size` bytes may still fit."""
     size += entries * ENTRY_OVERHEAD
     if size < EARLY_SNAPSHOT_BYTES_MIN:
         return False
     free = log.free_disk_bytes()
-    return EARLY_SNAPSHOT_SHARE * size >= free and free + log.free_bytes() > snapshot_size
+    is_short = EARLY_SNAPSHOT_SHARE * log.disk_sharers * size >= free
+    return is_short and free + log.free_bytes() > snapshot_size
 
 
 class Maintain(Record):

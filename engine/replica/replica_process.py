@@ -207,7 +207,7 @@ class ReplicaProcess(ReplicaServer):
             lost=raft.missing_until is not None,
             full=raft.disk_full,
             log_bytes=raft.log.size_after(raft.log.base),
-            disk_bytes=self._disk_bytes(),
+            disk_bytes=self.member_dir.log.used_bytes(),
             up_ms=(monotonic_ns() - self.started_at) // MILLISECOND,
             counters=tuple(sorted(self._counters().items())),
             figures=tuple(figures.items()),
@@ -227,16 +227,6 @@ class ReplicaProcess(ReplicaServer):
                 silent_ms = (raft.now - follower.last_response_at) // MILLISECOND
                 statuses.append(MemberStatus(*member, follower.match, follower.state, silent_ms))
         return tuple(statuses)
-
-    def _disk_bytes(self) -> int:
-        total = 0
-        with os.scandir(self.snapshots.directory.path) as files:  # type: ignore[attr-defined]
-            for file in files:
-                try:
-                    total += file.stat().st_blocks * 512
-                except FileNotFoundError:
-                    pass  # deleted during the scan
-        return total
 
     @property
     def up_seconds(self) -> int:

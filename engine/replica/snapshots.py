@@ -87,6 +87,8 @@ class SnapshotTaker:
         """Number of snapshots that failed."""
         self.space_failures = 0
         """Number of snapshots that the disk did not take."""
+        self.state_bytes: int | None = None
+        """Estimated size of a snapshot of the current state, if the state machine provides it."""
         self._began_at: Nanos = 0
         self._early_at: Nanos = 0
         self.check_at: Nanos = 0
@@ -131,8 +133,11 @@ class SnapshotTaker:
         if now < self._early_at or not (limits.snapshot_bytes or limits.snapshot_every):
             return False
         last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
-        entries = applier.applied_index - last
-        return needs_early_snapshot(applier.log, entries, applier.applied_bytes, size)
+        entries, obsolete = applier.applied_index - last, applier.applied_bytes
+        if self.state_bytes is not None and entries:
+            size = self.state_bytes
+            obsolete += sum([old.size - size for old in snapshots if old.size > 2 * size])
+        return needs_early_snapshot(applier.log, entries, obsolete, size)
 
     def stream(self) -> tuple[int, int, Iterator[bytes]] | None:
         """Start a snapshot that is not written to the disk, and return its last entry, its term and
@@ -281,7 +286,8 @@ class SnapshotTaker:
         elif type(work) is WriteChunk:
             now, is_small = self._environment.now(), self._written_bytes <= SMALL_SNAPSHOT_BYTES
             duration = min(now - self._chunk_started_at, JOB_DURATION_MAX)
-            self.chunk_due_at = now + (0 if is_small else self._pause * duration)
+            is_urgent = is_small or self._is_space_short(now)  # the log grows during a pause
+            self.chunk_due_at = now + (0 if is_urgent else self._pause * duration)
             self._write_chunk_if_due()
         elif type(work) is CloseSnapshot:
             self._writer = self.chunks = None

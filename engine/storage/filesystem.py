@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from engine.storage import files
@@ -122,6 +123,15 @@ class LocalDirectory(files.OpenFile):
         stats = os.statvfs(self.path)
         # Some network and FUSE file systems report no size at all.
         return stats.f_bavail * stats.f_frsize if stats.f_blocks else UNLIMITED
+
+    def used_bytes(self) -> int:
+        """Return the disk space of its files. Raises OSError."""
+        total = 0
+        with os.scandir(self.path) as entries:
+            for entry in entries:
+                with suppress(FileNotFoundError):  # deleted during the scan
+                    total += entry.stat().st_blocks * 512
+        return total
 
     def fileno(self) -> int:
         """Return a descriptor of the directory, so that other threads can sync it; open until

@@ -162,6 +162,8 @@ class SegmentPool:
         self.target, self.step = settings.spare_segments, settings.step_bytes
         self.recycled_bytes = 0
         """Size of the obsolete segments that are kept beyond the target."""
+        self.disk_sharers = 1
+        """Number of logs that share the free space of the disk."""
         self.ready: list[tuple[str, File, int]] = []
         """(name, file, size), in order of use."""
         self._filling: tuple[str, File, int] | None = None
@@ -243,7 +245,8 @@ class SegmentPool:
 
     def _may_take(self, size: int) -> bool:
         """Return whether a spare of this size leaves enough of the disk to other files."""
-        return size <= SPARE_MIN or FREE_SPACE_SHARE * size <= self.directory.free_bytes()
+        needed = FREE_SPACE_SHARE * self.disk_sharers * size
+        return size <= SPARE_MIN or needed <= self.directory.free_bytes()
 
     def has_room_for(self, size: int) -> bool:
         """Return whether `take` would find a spare."""

@@ -339,6 +339,15 @@ class WriteAheadLog:
         """Return the free space of the disk. Raises OSError."""
         return self._directory.free_bytes()
 
+    @property
+    def disk_sharers(self) -> int:
+        """Number of logs, with this one, that share the free space of the disk."""
+        return self._pool.disk_sharers
+
+    @disk_sharers.setter
+    def disk_sharers(self, count: int) -> None:
+        self._pool.disk_sharers = count
+
     def _free_with_reserve(self) -> int:
         return self._active.limit - self._end + self._pool.free_bytes(self._head_bytes())
 

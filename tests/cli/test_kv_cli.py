@@ -464,7 +464,7 @@ def test_status(three: Cluster) -> None:
         r"applied \d+"
     )
     assert (ran.code, ran.err) == (0, "")
-    line += r", quota [\d.]+ \w+ of [\d.]+ \w+ \(0 %(, limited by memory)?\)"
+    line += r", quota [\d.]+ \w+ of [\d.]+ \w+ \(0 %(, limited by [a-z ]+)?\)"
     assert all(re.fullmatch(line, output) for output in ran.out.splitlines()), ran.out
     assert len(ran.out.splitlines()) == 3
     output = json_result(complete_status(three.dir, "--json"))

@@ -53,9 +53,10 @@ STATUS_GAUGES: dict[str, tuple[str, Callable[[Status], float]]] = {
 FIGURE_GAUGES = {
     "keys": "Number of keys.",
     "state_bytes": "Size of keys, values and sessions that the replica serves.",
-    "quota_bytes": "Quota of the replica: the one that was set, or less if memory is short.",
+    "quota_bytes": "Quota of the replica: the one that was set, or what memory and disk allow.",
     "quota_used_bytes": "Size that counts towards the quota, with the shards that move.",
-    "quota_by_memory": "1 if the memory of a replica allows less than the quota that was set.",
+    "quota_by_memory": "1 if the memory of a replica has lowered the quota.",
+    "quota_by_disk": "1 if the disk of a replica has lowered the quota.",
     "quota_full": "1 while writes that need space are refused.",
     "sessions": "Client sessions.",
     "leases": "Leases.",

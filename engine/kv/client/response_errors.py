@@ -3,9 +3,17 @@
 from __future__ import annotations
 
 from engine.bounded_input import over_limit
-from engine.errors import EngineError, NotFoundError, OutcomeUnknown, RefusedError, UsageError
+from engine.errors import (
+    EngineError,
+    NoSpaceError,
+    NotFoundError,
+    OutcomeUnknown,
+    RefusedError,
+    UsageError,
+)
 from engine.kv import commands
 from engine.kv.commands import Answer
+from engine.kv.quota import BY_DISK
 from engine.kv.state.event_history import Compacted
 
 
@@ -66,6 +74,11 @@ def unwrap(
     if code in (commands.COMPACTED, commands.FUTURE):
         raise _revision_error(code, rest[-1])
     reason = str(rest[0]) if rest else ""
+    if code == commands.TOO_LARGE and BY_DISK in answer[4:]:
+        raise NoSpaceError(
+            f"Nothing was done: the store is full{describe_figures(answer)}: delete keys, remove "
+            "other files, or enlarge the disk."
+        )
     if code in (commands.TOO_LARGE, commands.TOO_MANY):
         message = _LIMIT_MESSAGES.get(reason, "the store has reached its limit of {1}{0}")
         reason = message.format(describe_figures(answer), reason, rows=commands.ROWS_MAX)
@@ -79,7 +92,9 @@ def describe_figures(refusal: Answer) -> str:
     server has not sent them."""
     if len(refusal) < 4:
         return ""
-    _, what, size, limit, *_ = refusal
+    _, what, size, limit, *rest = refusal
+    if BY_DISK in rest:
+        return f" ({size:,} of {limit:,} bytes are in use, and the disk limits the quota)"
     if what in ("space", "sessions", "leases"):
         return f" ({size:,} of {limit:,} {'bytes' if what == 'space' else what} are in use)"
     return f" ({over_limit('it', size, limit, 'keys' if what in ('lease', 'range') else 'bytes')})"

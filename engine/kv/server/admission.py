@@ -1,5 +1,5 @@
 """Admission of writes: the leader keeps the data of a replica, with all its shards, within the
-quota and within the memory of the smallest member.
+quota, and within the memory and the disk of the smallest member.
 
 The leader refuses nothing by itself, since a request may be the retry of one that was carried out.
 Near the quota it *guards* an entry instead: before the requests of the clients it sets
@@ -19,25 +19,28 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.quota import MOVE_PERCENT, WARNING_PERCENT, QuotaFigures, format_size
+from engine.kv.server.disk_watch import DiskReport, DiskWatch
 from engine.kv.server.memory_watch import DATA_SHARE, MemoryReport, MemoryWatch
 from engine.kv.sharding import UNSHARDED, number_for
 from engine.kv.state.limits import LIMITS_MAX, Limits, by_position
 from engine.kv.state.state_machine import KvStateMachine
-from engine.kv.state.usage import LEASE_OVERHEAD, Usage, history_bytes, usage_of
+from engine.kv.state.usage import LEASE_OVERHEAD, Usage, history_bytes, snapshot_bytes, usage_of
 from engine.kv.validation import write_requests
 from engine.record import Record
 from engine.replica.request_handler import ENTRY_BYTES_MAX, Replica
 from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
 from engine.sansio import SECOND, Link, Nanos
-from engine.storage.filesystem import UNLIMITED
 
 DEFAULT_QUOTA = Limits().state_bytes
 """Value of `Limits.state_bytes` that gives way to `--quota`."""
 HISTORY_SHARE = 1 / 20
 """Share of the memory for the event history, which also has what the data does not use."""
 HISTORY_DISK_SHARE = 1 / 8
-"""Share of the free disk space for the event history, half of which is in every snapshot."""
+"""Size of the event history relative to the capacity of the disk. It also has half of the capacity
+that the data does not use."""
 HISTORY_DISK_MIN = 2 << 20
+DISK_QUOTA_MIN = 1 << 20
+"""Size below which the disk does not lower the quota: the log's reserve is as large."""
 GROWTH_MAX = 64
 """Bound of the memory that a byte of a request adds to the data."""
 CREDIT_BYTES = 1 << 14
@@ -71,15 +74,23 @@ class Budget(Record):
     stored: int
     """Quota in the replicated state."""
     wanted: int
-    """Quota that applies if there is enough memory."""
+    """Quota that was set, in the state or with `--quota`; 0 if there is none."""
     smallest: MemoryReport
     capacity: int
     """Memory that the data may take."""
-    free_disk: int
+    disk: DiskReport
+
+    @property
+    def memory_quota(self) -> int:
+        return max(0, self.capacity - self.usage.overhead)
+
+    @property
+    def disk_quota(self) -> int:
+        return max(DISK_QUOTA_MIN, self.disk.capacity - self.usage.disk_overhead)
 
     @property
     def quota(self) -> int:
-        return max(0, min(self.wanted, self.capacity - self.usage.overhead))
+        return min(self.wanted or min(DEFAULT_QUOTA, self.disk_quota), self.memory_quota)
 
     @property
     def room(self) -> int:
@@ -88,7 +99,9 @@ class Budget(Record):
     @property
     def history_limit(self) -> int:
         memory = int(HISTORY_SHARE * self.smallest.memory) + max(0, self.capacity - self.usage.data)
-        return min(memory, max(HISTORY_DISK_MIN, int(HISTORY_DISK_SHARE * self.free_disk)))
+        unused = max(0, self.disk.capacity - self.usage.size)
+        disk = int(HISTORY_DISK_SHARE * self.disk.capacity) + unused // 2
+        return min(memory, max(HISTORY_DISK_MIN, disk))
 
 
 class Admission:
@@ -97,29 +110,32 @@ class Admission:
 
     def __init__(self, handler: MachineHolder) -> None:
         self._handler = handler
-        self.memory = MemoryWatch()
+        self.memory, self.disk = MemoryWatch(), DiskWatch()
         self.credit = self._renewals = 0
         self.check_at: Nanos = 0
-        self._free_disk = UNLIMITED
         self._leading_frames = 0
         """Number of frames before those of the clients in the last guarded entry."""
         self._refused_room: int | None = None
         """Room that was left when a write was refused, until there is clearly more."""
         self._logged_state = "ok"
         self._has_logged_flag = False
+        self._warned_quota = 0
+        """Quota that was set when the log last warned that the disk is too small for it."""
         self._move_log = ThrottledLog()
 
     def budget(self) -> Budget:
         """Return the current usage and limits."""
         handler, replica = self._handler, self._handler.replica
         served = handler.served_machines().values()
-        smallest = self.memory.smallest(replica.environment.now())
+        now = replica.environment.now()
+        smallest = self.memory.smallest(now)
         limits = {machine.limits.state_bytes for machine in served} - {DEFAULT_QUOTA}
         stored = min(limits, default=DEFAULT_QUOTA)
-        wanted = stored if limits else smallest.quota or DEFAULT_QUOTA
+        wanted = stored if limits else smallest.quota
         usage = usage_of(served, handler.moving_machines())
         capacity = int(DATA_SHARE * smallest.memory)
-        return Budget(usage, stored, wanted, smallest, capacity, self._free_disk)
+        disk = self.disk.smallest(usage.size, now)
+        return Budget(usage, stored, wanted, smallest, capacity, disk)
 
     # --- writes -----------------------------------------------------------------------------------
 
@@ -141,7 +157,7 @@ class Admission:
         """Return the frames of a guarded entry, and how many frames of the batch are among them.
         No earlier entry that changes limits may be waiting to be applied."""
         budget, served = self.budget(), self._handler.served_machines()
-        size_max = min(ENTRY_BYTES_MAX, budget.capacity // 16)
+        size_max = min(ENTRY_BYTES_MAX, budget.capacity // 16, budget.disk_quota // 16)
         sizes: Counter[int] = Counter()
         count = size = 0
         for _, frame in batch:
@@ -206,38 +222,65 @@ class Admission:
             if has_more_room or 100 * used < WARNING_PERCENT * quota:
                 self._refused_room = None
         is_full = budget.room <= 0 or self._refused_room is not None
-        return QuotaFigures(quota, used, int(quota < budget.wanted), int(is_full))
+        is_lowered = quota < (budget.wanted or DEFAULT_QUOTA)
+        by_memory = is_lowered and quota == budget.memory_quota
+        by_disk = is_lowered and not by_memory
+        return QuotaFigures(quota, used, int(by_memory), int(is_full), int(by_disk))
 
     def check(self, now: Nanos) -> None:
-        """Measure and report the memory, and log changes. Raises MemoryError."""
+        """Measure and report the memory and the disk, and log changes. Raises MemoryError."""
         handler, raft = self._handler, self._handler.replica.raft
-        self._free_disk = handler.replica.log.free_disk_bytes()
+        if self.disk.is_active:
+            self._check_disk(now)
         budget, served = self.budget(), handler.served_machines()
         self.memory.check(budget.usage, now)
         if (report := self.memory.due_report(raft.node_id, now)) is not None:
             for member in raft.membership.peers:
-                handler.send(raft.membership.links[member], report)
+                link = raft.membership.links[member]
+                handler.send(link, report)
+                if self.disk.is_active:
+                    handler.send(link, self.disk.own._replace(sender=raft.node_id))
         self.credit = self._renewals = 0
         if not handler.replica.has_backlog:  # otherwise the data may grow with every iteration
             self.check_at = now + CHECK_INTERVAL * (1 + len(served) // CHECK_SHARDS)
             self._log_changes(budget)
+
+    def _check_disk(self, now: Nanos) -> None:
+        """Measure the disk, and provide the figures by which the log and the snapshots use it."""
+        handler, replica = self._handler, self._handler.replica
+        self.disk.voters = len(replica.raft.membership.voters)
+        if self.disk.check(replica.log.free_disk_bytes(), now):
+            replica.log.disk_sharers = self.disk.share.replicas
+            self.memory.report_again()
+        machines = [*handler.served_machines().values(), *handler.moving_machines()]
+        replica.taker.state_bytes = sum(map(snapshot_bytes, machines))
 
     def _log_changes(self, budget: Budget) -> None:
         flag, figures = self.memory.own.quota, self._figures(budget)
         if flag and budget.stored not in (flag, DEFAULT_QUOTA) and not self._has_logged_flag:
             self._has_logged_flag = True
             log_info(f"--quota is ignored: `engine kv quota` has set {format_size(budget.stored)}")
+        if budget.usage.size > budget.disk_quota and budget.wanted not in (0, self._warned_quota):
+            self._warned_quota = budget.wanted
+            log_warning(
+                f"the data may fill the disk, which has space for {format_size(budget.disk_quota)}:"
+                " delete keys, enlarge the disk, or lower the quota that was set"
+            )
         state = figures.state
         if state == self._logged_state or (state == "ok" and figures.percent >= RELIEF_PERCENT):
             return
         self._logged_state, text = state, f"quota: {figures.describe()}"
+        own = self._handler.replica.raft.node_id
         if figures.quota_by_memory:
-            member = budget.smallest.sender or self._handler.replica.raft.node_id
-            text += f"; member {member} has the least memory"
+            text += f"; member {budget.smallest.sender or own} has the least memory"
+        elif figures.quota_by_disk:
+            text += f"; member {budget.disk.sender or own} has the least disk space"
         if state == "ok":
             log_info(text)
+        elif state == "full":
+            log_warning(f"{text}; writes that need space are refused")
         else:
-            log_warning(text + ("; writes that need space are refused" * figures.quota_full))
+            log_warning(text)
 
 
 def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[str, int]:

@@ -1,4 +1,5 @@
 """Adds the size and the limit to answers that refuse a write: `[code, what, size, limit]`.
+If the disk has lowered the quota, `BY_DISK` follows.
 
 The leader does this after the entry was applied. The answers of the state machine cannot have the
 figures, because replicas of all releases compare them, and a guarded entry has lowered limits.
@@ -46,7 +47,7 @@ def add_limit_figures(handler: Leader, frames: Frames, answers: list[bytes]) -> 
                 continue
             if answer[1] == "space":
                 quota = quota or handler.admission.figures()
-                found[position] += (quota.quota_used_bytes, quota.quota_bytes)
+                found[position] += quota.in_refusal()
             else:
                 found[position] += _figures(machine, answer[1], request[2:], len(frame))
         answers[index] = msgpack.packb((number, *found))

@@ -25,10 +25,12 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from engine.kv.server.disk_watch import measure_share
 from engine.kv.server.process import Quarantine, serve
 from engine.kv.server.restart import RestartHandler
 from engine.record import Record
 from engine.runtime.self_restart import RestartRequested, replace_process
+from engine.shards.deployments.neighbours import local_neighbours
 from engine.shards.group.request_handler import ShardRequestHandler
 from engine.storage.member_dir import relative_to_cwd
 
@@ -62,16 +64,20 @@ class ServeOptions(Record):
 
 
 def serve_replica(
-    config: ReplicaConfig, options: ServeOptions, controllers: Callable[[], Sequence[str]] = tuple
+    config: ReplicaConfig,
+    options: ServeOptions,
+    controllers: Callable[[], Sequence[str]] = tuple,
+    neighbours: Callable[[str], Sequence[str]] = local_neighbours,
 ) -> None:
     """Run a replica until it is stopped, and replace this process when an operator requests a
-    restart. With `only_checks`, load the code and the keys, and return. Raises EngineError."""
-    served_class, restart = None, options.restart
+    restart. With `only_checks`, load the code and the keys, and return. `neighbours` returns the
+    folders of the replicas that may share the disk of a folder. Raises EngineError."""
+    served_class, restart, folder = None, options.restart, relative_to_cwd(config.folder)
     if options.class_name:
         from engine.replicated.definition import load_class
         from engine.replicated.request_handler import ServedClass
 
-        served_class = ServedClass(load_class(options.class_name), relative_to_cwd(config.folder))
+        served_class = ServedClass(load_class(options.class_name), folder)
     if options.only_checks:
         _load_remaining_parts(config, has_gateway=options.gateway_factory is not None)
         return
@@ -88,9 +94,11 @@ def serve_replica(
             handler.maintenance.restarts = RestartHandler(restart.check)
         return handler
 
+    # A class has no quota.
+    measure_disk = None if served_class else lambda: measure_share(folder, neighbours(folder))
     try:
         with ExitStack() as executors:
-            serve(config, options.gateway_factory, create_handler, options.quota)
+            serve(config, options.gateway_factory, create_handler, options.quota, measure_disk)
     except RestartRequested as request:
         assert restart is not None
         replace_process(restart.start(request.addresses))
@@ -113,16 +121,22 @@ def serve_host_replica(
     current_file = (lambda: cluster) if options.only_checks else follow_cluster_file(cluster)
     witness = None
     controllers: Callable[[], Sequence[str]] = tuple
+    neighbours: Callable[[str], Sequence[str]] = local_neighbours
     if replica.group is not None:
         from engine.kv.store_parts import part_label
         from engine.runtime.stderr_log import set_log_name
-        from engine.shards.deployments.host_replica import find_witness, listed_controllers
+        from engine.shards.deployments.host_replica import (
+            find_witness,
+            host_neighbours,
+            listed_controllers,
+        )
 
         set_log_name(part_label(replica.group))
         witness = find_witness(current_file, replica)
         controllers = partial(listed_controllers, current_file)
+        neighbours = partial(host_neighbours, current_file)
     if options.only_checks or prepare_start(current_file, replica, config, witness):
-        serve_replica(config, options, controllers)
+        serve_replica(config, options, controllers, neighbours)
 
 
 def _load_remaining_parts(config: ReplicaConfig, *, has_gateway: bool) -> None:

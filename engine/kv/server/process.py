@@ -7,6 +7,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from engine.errors import EngineError, RefusedError
+from engine.kv.server.disk_watch import DiskShare, DiskWatch
 from engine.kv.server.memory_watch import MemoryWatch
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.state.state_machine import KvStateMachine
@@ -32,10 +33,12 @@ def serve(
     gateway_factory: Callable[[], Gateway] | None = None,
     make_handler: Callable[[KvStateMachine, Quarantine], KvRequestHandler] = KvRequestHandler,
     quota: int = 0,
+    measure_disk: Callable[[], DiskShare] | None = None,
 ) -> None:
     """Run a replica until a signal stops it, with the gateway that `gateway_factory` creates, if
     any, and the request handler that `make_handler` creates. `quota` is in bytes, 0 for the
-    default. Raises NotFoundError, RefusedError, UsageError or another EngineError."""
+    default, which `measure_disk` lowers. Raises NotFoundError, RefusedError, UsageError or another
+    EngineError."""
     check_quarantine(config.folder)
     path = os.path.join(relative_to_cwd(config.folder), QUARANTINE)
 
@@ -49,6 +52,7 @@ def serve(
         raise _out_of_memory(config.folder, "to start")
     handler = make_handler(KvStateMachine(GROUP), quarantine)
     watch = handler.admission.memory = MemoryWatch(measure_memory, quota)
+    handler.admission.disk = DiskWatch(measure_disk)
     started_at = monotonic()
     try:
         serve_member(_fit_into_memory(config, memory), handler, gateway_factory)

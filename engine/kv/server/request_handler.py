@@ -48,6 +48,7 @@ from engine.kv.messages import (
 from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.deadlines import Deadlines
+from engine.kv.server.disk_watch import DiskReport
 from engine.kv.server.frame_rights import (
     CLIENT_OPERATIONS,
     CONTROLLER_OPERATIONS,
@@ -114,7 +115,8 @@ class KvRequestHandler(RequestHandler):
 
     bulk_kinds = (CLIENT_REQUEST, CLIENT_REQUESTS)
     peer_message_classes = frozenset(
-        {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport, MemoryReport}
+        {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport}
+        | {MemoryReport, DiskReport}
     )
     digest_interval = DIGEST_INTERVAL
     """Number of entries between two comparisons of state digests."""
@@ -565,6 +567,9 @@ class KvRequestHandler(RequestHandler):
         elif type(message) is MemoryReport:
             if message.sender in self.replica.raft.membership.peers:
                 self.admission.memory.on_report(message, self.replica.environment.now())
+        elif type(message) is DiskReport:
+            if message.sender in self.replica.raft.membership.peers:
+                self.admission.disk.on_report(message, self.replica.environment.now())
         elif type(message) is GetStartState:
             self.send(link, running_state(self.replica.raft, message))
         elif type(message) is StateDigest:

@@ -1,4 +1,4 @@
-"""Estimate of the memory that state machines take."""
+"""Estimate of the memory and the disk space that state machines take."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ SESSION_OVERHEAD = 160
 LEASE_OVERHEAD = 400
 EVENT_OVERHEAD = 180
 """Bytes that the tables need for each row, beside its content."""
+DISK_OVERHEAD_SHARE = 8
+"""A snapshot needs at most this fraction of these bytes."""
 
 
 class Usage(Record):
@@ -30,11 +32,21 @@ class Usage(Record):
     def data(self) -> int:
         return self.size + self.overhead
 
+    @property
+    def disk_overhead(self) -> int:
+        return self.overhead // DISK_OVERHEAD_SHARE
+
 
 def history_bytes(state: StoreState) -> int:
     """Return the memory of the event history and of the records that its events have replaced."""
     history, replaced = state.history, state.replaced
     return history.bytes + replaced.bytes + EVENT_OVERHEAD * (len(history) + len(replaced))
+
+
+def snapshot_bytes(state: StoreState) -> int:
+    """Return about the size of a snapshot, which has the events but not the replaced records."""
+    overhead = _overhead(state) + EVENT_OVERHEAD * len(state.history)
+    return state.size + state.history.bytes + overhead // DISK_OVERHEAD_SHARE
 
 
 def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usage:

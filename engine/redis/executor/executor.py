@@ -367,10 +367,11 @@ class Executor:
             queue.is_contested = True
             queue.repeat(batch)
         elif len(result) > 1 and queue.shortages.get(result[1], _UNKNOWN_ROOM).room:
-            used, limit = self._usage(batch, result[1])
+            used, limit, *cause = self._usage(batch, result[1])
             room = 0 if result[1] in queue.shortages else max(0, limit - used)  # it was too much
-            shown = limit if result[1] == "space" else min(used, limit)  # lower if memory is short
-            queue.shortages[result[1]] = Shortage(room, store_error((*result, used, shown)))
+            # The limit of leases is lower if memory is short.
+            shown = limit if result[1] == "space" else min(used, limit)
+            queue.shortages[result[1]] = Shortage(room, store_error((*result, used, shown, *cause)))
             queue.repeat(batch)
         else:
             self._fail(queue, batch, result)
@@ -384,11 +385,10 @@ class Executor:
             for request in answered:
                 deliveries.renew(request.session)
 
-    def _usage(self, batch: Batch, what: str) -> tuple[int, int]:
-        """Return (used, limit): in bytes of the quota if `what` is "space", otherwise in leases."""
+    def _usage(self, batch: Batch, what: str) -> tuple[int, int] | tuple[int, int, str]:
+        """Return the figures of a refusal: of the quota if `what` is "space", else of leases."""
         if what == "space":
-            quota = self._handler.admission.figures()
-            return quota.quota_used_bytes, quota.quota_bytes
+            return self._handler.admission.figures().in_refusal()
         state = batch.space.state
         return len(state.leases.rows), state.limits.leases
 

@@ -10,7 +10,7 @@ from engine.errors import ConnectionFailed
 from engine.kv.client.store import Store
 from engine.kv.cluster_file import ClusterFile, HostReplica
 from engine.kv.hosts.data import Witness
-from engine.kv.hosts.folders import initial_folder
+from engine.kv.hosts.folders import data_folder, initial_folder
 from engine.kv.hosts.keys import key_folder, key_name
 from engine.kv.sharding import NEWEST_CONFIGURATION, decode_sharding
 from engine.kv.state.state_machine import KvStateMachine
@@ -30,6 +30,14 @@ def listed_controllers(current_file: Callable[[], ClusterFile]) -> list[str]:
     """Return the controller's endpoints for replicas by the cluster file, so that a group finds a
     controller whose replicas have all moved or were replaced."""
     return [replica.peers for replica in current_file().replicas if replica.group == CONTROLLER]
+
+
+def host_neighbours(current_file: Callable[[], ClusterFile], folder: str) -> list[str]:
+    """Return the folders that the replicas of all groups would have on the host of the replica in
+    `folder`."""
+    host = os.path.dirname(os.path.dirname(os.path.abspath(folder)))
+    replicas = current_file().replicas
+    return [data_folder(host, replica) for replica in replicas if replica.group != CONTROLLER]
 
 
 def find_witness(current_file: Callable[[], ClusterFile], replica: HostReplica) -> Witness | None:
