@@ -2,7 +2,8 @@
 
 * `wal`: `WriteAheadLog`, shared by all Raft groups of a process. It consists of `segments` in the
   format of `log_format`; `log_index` has the position of each entry in memory, `log_reader` reads
-  entries back, and `recovery` tells torn writes from damage after a crash.
+  entries back, `recovery` tells torn writes from damage after a crash, and `log_opening` writes the
+  segment that a start begins.
 * `snapshots`: `SnapshotStore`, the snapshots of one group
 * `member_dir`: data directory of one replica, with its member ID and a lock
 * `journal`: `Journal`, the append-only log of a MapReduce job

@@ -204,19 +204,24 @@ class GroupIndex:
     def head_bytes(self) -> int:
         """Return the number of bytes that `write_segment_head` writes."""
         lost = HEAD_BYTES if self.missing_until is not None else 0
-        return record_bytes(len(self.base.config)) + STATE_BYTES + lost
+        return self.base_bytes() + STATE_BYTES + lost
 
-    def write_opening_records(
-        self, batch: RecordBatch, tail: tuple[Entry, ...], durable: int
-    ) -> None:
-        """Write what a log begins with: the whole state, and the last entries again."""
-        self.write_base(batch, reset=self.reset_at >= durable > 0)
-        if tail:
-            first = self.end.last + 1 - len(tail)
-            positions, _, _, _ = batch.put_entries(self.number, first, tail)
-            self.positions[len(self.positions) - len(tail) :] = positions
-        self.write_state(batch)
-        self.write_lost(batch)
+    def base_bytes(self) -> int:
+        return record_bytes(len(self.base.config))
+
+    def first_at(self, position: int) -> int:
+        """Return the index of the first entry at or after a position; `last` + 1 without one."""
+        return self.first + bisect_left(self.positions, position)
+
+    def bytes_from(self, position: int) -> int:
+        """Return the size of the records of the entries at or after a position."""
+        return sum(map(record_bytes, self.sizes[bisect_left(self.positions, position) :]))
+
+    def write_again(self, batch: RecordBatch, first: int, entries: tuple[Entry, ...]) -> None:
+        """Write known entries from `first` on again, and use their new positions."""
+        positions, _, _, _ = batch.put_entries(self.number, first, entries)
+        start = first - self.first
+        self.positions[start : start + len(entries)] = positions
 
     def write_base(self, batch: RecordBatch, reset: bool = False) -> None:
         batch.put_snapshot_marker(*self.base, reset)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from engine.errors import DamagedData
 from engine.kernels.wal_records import decode
@@ -51,7 +50,7 @@ def _read_some(segments: Segments, group: GroupIndex, first: int, last: int) -> 
         end = after
         stop += 1
     segment = segments[segment_of(begin)]
-    data = segment.file.read(offset_of(begin), end - begin)
+    data = segment.read(offset_of(begin), end - begin)
     positions = group.positions[at:stop]
     found = decode(data, begin, group.number, first, stop - at, segment.seed, positions, Entry)
     if found is None:
@@ -60,8 +59,9 @@ def _read_some(segments: Segments, group: GroupIndex, first: int, last: int) -> 
     return found
 
 
-def read_unsynced_tail(segments: Segments, group: GroupIndex, durable: int) -> tuple[Entry, ...]:
-    """Read the entries of a group that are not known to be durable. Raises DamagedData, OSError."""
-    count = len(group.positions) - bisect_left(group.positions, durable)
-    last = group.end.last
-    return tuple(read_entries(segments, group, last + 1 - count, last))
+def read_tail(segments: Segments, group: GroupIndex, first: int) -> Iterator[list[Entry]]:
+    """Yield the entries of a group from `first` on, in parts. Raises DamagedData, OSError."""
+    while first <= group.last:
+        part = _read_some(segments, group, first, group.last)
+        yield part
+        first += len(part)

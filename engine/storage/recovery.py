@@ -68,7 +68,7 @@ class LiveSegment(Record):
         end = min(offset + size, self.segment.size)
         if self.limit is not None and segment_of(self.limit) == self.segment.number:
             end = min(end, offset_of(self.limit))
-        return self.segment.file.read(offset, max(0, end - offset))
+        return self.segment.read(offset, max(0, end - offset))
 
     def read_records(self, offset: int) -> bytes:
         """Read a part that begins with a record and holds all of it, if it is valid."""
@@ -110,12 +110,16 @@ class Recovery:
         return self.groups[number]
 
     @property
+    def is_damaged(self) -> bool:
+        """Return whether this recovery has found damage that no record mentions yet."""
+        return any(finding.damage for finding in self.findings) or bool(self._unconfirmed)
+
+    @property
     def can_continue(self) -> bool:
         """Return whether records may be appended at `end`. They would overwrite the only evidence
         of damage, if there is any."""
-        is_damaged = any(finding.damage for finding in self.findings) or self._unconfirmed
         live = [one.segment.number for one in live_segments(self.segments)]
-        return not is_damaged and segment_of(self.end) in live
+        return not self.is_damaged and segment_of(self.end) in live
 
     def durable_end(self) -> tuple[int, int]:
         """Return the last record boundary that is known to be durable: (position, CRC of the record

@@ -5,7 +5,11 @@ filled with zeros in advance, in small steps that are synced one by one: a burst
 delay every other sync for a tenth of a second. Segments that are no longer needed are recycled.
 
 A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
-store with few writes takes little space. On a disk with little free space they stay small.
+store with few writes takes little space. On a disk with little free space they stay small. If
+writes outrun the filling, an *emergency* segment is created while they wait. These double in size
+as well, and the larger ones are allocated without writing zeros.
+
+A file is open only while it is written or synced, so descriptors do not depend on the log's size.
 
 The file `opening` is the first segment of a starting process, and `spare-*` becomes the next one.
 """
@@ -13,11 +17,12 @@ The file `opening` is the first segment of a starting process, and `spare-*` bec
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 
 from engine.errors import EngineError
 from engine.record import Record
 from engine.storage.files import is_disk_full
-from engine.storage.filesystem import Directory, File
+from engine.storage.filesystem import ZEROS, Directory, File, write_zeros
 from engine.storage.log_format import (
     HEADER_BYTES,
     SegmentHeader,
@@ -31,7 +36,6 @@ from engine.storage.log_format import (
 
 SPARE = "spare-"
 OPENING = "opening"
-ZEROS = bytes(1 << 18)
 
 
 class WalConfig(Record):
@@ -61,12 +65,16 @@ def full_disk_error(error: OSError, what: str) -> OSError:
 
 
 class Segment:
-    """An open segment; `header` is None if neither copy of it verifies."""
+    """A segment; `header` is None if neither copy of it verifies. `file` is open from the first
+    write until the last one is durable."""
 
-    __slots__ = ("file", "header", "limit", "number", "seed", "size")
+    __slots__ = ("_directory", "file", "header", "limit", "number", "seed", "size")
+    file: File
 
-    def __init__(self, number: int, file: File, header: SegmentHeader | None, size: int) -> None:
-        self.number, self.file, self.header, self.size = number, file, header, size
+    def __init__(
+        self, directory: Directory, number: int, header: SegmentHeader | None, size: int
+    ) -> None:
+        self._directory, self.number, self.header, self.size = directory, number, header, size
         self.seed = crc_seed(header.salt) if header is not None else 0
         self.limit = make_position(number, size - HEADER_BYTES)
         """The last record must not reach beyond this position."""
@@ -80,41 +88,35 @@ class Segment:
         """Return the position of its first record."""
         return first_record_position(self.number)
 
+    def read(self, offset: int, size: int) -> bytes:
+        """Read `size` bytes, fewer only at the end of the file. Raises OSError."""
+        with closing(self._directory.open(self.name)) as file:
+            return file.read(offset, size)
+
 
 def record_capacity(size: int) -> int:
     """Return the bytes of records that a segment of this size takes."""
     return max(0, size - 2 * HEADER_BYTES)
 
 
-def open_segments(directory: Directory) -> list[Segment]:
-    """Open all segments, by number. Raises RefusedError for one of another version, OSError."""
+def find_segments(directory: Directory) -> list[Segment]:
+    """Return all segments, by number. Raises RefusedError for one of another version, OSError."""
     segments: list[Segment] = []
-    try:
-        for name in directory.names():
-            number = parse_segment_name(name)
-            if number is None:
-                continue
-            file = directory.open(name)
+    for name in directory.names():
+        number = parse_segment_name(name)
+        if number is None:
+            continue
+        with closing(directory.open(name)) as file:
             size = file.size()
-            segments.append(Segment(number, file, None, size))
             ends = file.read(0, HEADER_BYTES)
             if size >= 2 * HEADER_BYTES:
                 ends += file.read(size - HEADER_BYTES, HEADER_BYTES)
-            header = parse_header(ends, name, number)
-            segments[-1] = Segment(number, file, header, size)
-    except BaseException:
-        close_all(segments)
-        raise
+        segments.append(Segment(directory, number, parse_header(ends, name, number), size))
     return segments
 
 
-def close_all(segments: list[Segment]) -> None:
-    for segment in segments:
-        segment.file.close()
-
-
 SMALL_SEGMENT: int = 1 << 20
-"""Size of a segment that is created while an append waits for it."""
+"""Size of the segment that an open begins, and of the first emergency segment."""
 FIRST_SPARE: int = 4 << 20
 SPARE_MIN: int = 2 << 20
 FREE_SPACE_SHARE = 16
@@ -125,14 +127,15 @@ def opening_segment_size(size: int, segment_bytes: int, more: int) -> int:
     """Return the size of the segment that an open begins, with `size` bytes of records and space
     for more."""
     size_with_room = size + 2 * HEADER_BYTES + min(segment_bytes, SMALL_SEGMENT)
-    fits_segment = record_capacity(segment_bytes) >= size + more
-    return min(segment_bytes, size_with_room) if fits_segment else size_with_room
+    if record_capacity(segment_bytes) < size + more:
+        return size_with_room
+    return min(segment_bytes, SMALL_SEGMENT if 2 * size < SMALL_SEGMENT else size_with_room)
 
 
-def rewrite(segment: Segment, begin: int, end: int) -> None:
+def rewrite(file: File, begin: int, end: int) -> None:
     """Write the bytes from `begin` to `end` again, zeros after them, and the second header. This
     needs no disk space. Raises OSError."""
-    file, last = segment.file, segment.size - HEADER_BYTES
+    last = file.size() - HEADER_BYTES
     for offset in range(begin, end, len(ZEROS)):
         file.write(offset, [file.read(offset, min(len(ZEROS), end - offset))])
     write_zeros(file, end, last)
@@ -143,7 +146,10 @@ def create_filled_file(directory: Directory, name: str, size: int) -> File:
     """Create a file full of zeros. Raises OSError, and then there is no file."""
     file = directory.create(name)
     try:
-        write_zeros(file, 0, size)
+        if size > SMALL_SEGMENT:
+            file.allocate(size)
+        else:
+            write_zeros(file, 0, size)
     except OSError:
         file.close()
         directory.remove(name)
@@ -164,14 +170,16 @@ class SegmentPool:
         """Size of the obsolete segments that are kept beyond the target."""
         self.disk_sharers = 1
         """Number of logs that share the free space of the disk."""
-        self.ready: list[tuple[str, File, int]] = []
-        """(name, file, size), in order of use."""
+        self.ready: list[tuple[str, int]] = []
+        """(name, size), in order of use."""
         self._filling: tuple[str, File, int] | None = None
+        self._emergency_size = SMALL_SEGMENT
+        """Size of the next emergency segment; it doubles until a spare is ready again."""
         self._next = 0
         for name in directory.names():
             if name.startswith(SPARE):
-                file = directory.open(name)
-                self.ready.append((name, file, file.size()))
+                with closing(directory.open(name)) as file:
+                    self.ready.append((name, file.size()))
                 self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
 
     def sort_out(self) -> None:
@@ -181,13 +189,12 @@ class SegmentPool:
         for spare in found:
             self._adopt(*spare)
 
-    def _adopt(self, name: str, file: File, size: int) -> None:
+    def _adopt(self, name: str, size: int) -> None:
         if size == self.size and self._accepts_more:
-            self.ready.append((name, file, size))
+            self.ready.append((name, size))
         elif size < self.size and self._filling is None and len(self.ready) < self.target:
-            self._filling = (name, file, size)
+            self._filling = (name, self.directory.open(name), size)
         else:
-            file.close()
             self.directory.remove(name)
 
     @property
@@ -201,12 +208,12 @@ class SegmentPool:
     @property
     def missing(self) -> int:
         """Return the number of spares to create. Smaller emergency ones do not count as spares."""
-        return self.target - sum(size >= self.size for _, _, size in self.ready)
+        return self.target - sum(size >= self.size for _, size in self.ready)
 
     def free_bytes(self, head: int) -> int:
         """Return the bytes of records that the ready ones take, if each begins with `head`
         bytes."""
-        return sum([max(0, record_capacity(size) - head) for _, _, size in self.ready])
+        return sum([max(0, record_capacity(size) - head) for _, size in self.ready])
 
     def _new_name(self) -> str:
         self._next += 1
@@ -216,41 +223,57 @@ class SegmentPool:
         """Create a spare at once. Raises DiskFull, OSError."""
         name = self._new_name()
         try:
-            file = create_filled_file(self.directory, name, size)
+            create_filled_file(self.directory, name, size).close()
         except OSError as error:
             raise full_disk_error(error, f"for {size} bytes of log") from None
-        self.ready.append((name, file, size))
+        self.ready.append((name, size))
+
+    def _create_emergency(self, needed: int) -> None:
+        """Create a spare of at least this size for an append that waits. Raises DiskFull,
+        OSError."""
+        size, size_min = self._emergency_size, max(needed, min(self.size, SMALL_SEGMENT))
+        self._emergency_size = min(2 * size, self._size_max)
+        if size_min < size <= self._size_max and self._leaves_space(size):
+            try:
+                self.create_ready(size)
+                return
+            except DiskFull:
+                pass  # the free space does not show a user's quota
+        self.create_ready(size_min)
 
     def ensure_space(self, head: int, size: int, rest: int, reserve: int) -> None:
         """Create the segments that are missing for records of `size` bytes and for a reserve. The
         active segment has `rest` bytes left, less than 0 if the records do not fit. Segments begin
         with `head` bytes. Raises DiskFull, OSError."""
-        size_min, needed = min(self.size, SMALL_SEGMENT), 2 * HEADER_BYTES + head + size
+        needed = 2 * HEADER_BYTES + head + size
         if reserve and rest < reserve:
             free = self.free_bytes(head) + (rest if rest >= 0 else -size)
             if free < reserve:
-                self.create_ready(max(size_min, needed + reserve))
+                self._create_emergency(needed + reserve)
         if rest < 0 and not self.has_room_for(head + size):
-            self.create_ready(max(size_min, needed))
+            self._create_emergency(needed)
 
     def take(self, size: int) -> tuple[str, File, int] | None:
-        """Remove and return the first spare that holds `size` bytes of records; None if there is
-        none."""
-        for index, spare in enumerate(self.ready):
-            if record_capacity(spare[2]) >= size:
-                if spare[2] >= self.size and self._may_take(2 * self.size):
+        """Remove the first spare that holds `size` bytes of records, and return its name, its open
+        file and its size; None if there is none. Raises OSError."""
+        for index, (name, total) in enumerate(self.ready):
+            if record_capacity(total) >= size:
+                if total >= self.size and self._may_take(2 * self.size):
                     self.size = min(2 * self.size, self._size_max)
-                return self.ready.pop(index)
+                del self.ready[index]
+                return name, self.directory.open(name), total
         return None
 
     def _may_take(self, size: int) -> bool:
         """Return whether a spare of this size leaves enough of the disk to other files."""
-        needed = FREE_SPACE_SHARE * self.disk_sharers * size
-        return size <= SPARE_MIN or needed <= self.directory.free_bytes()
+        return size <= SPARE_MIN or self._leaves_space(size)
+
+    def _leaves_space(self, size: int) -> bool:
+        return FREE_SPACE_SHARE * self.disk_sharers * size <= self.directory.free_bytes()
 
     def has_room_for(self, size: int) -> bool:
         """Return whether `take` would find a spare."""
-        return any(record_capacity(spare[2]) >= size for spare in self.ready)
+        return any(record_capacity(total) >= size for _, total in self.ready)
 
     def next_fill(self) -> tuple[str, File, int] | None:
         """Return the spare to fill in the next step: (name, file, bytes done). None on a full disk.
@@ -270,15 +293,15 @@ class SegmentPool:
     def shrink(self, needed: int) -> None:
         """Free the disk space of all spares but one that holds `needed` bytes of records, or, if
         none are needed, a small one, which is needed to open a log. Raises OSError."""
-        kept = [spare for spare in self.ready if 0 < needed <= record_capacity(spare[2])][:1]
+        kept = [spare for spare in self.ready if 0 < needed <= record_capacity(spare[1])][:1]
         if needed and not kept:
             kept = self.ready  # only together do they hold that much
-        removed = [spare for spare in self.ready if spare not in kept]
+        removed = [name for name, size in self.ready if (name, size) not in kept]
         if self._filling is not None:
-            removed = [*removed, self._filling]
-        self.ready, self._filling = kept, None
-        for name, file, _ in removed:
-            file.close()
+            removed.append(self._filling[0])
+        self.close()
+        self.ready, self._emergency_size = kept, SMALL_SEGMENT
+        for name in removed:
             self.directory.remove(name)
         if not kept:
             try:
@@ -304,8 +327,9 @@ class SegmentPool:
         if done < self.size:
             self._filling = (name, file, done)
         else:
-            self._filling = None
-            self.ready.append((name, file, done))
+            self.close()
+            self.ready.append((name, done))
+            self._emergency_size = SMALL_SEGMENT
 
     def recycle(self, segment: Segment) -> bool:
         """Take a segment that is no longer needed, if it is useful as a spare. Raises OSError."""
@@ -313,24 +337,11 @@ class SegmentPool:
             return False
         name = self._new_name()
         self.directory.rename(segment.name, name)
-        self.ready.append((name, segment.file, segment.size))
+        self.ready.append((name, segment.size))
         return True
 
-    def remove(self, segment: Segment) -> None:
-        """Remove a segment that was not recycled. Raises OSError."""
-        segment.file.close()
-        self.directory.remove(segment.name)
-
     def close(self) -> None:
-        for _, file, _ in self.ready:
-            file.close()
+        """Close the spare that is being filled, if there is one."""
         if self._filling is not None:
             self._filling[1].close()
-
-
-def write_zeros(file: File, begin: int, end: int) -> None:
-    """Write zeros from `begin` to `end`. Raises OSError."""
-    while begin < end:
-        size = min(end - begin, len(ZEROS))
-        file.write(begin, [memoryview(ZEROS)[:size]])
-        begin += size
+            self._filling = None

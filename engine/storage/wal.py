@@ -4,22 +4,22 @@
 One thread, the event loop, appends, reads and calls `mark_synced`; `sync` and `maintain` may each
 run in another thread meanwhile. Nothing counts as durable before `mark_synced`.
 
-Every open begins a new segment, whose first records have the complete state of each group, together
-with the entries that were not known to be durable: after a failed fsync, data that was read may be
-only in the page cache. The segment is renamed to its final name when it is durable, so that a crash
-while opening changes nothing. On a full disk the last segment is continued instead, after the same
-bytes were written again in their place.
+Every open begins a new segment, which replaces those of earlier starts: see
+`engine.storage.log_opening`. On a full disk the last segment is continued instead, after the bytes
+that were not known to be durable were written again in their place.
 
 Invariants, which `check` asserts with those of each `GroupIndex`:
 
 * No record claims more to be durable than is, and no more is durable than was appended.
-* Every known entry lies in a segment that is still open.
+* Every known entry lies in a segment that still exists.
+* Only the active segment and those with writes that are not durable yet are open.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import Any, Self
 
 from engine.kernels.wal_records import RecordBatch, record_size
@@ -46,7 +46,8 @@ from engine.storage.log_format import (
     segment_of,
 )
 from engine.storage.log_index import EntryCache, GroupIndex, encoded_size
-from engine.storage.log_reader import last_within, read_entries, read_unsynced_tail
+from engine.storage.log_opening import choose_continuation, replaced_segments, write_opening_records
+from engine.storage.log_reader import last_within, read_entries
 from engine.storage.recovery import Finding, Recovery
 from engine.storage.segments import (
     OPENING,
@@ -54,10 +55,9 @@ from engine.storage.segments import (
     Segment,
     SegmentPool,
     WalConfig,
-    close_all,
     create_filled_file,
+    find_segments,
     full_disk_error,
-    open_segments,
     opening_segment_size,
     rewrite,
 )
@@ -86,6 +86,8 @@ class WriteAheadLog:
         self.findings: list[Finding] = recovery.findings
         """Problems that recovery found, for messages and counters."""
         self._segments = {segment.number: segment for segment in recovery.segments}
+        self._open: list[Segment] = []
+        """Segments whose file is open, oldest first; the last is the active one."""
         self._pool = SegmentPool(directory, settings)
         end, self._chain = recovery.durable_end()
         self._end = end
@@ -121,14 +123,12 @@ class WriteAheadLog:
         """
         if OPENING in directory.names():  # left by a process that died while opening
             directory.remove(OPENING)
-        segments = open_segments(directory)
-        log: Self | None = None
+        recovery = Recovery(find_segments(directory))
+        log = cls(directory, settings, salts, recovery)
         try:
-            recovery = Recovery(segments)
-            log = cls(directory, settings, salts, recovery)
             log._begin(recovery)
         except BaseException:
-            close_all(segments) if log is None else log.close()
+            log.close()
             raise
         return log
 
@@ -137,11 +137,11 @@ class WriteAheadLog:
     def _begin(self, recovery: Recovery) -> None:
         """Make the recovered log durable, and choose the segment that it continues in."""
         groups = self._sorted_groups()
-        tails = [read_unsynced_tail(self._segments, group, self._durable) for group in groups]
-        size = sum(map(record_size, tails)) + self._head_bytes()
-        needed, more = size + STATE_BYTES * len(groups), self._head_bytes() + self._reserve
-        total = opening_segment_size(needed, self._settings.segment_bytes, more)
+        position, chain = choose_continuation(recovery, self._directory.free_bytes())
         number = max([0, segment_of(recovery.end), *self._segments]) + 1
+        needed = self._opening_bytes(position)
+        more = self._head_bytes() + self._reserve
+        total = opening_segment_size(needed, self._settings.segment_bytes, more)
         try:
             file = create_filled_file(self._directory, OPENING, total)
         except OSError as error:
@@ -151,13 +151,20 @@ class WriteAheadLog:
                 self._continue_last_segment(recovery)
             elif (spare := self._pool.take(needed)) is not None:
                 self._directory.rename(spare[0], OPENING)
-                self._write_opening_segment(number, *spare[1:], tails, size)
+                self._write_opening_segment(number, *spare[1:], position, chain)
             else:
                 raise full_disk_error(error, f"to open the log ({total} bytes)") from None
         else:
-            self._write_opening_segment(number, file, total, tails, size)
+            self._write_opening_segment(number, file, total, position, chain)
+            for segment in replaced_segments(recovery, position):
+                self._directory.remove(self._segments.pop(segment.number).name)
             self._pool.sort_out()
         self.recovered = {group.number: group.to_recovered_log() for group in groups}
+
+    def _opening_bytes(self, position: int) -> int:
+        """Return the size of the first records of a segment that continues the log here."""
+        entries = sum([group.bytes_from(position) for group in self._groups.values()])
+        return entries + self._head_bytes() + STATE_BYTES * len(self._groups)
 
     def _continue_last_segment(self, recovery: Recovery) -> None:
         """Continue after the last live record, which needs no disk space. A torn batch after it is
@@ -165,14 +172,16 @@ class WriteAheadLog:
         first, last = segment_of(self._durable), segment_of(recovery.end)
         for number, segment in sorted(self._segments.items()):
             if number > last:  # oldest first: a later one keeps the earlier ones dead
-                self._pool.remove(self._segments.pop(number))
+                self._directory.remove(self._segments.pop(number).name)
                 self._directory.sync()
             elif number >= first and segment.header is not None:
                 end = offset_of(recovery.end if number == last else segment.limit)
-                rewrite(segment, offset_of(self._durable) if number == first else 0, end)
-                segment.file.sync()
+                with closing(self._directory.open(segment.name)) as file:
+                    rewrite(file, offset_of(self._durable) if number == first else 0, end)
+                    file.sync()
         self._directory.sync()
-        self._active, self._chain = self._segments[last], recovery.chain
+        self._activate(self._segments[last], self._directory.open(self._segments[last].name))
+        self._chain = recovery.chain
         self._durable = self._end = recovery.end
         numbers = tuple(sorted(self._groups))
         batch = self._new_batch(self._head_bytes(), plain=False)
@@ -183,34 +192,27 @@ class WriteAheadLog:
         self.mark_synced(self.sync())
 
     def _write_opening_segment(
-        self, number: int, file: File, total: int, tails: list[tuple[Entry, ...]], size: int
+        self, number: int, file: File, total: int, position: int, chain: int
     ) -> None:
-        """Write `size` bytes of records to the file `OPENING` of `total` bytes, and make it the
-        active segment; it is durable on return."""
-        groups = self._sorted_groups()
-        states = STATE_BYTES * len(groups)
-        header = SegmentHeader(number, self._salts(), self._end, self._chain)
-        segment = Segment(number, file, header, total)
-        self._segments[number] = self._active = segment
-        batch = RecordBatch(size, segment.seed, segment.start, self._chain, self._durable)
-        for group, tail in zip(groups, tails, strict=True):
-            group.write_opening_records(batch, tail, self._durable)
-        end = batch.position
-        watermark_batch = RecordBatch(states, segment.seed, end, batch.previous, end)
-        for group in groups:
-            group.write_state(watermark_batch)
-        packed = pack_header(header)
-        file.write(0, [packed, batch.data])
-        file.write(total - HEADER_BYTES, [packed])
-        # With this watermark, damage to the beginning can be told from a torn batch.
-        file.write(offset_of(end), [watermark_batch.data])
+        """Make the file `OPENING` of `total` bytes the active segment, which continues the log at
+        this position; it is durable on return."""
+        header = SegmentHeader(number, self._salts(), position, chain)
+        segment = Segment(self._directory, number, header, total)
+        self._activate(segment, file)
+        batch = write_opening_records(segment, self._sorted_groups(), self._segments)
         file.sync()
         self._directory.rename(OPENING, segment.name)
         self._directory.sync()
-        self._durable = self._written_watermark = end
-        self._end, self._chain = watermark_batch.position, watermark_batch.previous
-        for group in groups:
+        self._durable = self._written_watermark = batch.watermark
+        self._end, self._chain = batch.position, batch.previous
+        for group in self._groups.values():
             group.pin(0)
+
+    def _activate(self, segment: Segment, file: File) -> None:
+        """Continue the log in a segment, whose file is open."""
+        segment.file = file
+        self._segments[segment.number] = self._active = segment
+        self._open.append(segment)
 
     def _sorted_groups(self) -> list[GroupIndex]:
         return [self._groups[number] for number in sorted(self._groups)]
@@ -401,7 +403,7 @@ class WriteAheadLog:
         """
         number = self._active.number + 1
         header = SegmentHeader(number, self._salts(), self._end, self._chain)
-        segment = Segment(number, file, header, size)
+        segment = Segment(self._directory, number, header, size)
         batch = RecordBatch(head, segment.seed, segment.start, self._chain, self._durable)
         for group in self._sorted_groups():
             group.write_segment_head(batch)
@@ -409,7 +411,7 @@ class WriteAheadLog:
         file.write(size - HEADER_BYTES, [packed])
         self._directory.rename(name, segment.name)
         self._names_changed = True
-        self._segments[number] = self._active = segment
+        self._activate(segment, file)
         self._end, self._chain = batch.position, batch.previous
         self._unwritten_head = [packed, batch.data]
 
@@ -454,9 +456,19 @@ class WriteAheadLog:
         `write_watermark=False`.
         """
         if mark > self._durable:
+            if len(self._open) > 1:
+                self._close_segments_before(segment_of(mark))
             self._durable = mark  # other threads only read it
         if write_watermark:
             self.write_watermark()
+
+    def _close_segments_before(self, number: int) -> None:
+        """Close older segments, which no thread writes or syncs any more."""
+        while self._open[0].number < number:
+            segment = self._open.pop(0)
+            with self._lock:
+                self._dirty.pop(segment.number, None)
+            segment.file.close()
 
     @property
     def has_unwritten_watermark(self) -> bool:
@@ -544,7 +556,7 @@ class WriteAheadLog:
                 self._pool.shrink(self._head_bytes() + self._reserved_bytes + self._reserve)
         if retired is not None:
             if not recycled:  # slow, so without the lock
-                self._pool.remove(retired)
+                self._directory.remove(retired.name)
             # A power loss must never restore an old segment without its successors. The next
             # append would sync the removal too, but an idle log has none.
             self._sync_files([], names=True)
@@ -575,7 +587,6 @@ class WriteAheadLog:
             return None
         if any(group.needs_segment(oldest, durable) for group in self._groups.values()):
             return None
-        self._dirty.pop(oldest, None)
         return self._segments.pop(oldest)
 
     def _awaits_removal(self) -> bool:
@@ -588,6 +599,7 @@ class WriteAheadLog:
     def check(self) -> None:
         """Assert the invariants."""
         assert self._written_watermark <= self._durable <= self._end, "a wrong durable mark"
+        assert self._open[0].number >= segment_of(self._durable), "a finished segment is open"
         for group in self._groups.values():
             group.check()
             needed = set(map(segment_of, group.positions))
@@ -596,6 +608,7 @@ class WriteAheadLog:
     def close(self) -> None:
         """Close the files without syncing; a second call does nothing."""
         self.flush()
-        close_all(list(self._segments.values()))
-        self._segments = {}
+        for segment in self._open:
+            segment.file.close()
+        self._segments, self._open = {}, []
         self._pool.close()

@@ -35,6 +35,8 @@ class MemoryDirectory:
         self.hook: Callable[[str, str], None] = lambda operation, name: None
         """Called with each operation and its file before it is executed; it may raise."""
         self.operations: list[tuple[str, str]] = []
+        self.open_files: set[MemoryFile] = set()
+        self.open_files_max = 0
 
     def _record_operation(self, operation: str, name: str) -> None:
         self.operations.append((operation, name))
@@ -126,6 +128,8 @@ class MemoryFile:
 
     def __init__(self, folder: MemoryDirectory, name: str, inode: Inode) -> None:
         self.folder, self.name, self.inode = folder, name, inode
+        folder.open_files.add(self)
+        folder.open_files_max = max(folder.open_files_max, len(folder.open_files))
 
     def size(self) -> int:
         return len(self.inode.data)
@@ -145,12 +149,15 @@ class MemoryFile:
         self.inode.data[offset : offset + len(data)] = data
         self.inode.pending.append((offset, data))
 
+    def allocate(self, size: int) -> None:
+        self.write(0, [bytes(size)])
+
     def sync(self) -> None:
         self.folder._record_operation("fdatasync", self.name)
         self.inode.durable, self.inode.pending = bytes(self.inode.data), []
 
     def close(self) -> None:
-        pass
+        self.folder.open_files.discard(self)
 
 
 def apply_change(names: dict[str, Inode], change: tuple[str, str, Inode | None]) -> None:

@@ -82,7 +82,7 @@ def test_read_is_limited_by_bytes(cache: int) -> None:
     some = tuple(entry(1, b"." * (10 * (i % 4))) for i in range(1, 41))
     for index in range(0, 40, 4):
         log.append([Append(1, index + 1, some[index : index + 4])])
-    for reread in (log, opened(folder, WalConfig(2048, 1, cache))):
+    for reread in (log, opened(folder.copy(), WalConfig(2048, 1, cache))):
         for first in range(1, 41, 3):
             for limit in (0, 1, 25, 60, 1000):
                 found = reread.entries(1, first, 40, limit)
@@ -127,7 +127,7 @@ def test_cached_entries_need_no_disk_read_and_cache_is_bounded() -> None:
     assert log.entries(1, 26, 29, 1000)[0].body == b"0026" * 10
     assert folder.operations == []
     assert log.entries(1, 3, 3, 1000)[0].body == b"0003" * 10
-    assert [operation for operation, _ in folder.operations] == ["read"]
+    assert [operation for operation, _ in folder.operations] == ["open", "read"]
     log.append([Append(1, 28, (entry(2, b"new"),))])
     assert [one.body[:4] for one in log.entries(1, 27, 28, 1000)] == [b"0027", b"new"]
     log.append([SnapshotMarker(1, 27, 1, b"")])
@@ -695,5 +695,5 @@ def test_segments_start_small_and_grow_to_their_limit():
         sizes = megabytes()
     assert sizes == [1, 4, 8, 16, 16, 16]
     log = opened(folder, WalConfig(segment_bytes=16 << 20, step_bytes=1 << 20))
-    assert megabytes()[-2:] == [1, 4]
+    assert megabytes() == [1, 4, 8, 16, 4, 4], "the last segment was mostly empty"
     assert len(log.recovered[1].terms) == 59

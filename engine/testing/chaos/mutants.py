@@ -126,7 +126,7 @@ def _no_identity() -> None:
 
 def _reuse_log() -> None:
     from engine.storage.log_format import HEADER_BYTES
-    from engine.storage.segments import close_all, create_filled_file, open_segments, rewrite
+    from engine.storage.segments import create_filled_file, find_segments, rewrite
     from engine.storage.wal import WriteAheadLog
 
     open_log = WriteAheadLog.open
@@ -136,9 +136,9 @@ def _reuse_log() -> None:
             create_filled_file(directory, "probe", 1).close()
             directory.remove("probe")
         except OSError:
-            segments = open_segments(directory)
-            rewrite(segments[-1], HEADER_BYTES, HEADER_BYTES)
-            close_all(segments)
+            file = directory.open(find_segments(directory)[-1].name)
+            rewrite(file, HEADER_BYTES, HEADER_BYTES)
+            file.close()
         return open_log(directory, *arguments)
 
     apply_mutation(WriteAheadLog, "open", open_with_empty_end)
