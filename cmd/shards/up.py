@@ -108,7 +108,6 @@ def _run_store(
     from engine.runtime.health import Health
     from engine.runtime.stderr_log import log_info
     from engine.runtime.systemd import SystemdNotifier
-    from engine.shards.deployments.local_store import stop_groups_after
     from engine.shards.deployments.store_start import StoreStart
 
     def flags_of(part: int) -> list[str]:
@@ -135,8 +134,7 @@ def _run_store(
                 log_info(f"stopping: sharded store in {folder}")
         finally:
             if not flags.detach:
-                start.stop()
-                stop_groups_after(folder, max(start.processes | start.problems))
+                start.stop(with_later_groups=True)
     return code
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, cast
 
 import msgpack  # type: ignore[import-untyped]
@@ -35,6 +35,7 @@ from engine.redis.executor.executor import Executor
 from engine.redis.internal_errors import INTERNAL_ERROR, report_exception
 from engine.redis.net.inline_commands import split_args
 from engine.redis.net.networking import OUTPUT_HARD_LIMIT, Client, RespListener
+from engine.redis.orderly_stop import OrderlyStop
 from engine.redis.replies import NULLS, OUTAGES, CommandError, EncodedReply, Reply
 from engine.redis.store.divided_command import (
     DIVISIBLE,
@@ -84,7 +85,8 @@ class Gateway:
     in; None accepts every client. If the store is sharded, `redirects` sends clients to the
     replicas that serve their keys, as in Redis Cluster. `awaits_shards` refuses clients until the
     store is sharded. `announce` is the address that CLUSTER and MOVED return, with port 0 for the
-    one that it listens at. Raises EngineError if it cannot listen.
+    one that it listens at. With `is_inherited`, a replica that this one replaces may still serve at
+    `address`, so this one listens there only once it votes. Raises EngineError if it cannot listen.
     """
 
     roles = frozenset({ROLE})
@@ -103,6 +105,7 @@ class Gateway:
         redirects: bool = False,
         awaits_shards: bool = False,
         announce: tuple[str, int] | None = None,
+        is_inherited: bool = False,
     ) -> None:
         self._member_endpoints, self._token = member_endpoints, token
         self.scripts, self._is_attached = ScriptCommands(self), False
@@ -112,7 +115,9 @@ class Gateway:
             self.process_input,
             self._on_disconnect,
             reuse_port=reuse_port,
+            listens=not is_inherited,
         )
+        self._awaits_vote = is_inherited
         host, port = self.listener.address
         self.address = format_address(host, port)
         self.announced = format_address(announce[0], announce[1] or port) if announce else ""
@@ -176,7 +181,7 @@ class Gateway:
     @property
     def next_wakeup(self) -> Nanos | None:
         """Return the time at which to poll again if nothing arrives."""
-        if self._must_use_shards:
+        if self._must_use_shards or (self._awaits_vote and self._can_take_over()):
             return 0
         wake_at = self.store.next_wakeup(time.monotonic_ns())
         if self._timer_at is not None and self.listener.connection_count:
@@ -199,6 +204,9 @@ class Gateway:
         now = time.monotonic_ns()
         if self._must_use_shards:
             self._use_shards()
+        if self._awaits_vote and self._can_take_over():
+            self._awaits_vote = False
+            self.listener.listen()
         self.store.receive(now)
         if self._timer_at is not None and now >= self._timer_at:
             self._on_timer(now)
@@ -225,6 +233,11 @@ class Gateway:
             sender, frames = msgpack.unpackb(body, use_list=False)
             self.store.handle_message(ClientResponse(sender, frames), now)
         self.listener.flush()
+
+    def wind_down(self, *, is_restart: bool) -> Iterator[None]:
+        """Begin an orderly stop, and yield as long as the replica has to run for it."""
+        self._awaits_vote = False
+        return OrderlyStop(self).steps(is_restart=is_restart)
 
     def close(self, linger_ms: int = 0) -> None:
         self.listener.close()
@@ -255,6 +268,11 @@ class Gateway:
                 self.listener.drop(client, graceful=True)  # the error is in its output
             self.process_input(client)
             self.listener.mark_writable(client)
+
+    def _can_take_over(self) -> bool:
+        """Return whether this replica votes and has caught up."""
+        raft = self.replica.raft
+        return raft.membership.is_voter and self.replica.applied_index >= raft.commit_index
 
     @property
     def _must_use_shards(self) -> bool:
@@ -331,7 +349,8 @@ class Gateway:
 
     def _hang_up(self, client: Client) -> None:
         """Close a connection after the replies that it has, instead of one of `OUTAGES`."""
-        self._outage_until = time.monotonic_ns() + 2 * FRAME_TIMEOUT
+        if not self.store.is_stopping:
+            self._outage_until = time.monotonic_ns() + 2 * FRAME_TIMEOUT
         client.close_after_reply = client.discard_input = True
         self.listener.mark_writable(client)
 

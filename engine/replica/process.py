@@ -173,6 +173,7 @@ def _run(
             peers,
             as_json,
             on_started,
+            replica.wind_down,
             member=member,
             **addresses,
         )

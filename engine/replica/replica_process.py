@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from time import monotonic_ns
 from typing import Protocol
 
@@ -24,6 +25,7 @@ from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
 from engine.runtime.health import Health
 from engine.runtime.histogram import FSYNC_DURATION
+from engine.runtime.self_restart import RestartRequested
 from engine.runtime.stderr_log import log_info
 from engine.runtime.system import own_usage
 from engine.sansio import NEVER, SECOND, Link, Nanos, Ready, earliest
@@ -35,6 +37,8 @@ SLOW_ITERATION: Nanos = 10 * MILLISECOND
 """Longer iterations of the event loop are counted and logged."""
 CHECK_INTERVAL: Nanos = 100 * MILLISECOND
 """Interval at which readiness and peers are checked."""
+STOP_CHECK_INTERVAL: Nanos = 5 * MILLISECOND
+"""Interval at which a replica that is stopping checks whether it can exit."""
 ENDPOINTS = {"peers": "replica", "clients": "client", "admin": "admin"}
 """Role of those who connect to each endpoint; `ReplicaConfig` has the addresses."""
 
@@ -49,6 +53,9 @@ class Gateway(ClientListener, Protocol):
         """Time of the next iteration if no input arrives."""
 
     def attach(self, replica: ReplicaProcess) -> None: ...
+
+    def wind_down(self, *, is_restart: bool) -> Iterator[None]:
+        """Begin an orderly stop, and yield as long as the replica has to run for it."""
 
 
 class ReplicaProcess(ReplicaServer):
@@ -81,6 +88,7 @@ class ReplicaProcess(ReplicaServer):
         self._leader = 0
         self._disk_full = False
         self._may_busy_poll = True
+        self._must_restart = self._is_stopping = False
 
     def monitor(self, health: Health) -> None:
         """Log events from here on, and report to `health`. Must precede the first iteration."""
@@ -110,6 +118,19 @@ class ReplicaProcess(ReplicaServer):
             self.slow_iterations += 1
             self.event_log.on_slow_iteration(duration)
         return wake_at
+
+    def request_restart(self) -> None:
+        """Let `run_once` raise RestartRequested at the end of this iteration."""
+        self._must_restart, self._check_at = True, 0
+
+    def wind_down(self, is_restart: bool) -> None:
+        """Keep running until the gateway has finished its work, which takes a bounded time."""
+        self._is_stopping = True
+        self.health.report(False, "stopping")
+        for _ in self.gateway.wind_down(is_restart=is_restart) if self.gateway else ():
+            check_at = monotonic_ns() + STOP_CHECK_INTERVAL
+            while monotonic_ns() < check_at:
+                self.sockets.wait(earliest(self.run_once(), check_at))
 
     def _defer_acks(self) -> None:
         """Let the next wait ignore acknowledgements that would change nothing."""
@@ -153,9 +174,13 @@ class ReplicaProcess(ReplicaServer):
         self.sockets.set_heartbeats(self.raft.role.busy_heartbeats())
 
     def _check(self, now: Nanos) -> None:
-        """Report the health, and log what has changed since the last check."""
+        """Report the health, and log what has changed since the last check. Raises
+        RestartRequested."""
         self._check_at, environment = now + CHECK_INTERVAL, self.sockets
-        self.health.report(*self.readiness.check(self.applied_index, now))
+        if not self._is_stopping:
+            if self._must_restart:
+                raise RestartRequested
+            self.health.report(*self.readiness.check(self.applied_index, now))
         self.event_log.on_fsyncs(*environment.take_fsync_durations())
         if now >= self._error_check_at:
             self._error_check_at = now + SECOND

@@ -89,12 +89,14 @@ def run(
     address: str,
     as_json: bool,
     on_started: Callable[[], None] | None = None,
+    wind_down: Callable[[bool], None] = lambda is_restart: None,
     **details: object,
 ) -> None:
     """Announce the server, then serve until SIGINT or SIGTERM, and return.
 
     The announcement is one sentence on stderr, or one JSON object on stdout, with `details`.
-    `on_started` is called after it.
+    `on_started` is called after it. `wind_down` finishes the server's work before a stop or a
+    restart, while further signals have no effect.
     """
     raise_descriptor_limit()
     ended: list[int] = []
@@ -113,7 +115,9 @@ def run(
                     collections.collect()
                 if not ended:
                     environment.wait(wake_at)
+        wind_down(False)
     except RestartRequested as restart:
+        wind_down(not ended)
         if not ended:  # a signal to stop takes precedence
             restart.addresses = details
             raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
@@ -71,17 +71,29 @@ def is_starting(folder: str, replica: ReplicaInfo) -> bool:
 def stop_cluster(folder: str) -> int:
     """Stop the cluster in a folder, wait for its supervisor to exit, and return its pid. Raises
     NotFoundError if the cluster is not up."""
-    pid = supervisor_pid(folder)
-    if not pid:
+    pids = stop_clusters([folder])
+    if not pids:
         raise NotFoundError(f"No store is up in {folder}.")
-    _send_signal(pid, signal.SIGTERM)
+    return pids[0]
 
+
+def stop_clusters(folders: Iterable[str]) -> list[int]:
+    """Stop the clusters that are up in these folders, and return the pids of their supervisors.
+    They stop together, since the gateways of each may owe confirmations to the others."""
+    pids = {folder: pid for folder in folders if (pid := supervisor_pid(folder))}
+    for pid in pids.values():
+        _send_signal(pid, signal.SIGTERM)
+    for folder, pid in pids.items():
+        _wait_for_supervisor(folder, pid)
+    return list(pids.values())
+
+
+def _wait_for_supervisor(folder: str, pid: int) -> None:
     def has_exited() -> bool:
         return supervisor_pid(folder) != pid and not _is_alive(pid)  # it releases the lock first
 
     if not wait_until(has_exited, 2 * SHUTDOWN_SECONDS, poll=0.02):
         raise RefusedError(f"Process {pid} supervises {folder} and does not stop.")
-    return pid
 
 
 def reload_cluster(folder: str) -> None:

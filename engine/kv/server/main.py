@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from engine.kv.server.disk_watch import measure_share
 from engine.kv.server.process import Quarantine, serve
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from engine.kv.server.request_handler import KvRequestHandler
     from engine.kv.state.state_machine import KvStateMachine
     from engine.replica.config import ReplicaConfig
-    from engine.replica.replica_process import Gateway
+    from engine.replica.replica_process import Gateway, ReplicaProcess
 
 
 class RestartCommands(Record):
@@ -91,7 +91,9 @@ def serve_replica(
             handler.listed_controllers = controllers
         handler.create_executor = lambda handler: executors.enter_context(_executor_of(handler))
         if restart is not None:
-            handler.maintenance.restarts = RestartHandler(restart.check)
+            handler.maintenance.restarts = RestartHandler(
+                restart.check, lambda: cast("ReplicaProcess", handler.replica).request_restart()
+            )
         return handler
 
     # A class has no quota.

@@ -13,7 +13,7 @@ from time import monotonic, time_ns
 
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
 from engine.replica.client_messages import AdminReply, PrepareRestart, Restart
-from engine.runtime.self_restart import DOES_NOT_START, RestartRequested, StartCheck
+from engine.runtime.self_restart import DOES_NOT_START, StartCheck
 from engine.runtime.stderr_log import log_error, log_info
 from engine.sansio import Link
 
@@ -24,10 +24,13 @@ to be open."""
 
 class RestartHandler:
     """Handles `PrepareRestart` and `Restart`. `check_command` returns the command line that checks
-    the installed code."""
+    the installed code, and `restart` begins the restart."""
 
-    def __init__(self, check_command: Callable[[], Sequence[str]]) -> None:
-        self._check_command = check_command
+    def __init__(
+        self, check_command: Callable[[], Sequence[str]], restart: Callable[[], None]
+    ) -> None:
+        self._check_command, self._restart = check_command, restart
+        self._is_restarting = False
         self._started_ms = time_ns() // 1_000_000
         self._check: StartCheck | None = None
         self._holder: Link | None = None
@@ -36,11 +39,14 @@ class RestartHandler:
     def figures(self) -> dict[str, int]:
         """Return the figures for the status of the replica."""
         self._expire()
-        return {STARTED_MS: self._started_ms, RESTART_PENDING: int(self._holder is not None)}
+        is_pending = self._is_restarting or self._holder is not None
+        return {STARTED_MS: self._started_ms, RESTART_PENDING: int(is_pending)}
 
     def handle_request(self, link: Link, request: PrepareRestart | Restart) -> AdminReply | None:
-        """Return the reply, or None while the check runs: the operator repeats the request. Raises
-        RestartRequested."""
+        """Return the reply, or None while the check or the restart runs: the operator repeats the
+        request."""
+        if self._is_restarting:
+            return None
         self._expire()
         if self._holder not in (None, link):
             reason: str | None = "another upgrade is about to restart it"
@@ -48,7 +54,8 @@ class RestartHandler:
             reason = self._prepare(link)
         elif self._check is not None and self._check.problem() == "":
             log_info("restarting with the installed code, as requested by an operator")
-            raise RestartRequested
+            self._is_restarting, reason = True, None
+            self._restart()
         else:
             reason = "the restart is not prepared"
         return None if reason is None else AdminReply(request.number, reason, 0)

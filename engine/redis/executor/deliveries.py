@@ -136,14 +136,20 @@ def _strings_of(reply: bytes) -> Iterator[bytes]:
             yield text
 
 
+def answers_with_pops(machine: KvStateMachine) -> list[tuple[bytes, int]]:
+    """Return the session and the sequence of each unconfirmed answer, the oldest first."""
+    rows = machine.sessions.rows
+    found = [session for session, row in rows.items() if _WITH_POPS.match(row, ROW_HEAD_BYTES)]
+    found.sort(key=lambda session: ROW_HEAD.unpack_from(rows[session])[1])
+    return [(session, ROW_HEAD.unpack_from(rows[session])[0]) for session in found]
+
+
 class Unconfirmed:
     """Sessions of one shard whose last answer may have pops, the oldest first."""
 
     def __init__(self, machine: KvStateMachine) -> None:
-        self.machine, rows = machine, machine.sessions.rows
-        found = [session for session, row in rows.items() if _WITH_POPS.match(row, ROW_HEAD_BYTES)]
-        found.sort(key=lambda session: ROW_HEAD.unpack_from(rows[session])[1])
-        self._sweeps = dict.fromkeys(found, 0)
+        self.machine = machine
+        self._sweeps = {session: 0 for session, _ in answers_with_pops(machine)}
 
     def __bool__(self) -> bool:
         return bool(self._sweeps)

@@ -21,7 +21,7 @@ from engine.kernels.resp import CommandBatch, RespStream
 from engine.redis.commands.command_table import find_command
 from engine.redis.datatypes.command import Command
 from engine.runtime.system import TCP_INFO, keepalive_options, new_poller, raise_descriptor_limit
-from engine.runtime.tcp_ports import bind_socket
+from engine.runtime.tcp_ports import BACKLOG, bind_socket
 from engine.sansio import Int64
 
 if TYPE_CHECKING:
@@ -168,8 +168,9 @@ class RespListener:
         *,
         reuse_port: bool = False,
         clients_max: int = 0,
+        listens: bool = True,
     ) -> None:
-        """Listen at `address`.
+        """Listen at `address`; without `listens`, only bind it until `listen` is called.
 
         With `reuse_port`, another process has reserved the port (see `tcp_ports`). Raises
         EngineError if the address cannot be used.
@@ -181,11 +182,35 @@ class RespListener:
         self._last_client_id = 0
         self._buffered_bytes: Int64 = 0
         self._pending_writes: dict[Client, None] = {}
-        self._socket = bind_socket(address, USERS, EngineError, reuse_port=reuse_port, listen=True)
-        self._socket.setblocking(False)
+        self._socket = bind_socket(
+            address, USERS, EngineError, reuse_port=reuse_port, listen=listens
+        )
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
         self._epoll = new_poller()
-        self._epoll.register(self._socket.fileno(), select.POLLIN)
+        self._listening: dict[int, socket.socket] = {}
+        if listens:
+            self._accept_at(self._socket)
+
+    def listen(self) -> None:
+        """Begin to accept connections at `address`."""
+        self._socket.listen(BACKLOG)
+        self._accept_at(self._socket)
+
+    def add_address(self, address: tuple[str, int]) -> None:
+        """Also listen at a port that another process has reserved. Raises EngineError."""
+        self._accept_at(bind_socket(address, USERS, EngineError, reuse_port=True, listen=True))
+
+    def _accept_at(self, listening: socket.socket) -> None:
+        listening.setblocking(False)
+        self._listening[listening.fileno()] = listening
+        self._epoll.register(listening.fileno(), select.POLLIN)
+
+    def stop_listening(self) -> None:
+        """Refuse new connections from now on."""
+        while self._listening:
+            fd, listening = self._listening.popitem()
+            self._epoll.unregister(fd)
+            listening.close()
 
     def fileno(self) -> int:
         """Return a file descriptor that is readable when any socket has an event."""
@@ -231,13 +256,14 @@ class RespListener:
         """Do periodic checks, such as closing connections that timed out."""
 
     def _on_other_event(self, fd: int, now: float) -> None:
-        """Handle an event of a socket that is not a client's: the listening socket."""
-        self._accept(now)
+        """Handle an event of a socket that is not a client's: a listening socket."""
+        if fd in self._listening:
+            self._accept(self._listening[fd], now)
 
-    def _accept(self, now: float) -> None:
+    def _accept(self, listening: socket.socket, now: float) -> None:
         for _ in range(64):
             try:
-                accepted, _ = self._socket.accept()
+                accepted, _ = listening.accept()
             except OSError:
                 return  # no more connections, or no free file descriptor
             accepted.setblocking(False)
@@ -362,6 +388,7 @@ class RespListener:
     def close(self) -> None:
         for client in list(self.clients.values()):
             self.drop(client, graceful=True)
+        self.stop_listening()
         self._epoll.close()
         self._socket.close()
 

@@ -181,6 +181,8 @@ class Forwarder:
                 continue
             frame.group, retry_at = frame.route.group, frame.refresh(now)
             server = connections.leader_of(frame.group, now)
+            if not server and frame.ends_request:
+                server = connections.guess_leader(now)
             if server == connections.own_endpoint:
                 local.append(msgpack.packb((frame.mode, frame.frame)))
             elif server and frame.mode == EXECUTE and len(frame.frame) <= SHORT_FRAME_BYTES:

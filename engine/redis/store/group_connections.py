@@ -169,6 +169,10 @@ class GroupConnections:
         cache = self.groups.get(group)
         return "" if cache is None else cache.choose_server()
 
+    def guess_leader(self, now: Nanos) -> str:
+        """Return a replica to try if `leader_of` has none, or "". Here that has tried them all."""
+        return ""
+
     def on_sender_known(self, member: int, server: str) -> None:
         """Note the address of a member."""
         for cache in self.groups.values():
@@ -235,5 +239,13 @@ class MemberConnections(GroupConnections):
             self.on_client_connected(now)  # the member may have moved
         return ""
 
+    def guess_leader(self, now: Nanos) -> str:
+        """Return the member that the others name as their leader, or the next one to ask. A replica
+        that was removed from the group learns the leader in no other way."""
+        if now >= self._read_at + ENDPOINT_REFRESH_INTERVAL:
+            self.on_client_connected(now)
+        return super().leader_of(NO_GROUP, now)
+
     def follow_redirect(self, server: str, leader: int) -> bool:
+        super().follow_redirect(server, leader)
         return True

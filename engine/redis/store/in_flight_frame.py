@@ -51,6 +51,11 @@ class InFlightFrame:
         self.group, self.target = route.group, ""
         self.deadline = self.extensions = self.retry_at = self.unrejected_sends = 0
 
+    @property
+    def ends_request(self) -> bool:
+        """Return whether the frame only confirms or cancels an earlier request."""
+        return False
+
     def first_deadline(self, now: Nanos) -> Nanos:
         """Return the time at which a new frame fails."""
         return now + FRAME_TIMEOUT

@@ -78,6 +78,8 @@ class StoreAccess:
         self._plain = DividedBatches(self._find_shard)
         self.blocked_count = 0
         """Number of clients in a blocking command."""
+        self.is_stopping = False
+        """Set during an orderly stop, which ends blocking commands by closing their connections."""
 
     # --- event loop -------------------------------------------------------------------------------
 
@@ -203,6 +205,11 @@ class StoreAccess:
             sender = self._senders[shard] = TaskSender(self.part(shard), self.lua, self._on_results)
         return sender
 
+    @property
+    def owes_confirmations(self) -> bool:
+        """Return whether a leader would put back elements that clients may have received."""
+        return any(sender.sessions.owes_confirmations for sender in self._senders.values())
+
     def send_jobs(self, pipeline: Pipeline) -> None:
         """Send the unsent jobs of a pipeline."""
         shares: dict[int, Share] = {}
@@ -253,6 +260,8 @@ class StoreAccess:
         an outage, unless it may have changed something that is not put back."""
         is_hopeful, job.is_hopeful = job.is_hopeful, False
         pipeline.client.was_served = result not in NULLS and result not in OUTAGES
+        if self.is_stopping and not pipeline.client.was_served:
+            return CLUSTER_DOWN  # a client that waits without a timeout expects no empty reply
         if result not in OUTAGES:
             return None if is_hopeful and result in NULLS else result
         if result != CLUSTER_DOWN and job.is_write and job.client is None:

@@ -64,6 +64,10 @@ class TaskFrame(InFlightFrame):
         self._seen_at, self._was_paused = NEVER, False
         self.answer: Sequence[Any] = ()
 
+    @property
+    def ends_request(self) -> bool:
+        return self.kind == WRITES and not self.tasks
+
     def first_deadline(self, now: Nanos) -> Nanos:
         if self.kind != WAITS:
             return now + (FIGURES_TIMEOUT if self.kind == FIGURES else FRAME_TIMEOUT)

@@ -77,7 +77,7 @@ class TaskSender:
         self._writes, self._reads = _Lane(WRITES), _Lane(READS)
         self._blocking: list[Share] = []
         self._waiting: dict[Share, TaskFrame] = {}
-        self._sessions = TaskSessions(part)
+        self.sessions = TaskSessions(part)
         self._paused_until: Nanos = 0
         self._is_down = False
         """Set from a frame that has got no response until a probe has got one."""
@@ -157,7 +157,7 @@ class TaskSender:
         for lane in (self._writes, self._reads):
             if lane.due_at(now) <= now:
                 shares = lane.take()
-                session = self._sessions.take(now) if lane.kind == WRITES else NO_SESSION
+                session = self.sessions.take(now) if lane.kind == WRITES else NO_SESSION
                 on_done = partial(self._on_frame_done, lane, shares)
                 tasks, scripts = _contents(shares)
                 del tasks[lane.tasks_max :]
@@ -166,7 +166,7 @@ class TaskSender:
         blocking, self._blocking = self._blocking, []
         for share in blocking:
             (job,), on_done = share.jobs, partial(self._on_wait_done, share)
-            session, notes = self._sessions.take(now), share.pipeline.scripts
+            session, notes = self.sessions.take(now), share.pipeline.scripts
             frame = TaskFrame(forwarder, route, WAITS, session, (job.task,), notes, on_done)
             frame.timeout_at, self._waiting[share] = _timeout_at(share), frame
             forwarder.add(frame, now)
@@ -180,19 +180,19 @@ class TaskSender:
             if len(frame.answer) > 2:
                 jobs = [job for share in shares for job in share.jobs]
                 pops = [jobs[position] for position, _, _ in frame.answer[2]]
-                self._sessions.on_answered(frame, pops, now)
+                self.sessions.on_answered(frame, pops, now)
             elif frame.is_write:
-                self._sessions.on_answered(frame, (), now)
+                self.sessions.on_answered(frame, (), now)
             return results
         self._part.probed_until, self._is_down = 0, error in OUTAGES
         if error == UNKNOWN_OUTCOME:
-            self._sessions.on_lost(frame, now)
+            self.sessions.on_lost(frame, now)
         # A session that had run the frame within its timeout would not have expired yet.
         is_unused = (
             self._part.limits.session_timeout > 4 * FRAME_TIMEOUT or frame.unrejected_sends < 2
         )
         if not error and frame.answer[0] == SESSION_EXPIRED and is_unused:
-            self._sessions.forget_free()
+            self.sessions.forget_free()
             return [None] * len(frame.tasks)
         if not error and frame.answer[0] in (SESSION_EXPIRED, STALE):
             error = UNKNOWN_OUTCOME  # STALE: the leader has put back the elements of its answer

@@ -46,7 +46,13 @@ class TaskSessions:
         self._owed: dict[bytes, tuple[int, bytes | None, Nanos]] = {}
         """Empty frames to send, by session: the sequence, the note `PASSED_ON` if something has to
         be put back, and the time."""
+        self._owed_in_flight = 0
         self._check_at: Nanos = NEVER
+
+    @property
+    def owes_confirmations(self) -> bool:
+        """Return whether the leader has yet to learn what became of an answer."""
+        return bool(self._unwritten or self._owed or self._owed_in_flight)
 
     def take(self, now: Nanos) -> tuple[bytes, int]:
         """Return a session and its next sequence."""
@@ -125,9 +131,11 @@ class TaskSessions:
         on_done = partial(self._on_done, passed_on, is_needed)
         frame = TaskFrame(forwarder, route, WRITES, (session, sequence), (), notes, on_done)
         forwarder.add(frame, now)
+        self._owed_in_flight += is_needed
 
     def _on_done(
         self, passed_on: bytes | None, is_needed: bool, frame: TaskFrame, error: bytes, now: Nanos
     ) -> None:
+        self._owed_in_flight -= is_needed
         if error and is_needed and frame.session[0] not in self._owed:
             self._owe(*frame.session, passed_on, now + CONFIRM_AFTER)

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from operator import not_
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
-from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.admin.cluster_control import stop_cluster, stop_clusters
 from engine.kv.admin.endpoints import ClusterEndpoints, resolve_cluster
 from engine.kv.cluster_config import has_log, load_cluster, mark_as_sharded
 from engine.kv.part_list import (
@@ -130,8 +129,8 @@ def whole_store_folder(part: str) -> str | None:
 
 
 def _running_parts(folder: str) -> dict[int, str]:
-    """Return the folders of the parts that are up, also of removed ones; the controller is last."""
-    paths = {part: part_folder(folder, part) for part in sorted(list_parts(folder), key=not_)}
+    """Return the folders of the parts that are up, also of removed ones."""
+    paths = {part: part_folder(folder, part) for part in list_parts(folder)}
     return {part: path for part, path in paths.items() if is_running(path)}
 
 
@@ -139,7 +138,9 @@ def stop_stores(folder: str) -> list[int]:
     """Stop all groups, then the controller. Returns the pids of their supervisors. Raises
     NotFoundError if nothing is up."""
     group_numbers(folder)  # raises NotFoundError without a store
-    pids = [stop_cluster(path) for path in _running_parts(folder).values()]
+    parts = _running_parts(folder)
+    controller = [parts.pop(CONTROLLER)] if CONTROLLER in parts else []
+    pids = stop_clusters(parts.values()) + stop_clusters(controller)
     if not pids:
         raise NotFoundError(f"No store is up in {folder}.")
     return pids
@@ -148,9 +149,7 @@ def stop_stores(folder: str) -> list[int]:
 def stop_groups_after(folder: str, last_group: int) -> None:
     """Stop the groups with higher numbers than `last_group`, which were added to a running
     store."""
-    for part, path in _running_parts(folder).items():
-        if part > last_group:
-            stop_cluster(path)
+    stop_clusters([path for part, path in _running_parts(folder).items() if part > last_group])
 
 
 def check_running(folder: str) -> None:

@@ -72,10 +72,20 @@ class StoreProcess:
         """Return whether this process started the store and it has exited since."""
         return self._supervisor is not None and self._supervisor.process.poll() is not None
 
+    def terminate(self) -> None:
+        """Begin to stop the store if this process has started it."""
+        if self._supervisor is not None:
+            self._supervisor.process.terminate()
+
+    def wait(self) -> None:
+        """Wait until the store has stopped if this process has started it."""
+        if self._supervisor is not None:
+            self._supervisor.process.wait()
+
     def stop(self) -> None:
         """Stop the store if this process has started it."""
-        if self._supervisor is not None:
-            self._supervisor.stop()
+        self.terminate()
+        self.wait()
 
 
 def start_stores(folders: Sequence[str], replica_count: int, flags: Sequence[str] = ()) -> None:

@@ -78,10 +78,17 @@ class StoreStart:
             self.stop()
             raise
 
-    def stop(self) -> None:
-        """Stop the parts that were started here."""
+    def stop(self, *, with_later_groups: bool = False) -> None:
+        """Stop the parts that were started here, and optionally the groups that were added since.
+        They stop together, since the gateways of each may owe confirmations to the others."""
         for process in self.processes.values():
-            process.stop()
+            process.terminate()
+        try:
+            if with_later_groups:
+                local_store.stop_groups_after(self._folder, max(self.processes | self.problems))
+        finally:
+            for process in self.processes.values():
+                process.wait()
 
     def errors(self, configuration: ShardConfiguration | None) -> list[EngineError]:
         """Return the problems of the parts that the store needs."""
