@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -89,6 +89,9 @@ def serve_flags(parser: Parser) -> None:
         "is the leader (default: those of the cluster file, or those that they announce)",
         default="",
     )
+    # For a replica of `engine kv up` that replaces another: see `RedisPorts.flags_of`.
+    parser.hidden_option("--redis-inherits")
+    parser.hidden_option("--redis-also")
 
 
 TLS_FLAGS = ("redis_tls", "redis_tls_key", "redis_tls_ca")
@@ -171,12 +174,18 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
 
 
 class RedisPorts:
-    """Redis ports for the replicas that `engine kv up` starts, reserved until it ends."""
+    """Redis ports for the replicas that `engine kv up` starts, reserved until it ends.
+
+    A replica that replaces another has the port of that one. It also listens at the port of its own
+    id if that is free, where scripts for 0.4 look for it.
+    """
 
     def __init__(self, flags: Namespace, resources: ExitStack) -> None:
         """Read the flags. Raises UsageError, NotFoundError or RefusedError."""
         self._listener, self._resources = parse_redis_listener(flags), resources
         self.flags = [] if self._listener is None else _shared_flags(flags)
+        self._addresses: dict[int, str] = {}
+        """Reserved addresses, by the id that counts for the port."""
 
     @property
     def address_of(self) -> Callable[[ReplicaInfo], str] | None:
@@ -187,17 +196,28 @@ class RedisPorts:
     def flags_of(self, replica: ReplicaInfo) -> list[str]:
         """Return the flags for Redis clients that differ between replicas. Raises UsageError."""
         assert self._listener is not None
-        return _announce_flags(self._listener, replica.id - 1, f"replica {replica.id}")
+        found = _announce_flags(self._listener, replica.port_owner - 1, f"replica {replica.id}")
+        if replica.inherits:
+            found += ["--redis-inherits", str(replica.inherits)]
+            if self._listener.port:
+                with suppress(EngineError):
+                    found += ["--redis-also", self._reserve(replica.id)]
+        return found
 
     def _address_of(self, replica: ReplicaInfo) -> str:
+        return self._reserve(replica.port_owner)
+
+    def _reserve(self, number: int) -> str:
         from engine.redis.net.networking import USERS
         from engine.runtime.tcp_ports import reserve_port
 
         assert self._listener is not None
-        host, port, *_ = self._listener
-        port = _shift_port(port, replica.id - 1, f"replica {replica.id}")
-        port = self._resources.enter_context(reserve_port(host, port, USERS))
-        return _format_address(host, port)
+        if number not in self._addresses:
+            host, port, *_ = self._listener
+            port = _shift_port(port, number - 1, f"replica {number}")
+            port = self._resources.enter_context(reserve_port(host, port, USERS))
+            self._addresses[number] = _format_address(host, port)
+        return self._addresses[number]
 
 
 def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
@@ -211,8 +231,11 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
 
     def create_gateway() -> Gateway:
         from engine.redis.gateway import Gateway
+        from engine.redis.net.networking import USERS
+        from engine.runtime.tcp_ports import parse_address
 
         options: dict[str, Any] = {"redirects": redirects, "awaits_shards": awaits_shards}
+        options["is_inherited"] = bool(flags.redis_inherits)
         if announce is not None:
             options["announce"] = announce
         if certificate is not None:
@@ -220,9 +243,13 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
 
             options["listener_factory"] = partial(TlsRespListener, certificate=certificate)
         shared = bool(flags.parent)
-        return Gateway(
+        gateway = Gateway(
             (host, port), others, token=flags.token, reuse_port=shared, users=users, **options
         )
+        if flags.redis_also:
+            with suppress(EngineError):  # another program has taken the port
+                gateway.listener.add_address(parse_address(flags.redis_also, USERS))
+        return gateway
 
     return create_gateway
 

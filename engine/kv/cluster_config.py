@@ -16,7 +16,8 @@ Grammar of `cluster.json`, version 1: one JSON object, and a newline. Worked exa
 
 `sockets` is a private folder with a short name (`engine.kv.socket_directory`). It is removed when
 the cluster stops, and created again under the same name. Founders of the group know each other from
-the start; any other member waits until the leader adds it.
+the start; any other member waits until the leader adds it. A member that has replaced another has
+the key `inherits`: the id by which its Redis port is counted.
 
 `home` identifies the folder, so that a copy is recognized: the inode is equal, and the device or
 the path. A copy gets its own sockets when it is started. The Raft logs of its replicas still
@@ -62,7 +63,7 @@ _SHARDED_TEXT = b"This store is a part of a sharded one: a copy of this folder c
 class ReplicaInfo(Record):
     """Replica of a local cluster: `id` from 1, its folder, its member id in the Raft group, and the
     folder of its sockets. `former` lists the cluster's previous socket folders, the oldest
-    first."""
+    first. `inherits` is the id of the replica whose Redis port it has taken over, or 0."""
 
     id: int
     folder: str
@@ -70,6 +71,12 @@ class ReplicaInfo(Record):
     sockets: str
     founder: bool = True
     former: tuple[str, ...] = ()
+    inherits: int = 0
+
+    @property
+    def port_owner(self) -> int:
+        """Return the id by which the replica's Redis port is counted."""
+        return self.inherits or self.id
 
     @property
     def peers(self) -> str:
@@ -189,6 +196,7 @@ def read_cluster(folder: str) -> tuple[list[ReplicaInfo], DirectoryIdentity | No
                 sockets,
                 member["founder"] is True,
                 former,
+                int(member.get("inherits", 0)),
             )
             for member in read["members"]
         ]
@@ -210,6 +218,7 @@ def write_cluster(folder: str, replicas: Sequence[ReplicaInfo]) -> None:
         "sockets": replicas[0].sockets,
         "members": [
             {"id": replica.id, "member": replica.member, "founder": replica.founder}
+            | ({"inherits": replica.inherits} if replica.inherits else {})
             for replica in replicas
         ],
         "home": read_identity(folder)._asdict(),

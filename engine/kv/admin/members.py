@@ -8,14 +8,25 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TypeVar
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
-from engine.kv.admin.cluster_control import current_leader, reload_cluster
+from engine.kv.admin.cluster_control import (
+    current_leader,
+    get_statuses,
+    is_listening,
+    reload_cluster,
+)
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints, resolve_cluster
-from engine.kv.cluster_config import ReplicaInfo, load_cluster, new_replica, write_cluster
-from engine.raft.membership import LEARNER
+from engine.kv.cluster_config import (
+    SHUTDOWN_SECONDS,
+    ReplicaInfo,
+    load_cluster,
+    new_replica,
+    write_cluster,
+)
+from engine.raft.membership import LEARNER, VOTER
 from engine.raft.messages import NO_QUORUM
 from engine.replica.client import AdminClient
 from engine.replica.client_messages import Status
-from engine.waiting import Deadline
+from engine.waiting import Deadline, wait_until
 
 Replica = TypeVar("Replica", ReplicaInfo, AnyReplica)
 
@@ -26,11 +37,12 @@ CHANGE_SECONDS = 60.0
 """Default timeout of a change; None waits without limit."""
 
 
-def add(folder: str, timeout: float | None = CHANGE_SECONDS) -> ReplicaInfo:
-    """Add a replica and return once it is a voter. Raises EngineError."""
+def add(folder: str, timeout: float | None = CHANGE_SECONDS, *, inherits: int = 0) -> ReplicaInfo:
+    """Add a replica and return once it is a voter. `inherits` is that of `ReplicaInfo`. Raises
+    EngineError."""
     deadline = _Deadline(timeout)
     replicas = load_cluster(folder)
-    replica = new_replica(folder, replicas)
+    replica = new_replica(folder, replicas)._replace(inherits=inherits)
     # Fail before anything is written if there is no leader to add the replica.
     resolve_cluster(folder).wait_for_leader()
     write_cluster(folder, [*replicas, replica])
@@ -67,12 +79,16 @@ def replace(
     timeout: float | None = CHANGE_SECONDS,
     on_added: Callable[[], object] = lambda: None,
 ) -> ReplicaInfo:
-    """Add a replica, call `on_added`, then remove another replica, which may be dead. Raises
+    """Add a replica, call `on_added`, then remove another replica, which may be dead. The new one
+    inherits its Redis port: both serve there for a moment, so no connection is refused. Raises
     EngineError."""
-    _find_replica(load_cluster(folder), number)
-    replica = add(folder, timeout)
+    old = _find_replica(load_cluster(folder), number)
+    replica = add(folder, timeout, inherits=old.port_owner)
     on_added()
+    has_redis_port = bool(_wait_until_caught_up(replica, _Deadline(timeout)).redis)
     remove(folder, number, timeout)
+    if has_redis_port:  # until the old one has stopped, it gets some of the connections
+        wait_until(lambda: not is_listening(old), 2 * SHUTDOWN_SECONDS)
     return replica
 
 
@@ -199,6 +215,18 @@ def _leader_status(endpoints: ClusterEndpoints, deadline: _Deadline) -> Status:
             return endpoints.wait_for_leader()[1]
         except ConnectionFailed as error:
             deadline.wait(str(error))
+
+
+def _wait_until_caught_up(replica: ReplicaInfo, deadline: _Deadline) -> Status:
+    """Return the status of a new replica once it has applied the entries up to its promotion."""
+    promoted_at = None
+    while True:
+        status = get_statuses([replica]).get(replica.id)
+        if status and any(seat.id == status.member and seat.role == VOTER for seat in status.seats):
+            promoted_at = promoted_at or status.commit
+            if status.applied >= promoted_at:
+                return status
+        deadline.wait(f"replica {replica.id} has not caught up, so none was removed")
 
 
 def _wait_for_member(

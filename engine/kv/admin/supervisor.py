@@ -80,7 +80,8 @@ class ChildSupervisor(ABC):
     def __init__(self, numbers: Collection[int], *, restart: bool = True) -> None:
         self.children = {number: SupervisedReplica() for number in numbers}
         self.restart = restart
-        self._stopping: list[subprocess.Popen[bytes]] = []
+        self._stopping: dict[subprocess.Popen[bytes], float] = {}
+        """Processes that have got SIGTERM, with the time at which they are killed."""
         self._environment = replica_environment()
 
     @abstractmethod
@@ -102,7 +103,11 @@ class ChildSupervisor(ABC):
     def check(self) -> float:
         """Start the replicas that are due and return the seconds until the next check."""
         now = monotonic()
-        self._stopping = [process for process in self._stopping if process.poll() is None]
+        for process, kill_at in list(self._stopping.items()):
+            if process.poll() is not None:
+                del self._stopping[process]
+            elif now >= kill_at:  # it would keep its ports
+                process.kill()
         for number, child in self.children.items():
             if child.process is not None and child.process.poll() is not None:
                 self._on_exit(number, child, now)
@@ -117,7 +122,7 @@ class ChildSupervisor(ABC):
             process = self.children.pop(number).process
             if process is not None:
                 process.terminate()
-                self._stopping.append(process)
+                self._stopping[process] = monotonic() + SHUTDOWN_SECONDS
         for number in numbers:
             self.children.setdefault(number, SupervisedReplica())
 
@@ -170,10 +175,9 @@ class ChildSupervisor(ABC):
         import subprocess
 
         self._keep_children(())
-        deadline = monotonic() + SHUTDOWN_SECONDS
-        for process in self._stopping:
+        for process, kill_at in self._stopping.items():
             try:
-                process.wait(max(0.0, deadline - monotonic()))
+                process.wait(max(0.0, kill_at - monotonic()))
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
