@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from contextlib import ExitStack, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown
+from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
 from engine.kv.class_data import NO_SNAPSHOTS
 from engine.terminal import next_command, print_lines, print_notice, quote_path
 from engine_cmd import health_flags
@@ -64,7 +65,8 @@ def up(argv: list[str]) -> int:
     if flags.force_new_cluster:
         from engine.kv.admin.force_new_cluster import force_new_local_store
 
-        force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
+        with _explaining_refusal(flags):
+            force_new_local_store(flags.dir)  # before detaching, so that its warning is seen
         argv = [word for word in argv if word != "--force-new-cluster"]
     options = ["--snapshot-bytes", str(flags.snapshot_bytes), "--timing", flags.timing]
     options += quota_arguments(flags) + (["--class", flags.replicate] if flags.replicate else [])
@@ -84,18 +86,31 @@ def up(argv: list[str]) -> int:
     with ExitStack() as resources:
         redis = redis_flags.RedisPorts(flags, resources)
         options += redis.flags
-        supervisor = ReplicaSupervisor(
-            flags.dir,
-            flags.replicas,
-            options,
-            restart=not flags.no_restart,
-            redis_address_of=redis.address_of,
-            redis_flags_of=redis.flags_of,
-            health_address_of=health_flags.port_reserver(flags, resources),
-        )
+        with _explaining_refusal(flags):
+            supervisor = ReplicaSupervisor(
+                flags.dir,
+                flags.replicas,
+                options,
+                restart=not flags.no_restart,
+                redis_address_of=redis.address_of,
+                redis_flags_of=redis.flags_of,
+                health_address_of=health_flags.port_reserver(flags, resources),
+            )
         print_started = partial(_print_started, flags, folder)
         run_until_signal(resources.enter_context(supervisor), print_started)
     return 0
+
+
+@contextmanager
+def _explaining_refusal(flags: Namespace) -> Iterator[None]:
+    """Replace a refusal in the block by one that names `down`, if the store is up."""
+    from engine.kv.admin.cluster_control import refuse_if_up
+
+    try:
+        yield
+    except RefusedError:
+        refuse_if_up(flags.dir, "raft" if flags.replicate else "kv")
+        raise
 
 
 def _up_flags(parser: Parser) -> None:

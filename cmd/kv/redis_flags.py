@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from argparse import Namespace
+from argparse import SUPPRESS, Namespace
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -90,7 +90,7 @@ def serve_flags(parser: Parser) -> None:
         default="",
     )
     # For a replica of `engine kv up` that replaces another: see `RedisPorts.flags_of`.
-    parser.hidden_option("--redis-inherits")
+    parser.add_argument("--redis-inherited", action="store_true", help=SUPPRESS)
     parser.hidden_option("--redis-also")
 
 
@@ -198,7 +198,7 @@ class RedisPorts:
         assert self._listener is not None
         found = _announce_flags(self._listener, replica.port_owner - 1, f"replica {replica.id}")
         if replica.inherits:
-            found += ["--redis-inherits", str(replica.inherits)]
+            found.append("--redis-inherited")
             if self._listener.port:
                 with suppress(EngineError):
                     found += ["--redis-also", self._reserve(replica.id)]
@@ -235,7 +235,7 @@ def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
         from engine.runtime.tcp_ports import parse_address
 
         options: dict[str, Any] = {"redirects": redirects, "awaits_shards": awaits_shards}
-        options["is_inherited"] = bool(flags.redis_inherits)
+        options["is_inherited"] = flags.redis_inherited
         if announce is not None:
             options["announce"] = announce
         if certificate is not None:

@@ -20,9 +20,10 @@ DOWN_SECONDS = 10.0
 """Time after which a group on other hosts counts as down if none of its replicas has answered."""
 DESCRIPTION = """\
 Restart the replicas one by one, so that they run the code that is installed now: followers first,
-then the leader. Each step waits until all replicas have caught up, at most for --timeout. With
-three or more replicas, clients continue. An interrupted upgrade can be run again. In a sharded
-store, the shard controller is first, and then each group."""
+then the leader. Each step waits until all replicas have caught up, at most for --timeout;
+without that flag, also as long as a restarted replica is loading. With three or more replicas,
+clients continue. An interrupted upgrade can be run again. In a sharded store, the shard controller
+is first, and then each group."""
 EPILOG = """\
 usage: engine kv upgrade [flags] [-- COMMAND …]
 
@@ -47,14 +48,16 @@ def upgrade(argv: list[str]) -> int:
     from engine.kv.admin.upgrade import GroupUpgrade
 
     groups = _groups(flags)
+    has_timeout = any(word.partition("=")[0] == "--timeout" for word in argv[:end])
     # A command that restarts a host restarts the replicas of later groups too.
     earlier = {name: one.statuses(DOWN_SECONDS) for name, one in groups.items() if command and name}
     restarted: list[dict[str, object]] = []
     for name, endpoints in groups.items():
         prefix = f"{name}: " if name else ""
         neighbours = _neighbours(endpoints) if command else {}
+        report = partial(_report, prefix)
         steps = GroupUpgrade(
-            endpoints, command, flags.timeout, partial(_report, prefix), neighbours
+            endpoints, command, flags.timeout, report, neighbours, is_patient=not has_timeout
         )
         try:
             for replica in steps.run(earlier.get(name or "", {})):

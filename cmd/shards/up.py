@@ -177,6 +177,11 @@ def _print_started(
     code = max([error.exit_code for error in errors], default=0)
     for text in (*start.warnings(configuration), *(() if flags.json else errors)):
         log_line(str(text))
+    if not errors and all(process.was_up for process in start.processes.values()):
+        log_line(
+            f"The store is up already, and keeps its flags: to start it again, first run `engine "
+            f"shards down --cluster {quote_path(flags.dir)}`."
+        )
     stores = {str(part or "controller"): one for part, one in sorted(start.processes.items())}
     redis, health = [
         {name: found for name, one in stores.items() if (found := one.addresses(kind))}

@@ -83,11 +83,12 @@ class OrderlyStop:
     def _is_needed(self) -> bool:
         """Return whether the group may need this replica to commit a confirmation."""
         raft = self._replica.raft
-        can_commit = self._is_connected(raft.leader) and self._has_majority()
-        if not (raft.membership.is_voter and can_commit):
+        if not (raft.membership.is_voter and self._has_majority()):
             return False
         machines = self._gateway.request_handler.served_machines().values()
         pops = {answer for machine in machines for answer in answers_with_pops(machine)}
         if self._elapsed() < NEW_POPS_TIME:
             self._awaited_index, self._awaited_pops = raft.log.last, pops
-        return self._replica.applied_index < self._awaited_index or bool(pops & self._awaited_pops)
+        if pops & self._awaited_pops:
+            return True
+        return self._replica.applied_index < self._awaited_index and self._is_connected(raft.leader)

@@ -8,10 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, NotFoundError, RefusedError
-from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, lock_directory
+from engine.kv.cluster_config import SHUTDOWN_SECONDS, ReplicaInfo, load_cluster, lock_directory
 from engine.kv.messages import VERSION_PREFIX
 from engine.kv.socket_directory import has_listener
 from engine.replica.client import AdminClient
+from engine.terminal import quote_path
 from engine.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -50,22 +51,41 @@ def is_listening(replica: ReplicaInfo) -> bool:
 def is_starting(folder: str, replica: ReplicaInfo) -> bool:
     """Return whether the supervisor has started a process for this replica, which may not listen
     yet."""
+    return bool(replica_pid(folder, replica.client))
+
+
+def replica_pid(folder: str, client: str) -> int:
+    """Return the pid of the supervisor's replica with this client endpoint, or 0 if none runs."""
     import psutil
 
     try:
         children = psutil.Process(supervisor_pid(folder) or -1).children()
     except (psutil.Error, ValueError, EngineError):
-        return False  # the cluster is not up
+        return 0  # the cluster is not up
     for child in children:
         try:
-            if replica.client in child.cmdline():
-                return True
+            if client in child.cmdline():
+                return int(child.pid)
         except psutil.Error:
             continue  # the process has just exited
-    return False
+    return 0
 
 
 # --- supervisor process ---------------------------------------------------------------------------
+
+
+def refuse_if_up(folder: str, verb: str) -> None:
+    """Raise RefusedError if a supervisor runs replicas in a folder. `verb` is "kv" or "raft"."""
+    try:
+        pid, replicas = supervisor_pid(folder), load_cluster(folder)
+    except EngineError:
+        return
+    if pid and any(is_listening(one) or is_starting(folder, one) for one in replicas):
+        name = "group" if verb == "raft" else "store"
+        raise RefusedError(
+            f"The {name} is up already, so {folder} is in use by process {pid}: to start it again, "
+            f"first run `engine {verb} down --cluster {quote_path(folder)}`."
+        )
 
 
 def stop_cluster(folder: str) -> int:

@@ -10,7 +10,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, RefusedError
-from engine.kv.admin.cluster_control import get_statuses, is_listening
+from engine.kv.admin.cluster_control import get_statuses
 from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.cluster_config import ReplicaInfo
 from engine.runtime.health import Health
@@ -158,10 +158,10 @@ class ClusterStart:
 
     def _progress_of(self, replica: ReplicaInfo, statuses: dict[int, Status]) -> ReplicaProgress:
         child = self._supervisor.children[replica.id]
-        if replica.id in statuses:
-            return ReplicaProgress.of_status(replica.id, statuses[replica.id])
         if child.process is None:
             return ReplicaProgress.of_ended(replica.id, child.last_error)
-        if is_listening(replica):
-            return ReplicaProgress.of_silent(replica.id)
-        return ReplicaProgress.of_process(replica.id, child.pid)
+        process = ReplicaProgress.of_process(replica.id, child.pid)
+        if replica.id not in statuses:
+            return process
+        self._progress.record(process)  # it may have spent this time on elections
+        return ReplicaProgress.of_status(replica.id, statuses[replica.id])

@@ -1,8 +1,8 @@
-"""Progress of starting replicas, so that `kv up` can distinguish slow ones from stuck ones.
+"""Progress of starting replicas, so that a command can distinguish slow ones from stuck ones.
 
-A healthy replica may load its data for minutes. Until it listens, its processor time and the bytes
-that it reads count as progress; after that its status does. Elections do not count, because they
-may fail forever.
+A healthy replica may load its data for minutes. While it does not answer, its processor time and
+the bytes that it reads count as progress; otherwise only its status does. Elections do not count,
+because they may fail forever.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class ReplicaProgress(Record):
 
     @classmethod
     def of_process(cls, replica: int, pid: int) -> ReplicaProgress:
-        """Describe a replica that does not listen yet. The figures are coarse, so a replica that
+        """Describe a replica that does not answer. The figures are coarse, so a replica that
         repeatedly fails after the same amount of work makes no progress."""
         import psutil
 
@@ -50,13 +50,9 @@ class ReplicaProgress(Record):
             read = bytes_read_by(pid) >> 20
         except psutil.Error:
             pass  # the process has just exited
-        text = f"replica {replica} is loading, with {cpu} s of processor time and {read} MB read"
+        usage = f"{cpu} s of processor time and {read} MB read"
+        text = f"replica {replica} does not answer yet, with {usage}"
         return cls(replica, {"processor": cpu, "read": read}, text)
-
-    @classmethod
-    def of_silent(cls, replica: int) -> ReplicaProgress:
-        """Describe a replica that listens but does not answer."""
-        return cls(replica, {}, f"replica {replica} does not answer")
 
     @classmethod
     def of_ended(cls, replica: int, why: str) -> ReplicaProgress:
@@ -71,14 +67,26 @@ class StartupProgress:
         self.started_at = self._last_progress_at = now
         self._max_figures: dict[tuple[int, str], int] = {}
 
-    def update(self, now: float, replicas: Iterable[ReplicaProgress]) -> None:
-        """Record the current figures of all replicas. Only a new maximum counts as progress, also
-        across restarts of a replica."""
+    def update(self, now: float, replicas: Iterable[ReplicaProgress]) -> bool:
+        """Record the current figures of all replicas, and return whether they show progress. Only a
+        new maximum counts, also across restarts of a replica."""
+        has_advanced = False
         for replica in replicas:
-            for name, figure in replica.figures.items():
-                if figure > self._max_figures.get((replica.replica, name), 0):
-                    self._max_figures[replica.replica, name] = figure
-                    self._last_progress_at = now
+            has_advanced |= self.record(replica)
+        if has_advanced:
+            self._last_progress_at = now
+        return has_advanced
+
+    def record(self, replica: ReplicaProgress) -> bool:
+        """Record figures without counting them as progress; return whether one has a new
+        maximum."""
+        grown = {
+            (replica.replica, name): figure
+            for name, figure in replica.figures.items()
+            if figure > self._max_figures.get((replica.replica, name), 0)
+        }
+        self._max_figures |= grown
+        return bool(grown)
 
     def is_stuck(self, now: float) -> bool:
         """Return whether no replica has made progress for `STUCK_SECONDS`."""

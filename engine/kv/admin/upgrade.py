@@ -12,9 +12,10 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError, RefusedError
-from engine.kv.admin.cluster_control import current_leader, version_of
+from engine.kv.admin.cluster_control import current_leader, replica_pid, version_of
 from engine.kv.admin.endpoints import AnyReplica, ClusterEndpoints
 from engine.kv.admin.restart_methods import Method, choose_method
+from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.messages import RESTART_PENDING, STARTED_MS
 from engine.raft.membership import LEARNER
 from engine.record import Record
@@ -55,6 +56,7 @@ class GroupUpgrade:
     `command` restarts a replica; without it the replicas restart themselves. `timeout` limits each
     wait, and `report` receives lines of progress. `neighbours` are other groups, by name, whose
     replicas the command may restart too: they must be as complete as this one before each step.
+    With `is_patient`, the timeout begins again whenever a restarted replica advances in its start.
     """
 
     def __init__(
@@ -64,8 +66,10 @@ class GroupUpgrade:
         timeout: float | None,
         report: Callable[[str], None],
         neighbours: Mapping[str, ClusterEndpoints] = {},
+        *,
+        is_patient: bool = False,
     ) -> None:
-        self._endpoints, self._command = endpoints, command
+        self._endpoints, self._command, self._is_patient = endpoints, command, is_patient
         self._timeout, self._report, self._neighbours = timeout, report, neighbours
 
     def run(self, earlier: Mapping[int, Status] = {}) -> Iterator[Restarted]:
@@ -157,8 +161,14 @@ class GroupUpgrade:
                 return not_stopped
             return ""
 
+        def has_advanced(statuses: Statuses) -> bool:
+            return self._is_patient and progress.update(
+                monotonic(), self._progress_of(replica, before, statuses.get(replica.id))
+            )
+
         not_stopped = f"replica {replica.id} has not stopped"
-        statuses, problem = self._wait(check)
+        progress = StartupProgress(monotonic())
+        statuses, problem = self._wait(check, has_advanced)
         if problem == not_stopped and self._command:
             raise EngineError(
                 f"{self._timeout:g} s after {self._command[0]} has ended, {problem}: check that "
@@ -174,7 +184,23 @@ class GroupUpgrade:
             )
         return statuses
 
-    def _wait(self, condition: Callable[[Statuses], str]) -> tuple[Statuses, str]:
+    def _progress_of(
+        self, replica: AnyReplica, before: Status, status: Status | None
+    ) -> list[ReplicaProgress]:
+        """Return the progress of a restarted replica that has not reached its earlier state, if it
+        can be seen from this machine."""
+        if status is not None:
+            is_loading = status.applied < before.applied
+            return [ReplicaProgress.of_status(replica.id, status)] if is_loading else []
+        folder = self._endpoints.folder
+        pid = replica_pid(folder, replica.client) if folder else 0
+        return [ReplicaProgress.of_process(replica.id, pid)] if pid else []
+
+    def _wait(
+        self,
+        condition: Callable[[Statuses], str],
+        has_advanced: Callable[[Statuses], bool] = lambda _: False,
+    ) -> tuple[Statuses, str]:
         """Wait until neither `condition` nor `CatchUpCheck` finds a problem. Return the statuses,
         and the problem if the time is up."""
         deadline, reported_at = Deadline(self._timeout), monotonic()
@@ -184,6 +210,8 @@ class GroupUpgrade:
             statuses = self._endpoints.statuses(STATUS_SECONDS)
             problem = condition(statuses) or catch_up.problem(statuses)
             problem, now = problem or self._neighbour_problem(others), monotonic()
+            if problem and has_advanced(statuses):
+                deadline.renew()
             if not problem or not deadline.wait():
                 return statuses, problem
             if now > reported_at + MESSAGE_SECONDS:

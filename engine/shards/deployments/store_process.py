@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from itertools import starmap
+from time import monotonic
 from typing import Any
 
 from engine.errors import ConnectionFailed
-from engine.kv.admin.cluster_control import is_listening, supervisor_pid
+from engine.kv.admin.cluster_control import is_listening, replica_pid, supervisor_pid
+from engine.kv.admin.startup_progress import ReplicaProgress, StartupProgress
 from engine.kv.admin.supervisor_process import SupervisorProcess
 from engine.kv.cluster_config import SHUTDOWN_SECONDS, check_copy, read_cluster
 from engine.shards.deployments.store_folders import has_cluster
@@ -23,10 +26,14 @@ def is_running(path: str) -> bool:
 def _is_up(folder: str) -> bool:
     """Return whether a store is up. An interrupted command may have left it while it starts or
     stops, which is waited for. Raises ConnectionFailed if only its supervisor runs."""
-    deadline = Deadline(SHUTDOWN_SECONDS)
+    deadline, progress = Deadline(SHUTDOWN_SECONDS), StartupProgress(monotonic())
     while is_running(folder):
-        if has_cluster(folder) and any(map(is_listening, read_cluster(folder)[0])):
+        replicas = read_cluster(folder)[0] if has_cluster(folder) else []
+        if any(map(is_listening, replicas)):
             return True
+        pids = {one.id: pid for one in replicas if (pid := replica_pid(folder, one.client))}
+        if progress.update(monotonic(), starmap(ReplicaProgress.of_process, pids.items())):
+            deadline.renew()
         if not deadline.wait():
             raise ConnectionFailed(
                 f"The supervisor of {folder} runs, but none of its replicas: see the logs there, "
@@ -66,6 +73,11 @@ class StoreProcess:
     def addresses(self, kind: str) -> list[str]:
         """Return the addresses of the replicas for "redis" clients or for "health" probes."""
         return [replica[kind] for replica in self.replicas if kind in replica]
+
+    @property
+    def was_up(self) -> bool:
+        """Return whether another process has started the store."""
+        return self._supervisor is None
 
     @property
     def has_ended(self) -> bool:

@@ -32,7 +32,6 @@ class StartHarness:
         monkeypatch.setattr(lifecycle, "monotonic", lambda: self.now)
         monkeypatch.setattr(lifecycle, "log_warning", self.notes.append)
         monkeypatch.setattr(lifecycle, "get_statuses", lambda _: self.statuses)
-        monkeypatch.setattr(lifecycle, "is_listening", lambda replica: replica.id in self.statuses)
         monkeypatch.setattr(ReplicaProgress, "of_process", self.of_process)
         supervisor: Any = SimpleNamespace(
             replicas=REPLICAS,
@@ -89,6 +88,20 @@ def test_applied_entries_count_as_progress(harness: StartHarness, what: str) -> 
     with pytest.raises(ConnectionFailed, match=r"replica 2 is candidate in term \d+ and applied 5"):
         elections()
     assert harness.statuses[1].term < 8 + STUCK_SECONDS, "elections do not count as progress"
+
+
+def test_processor_time_counts_only_while_a_replica_does_not_answer(harness: StartHarness) -> None:
+    answers = {number: status(number) for number in (1, 2, 3)}
+
+    def spin_in_elections() -> None:
+        for _ in range(int(STUCK_SECONDS)):
+            harness.statuses, harness.work = answers, harness.work + 1
+            harness.pass_seconds(1)
+            harness.statuses = {}  # as on a busy machine
+            harness.pass_seconds(1)
+
+    with pytest.raises(ConnectionFailed, match="no progress lately"):
+        spin_in_elections()
 
 
 def test_only_its_own_replicas_count(harness: StartHarness) -> None:
