@@ -75,6 +75,12 @@ class ClusterNodes:
         self._answered = {replica.clients}
         self._silent_intervals: Counter[str] = Counter()
         self.refresh_at: Nanos = 0
+        self.suspect: ClusterNode | None = None
+        """Node that has not answered since `probe`."""
+
+    def probe(self, node: ClusterNode) -> None:
+        """Make a node the `suspect` until it answers, and refresh at once."""
+        self.suspect, self.refresh_at = node, 0
 
     def refresh(self, now: Nanos) -> None:
         """Ask the other replicas for their addresses if it is time to, or others are connected."""
@@ -90,6 +96,8 @@ class ClusterNodes:
         """Store the answer of the replica with the client endpoint `server`."""
         del self._silent_intervals[server]
         self._answered.add(server)
+        if self.suspect is not None and self.suspect.member == message.member:
+            self.suspect = None
         if message.address:
             node, host = parse_node(message.member, message.address), urlsplit(server).hostname
             is_elsewhere = node.host in ANY_HOST and server.startswith("tcp://")

@@ -29,13 +29,16 @@ features."""
 def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
     """Run INFO. The leaders give the figures of the data, unless they fail to do so quickly."""
     store, by_group = gateway.store, dict[int, Figures]()
+    raft = gateway.replica.raft
+    with_role = raft.leader == raft.node_id or not _is_ready_check(client, args)
+    client.has_sent_info = True
     connections, now = store.connections, store.clock()
     reachable = {group for group in connections.all_groups if connections.leader_of(group, now)}
     groups = reachable & {connections.own_group} if store.nodes else reachable
     has_level = gateway.request_handler.store.format_level >= QUEUES_LEVEL
     is_needed = _has_section(args, "Keyspace") or _has_section(args, "Memory")
     if not (is_needed and has_level and groups):
-        gateway.reply(client, format_info(gateway, args, by_group))
+        gateway.reply(client, format_info(gateway, args, by_group, with_role=with_role))
         return
 
     def on_done(frame: TaskFrame, error: bytes, _: Nanos) -> None:
@@ -43,7 +46,8 @@ def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
         if not error and frame.results:
             by_group[frame.route.group] = Figures(*frame.results)
         if not groups:
-            gateway.finish_command(client, format_info(gateway, args, by_group))
+            reply = format_info(gateway, args, by_group, with_role=with_role)
+            gateway.finish_command(client, reply)
 
     client.busy, forwarder = True, store.forwarder
     for route in map(forwarder.route_to_group, groups):
@@ -51,13 +55,28 @@ def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
         forwarder.add(frame, now)
 
 
-def format_info(gateway: CommandGateway, args: Args, by_group: Mapping[int, Figures]) -> Reply:
+def _is_ready_check(client: Client, args: Args) -> bool:
+    """Return whether an INFO is the one with which ioredis begins a connection.
+
+    Every replica takes writes, so its role is `master`. But if Sentinel has listed it as a replica,
+    ioredis would reconnect for ever because of that role. It accepts a reply without any.
+    """
+    is_ioredis = client.library_info[b"lib-name"].partition(b"(")[0] == b"ioredis"
+    return is_ioredis and len(args) == 1 and not client.has_sent_info
+
+
+def format_info(
+    gateway: CommandGateway, args: Args, by_group: Mapping[int, Figures], *, with_role: bool = True
+) -> Reply:
     """Return the reply to INFO. This replica's own state stands in for the figures of its group."""
     found, own_group = [], gateway.store.connections.own_group
     if own_group not in by_group:
         machines = gateway.request_handler.served_machines().values()
         by_group = {**by_group, own_group: database_figures(machines)}
-    for name, lines in _sections(gateway, by_group.values()).items():
+    sections = _sections(gateway, by_group.values())
+    if not with_role:
+        del sections["Replication"]["role"]
+    for name, lines in sections.items():
         if _has_section(args, name):
             body = "".join([f"{field}:{value}\r\n" for field, value in lines.items()])
             found.append(f"# {name}\r\n{body}")

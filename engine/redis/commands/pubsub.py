@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from engine.kernels.request_frames import slot_of
 from engine.kv.format_level import EFFECTS_LEVEL
 from engine.redis.commands.client_commands import help_reply
-from engine.redis.commands.sentinel import SWITCH_CHANNEL
+from engine.redis.commands.sentinel import EVENT_CHANNELS
 from engine.redis.datatypes.command import Args
 from engine.redis.datatypes.keyspace import ANY_SLOT
 from engine.redis.datatypes.patterns import PATTERN_BYTES_MAX, compile_glob
@@ -116,7 +116,7 @@ class PubSub:
         if kind == PATTERNS and name not in self._globs:
             self._globs[name] = compile_glob(name)
         is_match = self._globs[name].fullmatch if kind == PATTERNS else name.__eq__
-        if is_match(SWITCH_CHANNEL):
+        if any(map(is_match, EVENT_CHANNELS)):
             self._gateway.start_sentinel()
         return _confirmation(client, _PREFIXES[kind] + b"subscribe", name)
 

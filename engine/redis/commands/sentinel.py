@@ -2,6 +2,9 @@
 
 Every replica is a sentinel of the one service `SERVICE`, whose master is the leader of its group.
 The other replicas serve all commands too, so a client that stays at one loses only a hop.
+
+A former leader may be paused, and a client that connected to it would hang. So it is listed as a
+replica that is down, until it has answered.
 """
 
 from __future__ import annotations
@@ -21,7 +24,9 @@ if TYPE_CHECKING:
     from engine.redis.net.networking import Client
 
 SERVICE = b"mymaster"
-SWITCH_CHANNEL = b"+switch-master"
+SWITCH_CHANNEL, REPLICA_CHANNEL, UP_CHANNEL = b"+switch-master", b"+slave", b"-sdown"
+"""Channels of the events. node-redis does not subscribe to the first, so it needs the second."""
+EVENT_CHANNELS = SWITCH_CHANNEL, REPLICA_CHANNEL, UP_CHANNEL
 ELECTION_WAIT: Nanos = 2 * SECOND
 """Time without a leader during which a client waits for the next one. After that it gets no master
 at once, and asks another replica: this one may be cut off."""
@@ -52,6 +57,8 @@ class Sentinel:
         self._waiting: list[tuple[Client, Args]] = []
         self._master: ClusterNode | None = None
         """Master that the subscribers know."""
+        self._down: ClusterNode | None = None
+        """Former master that is listed as down."""
         self._leader, self._changed_at = gateway.replica.raft.leader, gateway.store.clock()
 
     def run(self, client: Client, args: Args) -> None:
@@ -75,6 +82,9 @@ class Sentinel:
 
     def poll(self, now: Nanos) -> None:
         """Follow the leader, and answer the clients unless a master will soon be known."""
+        if self._down is not None and self._nodes.suspect is None:
+            self._publish_replica(UP_CHANNEL, self._down)
+            self._down = None
         if self._leader != (leader := self._gateway.replica.raft.leader):
             self._leader, self._changed_at = leader, now
         elif not self._waiting and self._master is not None and self._master.member == leader:
@@ -100,11 +110,24 @@ class Sentinel:
 
     def _announce(self, new: ClusterNode) -> None:
         old, self._master = self._master, new
-        if old is not None:
-            self._publish(
-                SWITCH_CHANNEL,
-                lambda client: b" ".join([SERVICE, *_address(old, client), *_address(new, client)]),
-            )
+        if old is None:
+            return
+        if old != self._nodes.myself:
+            self._down = old
+            self._nodes.probe(old)
+        self._publish(
+            SWITCH_CHANNEL,
+            lambda client: b" ".join([SERVICE, *_address(old, client), *_address(new, client)]),
+        )
+        self._publish_replica(REPLICA_CHANNEL, old)
+
+    def _publish_replica(self, channel: bytes, node: ClusterNode) -> None:
+        def text_for(client: Client) -> bytes:
+            assert self._master is not None
+            replica, master = _address(node, client), _address(self._master, client)
+            return b" ".join([b"slave", b":".join(replica), *replica, b"@", SERVICE, *master])
+
+        self._publish(channel, text_for)
 
     def _answer(self, client: Client, subcommand: bytes, master: ClusterNode | None) -> Reply:
         myself = self._nodes.myself
@@ -117,7 +140,10 @@ class Sentinel:
             host, port = _address(master or myself, client)
             link = {b"master-host": host, b"master-port": port, b"master-link-status": b"ok"}
             others = [node for node in nodes if master is not None and node != master]
-            return [{**_describe(node, client, b"slave"), **link} for node in others]
+            return [
+                _describe(node, client, b"s_down,slave" if node == self._down else b"slave") | link
+                for node in others
+            ]
         raft, flags = self._gateway.replica.raft, b"master" if master else b"s_down,o_down,master"
         described = _describe(master or myself, client, flags) | {
             b"name": SERVICE,

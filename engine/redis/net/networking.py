@@ -70,6 +70,7 @@ class Client:
         reach Python one by one."""
         self.name = b""
         self.library_info = {b"lib-name": b"", b"lib-ver": b""}
+        self.has_sent_info = False
         self.user: User | None = None
         """The authenticated user, if the gateway has users."""
         self.find_command: Callable[[Sequence[bytes]], Command] = find_command
