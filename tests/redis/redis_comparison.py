@@ -20,6 +20,8 @@ _SAMPLES = {b"SRANDMEMBER", b"SPOP", b"HRANDFIELD", b"ZRANDMEMBER"}
 _SCANS = {b"SCAN": 1, b"SSCAN": 1, b"HSCAN": 2, b"ZSCAN": 2}
 _TIME_UNITS = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _TOLERANCE_SECONDS = 20
+_WRONG_IN_REDIS_7 = b"entries-read", b"lag"
+"""Fields of XINFO that Redis 7.0 gets wrong after a trim or XDEL; `test_stream_lag` checks them."""
 _READ_ALL = b"GET", b"HGETALL", b"SMEMBERS", b"PEXPIRETIME"
 _READ_RANGES = b"LRANGE 0 -1", b"ZRANGE 0 -1 WITHSCORES", b"XRANGE - +"
 
@@ -93,6 +95,8 @@ def _stream_info(reply: Parsed) -> Parsed:
     for (_, name), value in zip(items[::2], items[1::2], strict=True):
         if name in (b"idle", b"seen-time"):
             fields[name] = _about(value)
+        elif name in _WRONG_IN_REDIS_7:
+            fields[name] = None
         elif name == b"pending" and value[0] == b"*":
             fields[name] = _pending_entries(value)
         elif not name.startswith(b"radix-tree"):

@@ -171,18 +171,24 @@ class ReadCounter:
             return self._added - self._length + (row == self._first)
         return UNKNOWN_READ_COUNT
 
+    def _can_count_on(self, group: Group) -> bool:
+        """Return whether a group has a count, and no entry after its last one was removed."""
+        is_complete = group.last >= self._first and not self._has_gap_from(group.last)
+        return is_complete and group.read_count != UNKNOWN_READ_COUNT
+
     def advance(self, group: Group, row: bytes) -> None:
         """Move a group to its next entry."""
-        is_known = group.read_count != UNKNOWN_READ_COUNT and not self._has_gap_from(row)
-        group.read_count = as_int64(group.read_count + 1 if is_known else self._number_of(row))
-        group.last = row
+        count = group.read_count + 1 if self._can_count_on(group) else self._number_of(row)
+        group.last, group.read_count = row, as_int64(count)
 
     def lag(self, group: Group) -> int | None:
-        """Return the number of entries that a group has yet to deliver, or None if unknown."""
-        count = group.read_count
-        if count == UNKNOWN_READ_COUNT or not self._added or self._has_gap_from(group.last):
-            count = self._number_of(group.last)
-        return None if count == UNKNOWN_READ_COUNT else as_int64(self._added - count)
+        """Return the number of entries that a group has yet to deliver, or None where Redis has
+        none. It does not follow from `read_count`, which a client or release 0.4 may have set
+        wrongly."""
+        is_numbered = self._can_count_on(group) or self._number_of(group.last) != UNKNOWN_READ_COUNT
+        if self._length and not is_numbered:
+            return None
+        return group.stream.rank(CONSUMER_ROWS) - group.stream.rank(group.last + b"\0")
 
 
 def as_int64(count: int) -> int:
