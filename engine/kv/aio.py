@@ -175,7 +175,7 @@ class AsyncStore:
     async def page(
         self, start: Text, end: Text | None, limit: int = 0, flags: int = 0, *, local: bool = False
     ) -> Page:
-        """Return one page of a range, read at a single revision."""
+        """Return the first page of a range, read at a single revision: see `Store.page`."""
         result: Page = await self.run(operations.page(start, end, limit, flags, local=local))
         return result
 
@@ -236,9 +236,9 @@ class AsyncStore:
         local: bool = False,
         revision: int | None = None,
     ) -> int:
-        """Return the number of keys from `start` to before `end`."""
+        """Return the number of keys from `start` to before `end`: see `Store.count`."""
         request = operations.page(
-            start, end, 0, commands.COUNT_ONLY, local=local, revision=revision
+            start, reads.as_range_end(end), 0, commands.COUNT_ONLY, local=local, revision=revision
         )
         return int((await self.run(request)).total)
 

@@ -9,7 +9,8 @@ from typing import Any
 from engine.errors import EngineError, OutcomeUnknown
 from engine.kv import commands
 from engine.kv.client import operations
-from engine.kv.client.operations import PreparedRequest, Text, as_bytes, as_optional_bytes
+from engine.kv.client.operations import PreparedRequest, Text, as_bytes
+from engine.kv.client.reads import as_range_end
 from engine.kv.client.response_errors import unwrap
 
 
@@ -21,7 +22,7 @@ class RangeDeletion:
     """
 
     def __init__(self, start: Text, end: Text | None) -> None:
-        self._start, self._end = as_bytes(start), as_optional_bytes(end)
+        self._start, self._end = as_bytes(start), as_range_end(end)
         self.deleted = self.parts = 0
         """Numbers of the keys and of the parts that were deleted so far."""
         self._keys: list[bytes] = []

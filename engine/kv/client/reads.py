@@ -3,6 +3,8 @@ and `AsyncStore` share."""
 
 from __future__ import annotations
 
+import sys
+import warnings
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypedDict, TypeVar
 
@@ -43,6 +45,21 @@ def given_options(**options: Any) -> dict[str, Any]:
     }
 
 
+def as_range_end(end: Text | None) -> bytes | None:
+    """Return the `end` argument of a client's method. None looks like "no end" but is not, so the
+    caller gets a warning; a DeprecationWarning would be hidden outside `__main__`."""
+    if end is not None:
+        return as_bytes(end)
+    level, frame = 1, sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("engine."):
+        level, frame = level + 1, frame.f_back
+    warnings.warn(
+        'With None as its end, a range is only the key `start`: pass b"" for a range without end.',
+        stacklevel=level,
+    )
+    return None
+
+
 def check_steps(steps: object) -> None:
     """Raise UsageError unless an argument can be `Steps`."""
     if not isinstance(steps, Generator):
@@ -64,7 +81,7 @@ class RangeCursor:
         after: Text | None = None,
         revision: int | None = None,
     ) -> None:
-        self._start, self._end = as_bytes(start), operations.as_optional_bytes(end)
+        self._start, self._end = as_bytes(start), as_range_end(end)
         self._limit, self._local = as_integer(limit, "limit"), local
         self._revision = None if revision is None else commands.as_revision(revision)
         self._flags = (commands.REVERSE if reverse else 0) | (

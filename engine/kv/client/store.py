@@ -209,7 +209,8 @@ class Store(Closeable):
         return bool(self.run(operations.delete(key)))
 
     def delete_range(self, start: Text, end: Text) -> int:
-        """Delete all keys from `start` to before `end` (b"": no end) and return their count.
+        """Delete all keys from `start` to before `end` (b"": no end) and return their count. An
+        `end` of None deletes only the key `start`, with a warning.
 
         Up to 10,000 keys are deleted atomically; in a sharded store, those of each shard. More are
         deleted in several steps, between which other requests are carried out. Repeat the call if
@@ -265,8 +266,8 @@ class Store(Closeable):
     ) -> Page:
         """Return the first page of a range, read at a single revision; `range` reads all pages.
 
-        With `end=None` the range is the key `start` alone. `flags` combines `KEYS_ONLY`,
-        `COUNT_ONLY` and `REVERSE` of `engine.kv.commands`.
+        With `end=b""` the range has no end, and with None it is the key `start` alone. `flags`
+        combines `KEYS_ONLY`, `COUNT_ONLY` and `REVERSE` of `engine.kv.commands`.
         """
         result: Page = self.run(operations.page(start, end, limit, flags, local=local))
         return result
@@ -294,7 +295,7 @@ class Store(Closeable):
         revision: int | None = None,
     ) -> Iterator[KeyValue]:
         """Yield the keys from `start` to before `end` (b"": no end) in order, at most `limit` (0:
-        all).
+        all). An `end` of None yields only the key `start`, with a warning.
 
         `reverse` begins with the last key, `after` continues after a key in either direction, and
         with `keys_only` all values are b"". Keys are read page by page, so a key that changes
@@ -339,9 +340,10 @@ class Store(Closeable):
         local: bool = False,
         revision: int | None = None,
     ) -> int:
-        """Return the number of keys from `start` to before `end`."""
+        """Return the number of keys from `start` to before `end` (b"": no end). An `end` of None
+        counts only the key `start`, with a warning."""
         request = operations.page(
-            start, end, 0, commands.COUNT_ONLY, local=local, revision=revision
+            start, reads.as_range_end(end), 0, commands.COUNT_ONLY, local=local, revision=revision
         )
         return int(self.run(request).total)
 
@@ -376,6 +378,7 @@ class Store(Closeable):
         outage_timeout: float | None = None,
     ) -> WatchStream:
         """Watch a key, a range or a `prefix` for events after a revision (None: from now on).
+        Without `end` it watches the key `start`; with `end=b""`, all keys from there on.
 
         The iterator yields every event once and in order, and blocks while there is none. Whether
         or not it is being read, the watch continues on another replica if one fails, and follows
