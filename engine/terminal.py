@@ -98,6 +98,21 @@ def print_notice(text: str) -> None:
     print_progress(f"engine: {text}")
 
 
+def can_ask() -> bool:
+    """Return whether a user can see a question and answer it: stdin and stderr are terminals."""
+    return os.isatty(0) and os.isatty(2)
+
+
+def confirm(question: str) -> bool:
+    """Print a question on stderr, and return whether the next line of stdin is "y" or "yes"."""
+    text = message_text([f"{question} [y/N]"], sys.stderr).removesuffix("\n")
+    _write(sys.stderr, f"{text} ", True)
+    answer = sys.stdin.buffer.readline()
+    if not answer.endswith(b"\n"):  # Ctrl-D
+        _write(sys.stderr, "\n", True)
+    return answer.strip().lower() in (b"y", b"yes")
+
+
 def can_redraw() -> bool:
     """Return whether stderr is a terminal that supports `redraw_line`."""
     return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"

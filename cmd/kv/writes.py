@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from engine.errors import NotFoundError
-from engine.terminal import print_notice
+from engine.errors import NotFoundError, RefusedError
+from engine.terminal import can_ask, confirm, print_notice
 from engine_cmd.flags import kv_parser, non_negative_int, print_json, print_result
-from engine_cmd.kv.client_flags import connect, key_parser, parse_flags
+from engine_cmd.kv.client_flags import connect, count_keys, key_parser, parse_flags
 from engine_cmd.kv.values import read_value, text_bytes, value_flags
 
 if TYPE_CHECKING:
@@ -60,9 +60,12 @@ def delete(argv: list[str]) -> int:
     """remove a key, or all with a prefix"""
     parser = key_parser("delete", "Delete a key; exit code 3 if it does not exist.")
     parser.flag("--prefix", "all keys with this prefix; more than 10,000 are deleted in parts")
+    parser.flag("--yes", "do not ask on a terminal before an empty prefix deletes all keys")
     flags = parse_flags(parser, argv)
     with connect(flags) as store:
         if flags.prefix:
+            if not flags.key and not flags.yes and can_ask():
+                _confirm_deleting_all(store)
             result = _delete_prefix(store, text_bytes(flags.key))
         else:
             result = {"deleted": int(store.delete(text_bytes(flags.key)))}
@@ -70,6 +73,13 @@ def delete(argv: list[str]) -> int:
         raise NotFoundError(f"The key {flags.key!a} does not exist.")
     print_result(flags, result, str(result["deleted"]))
     return 0
+
+
+def _confirm_deleting_all(store: Store) -> None:
+    """Raise RefusedError unless the user agrees: an empty prefix is often an unset variable."""
+    count = store.count()
+    if count and not confirm(f"The prefix is empty. Delete the whole store's {count_keys(count)}?"):
+        raise RefusedError("Nothing was deleted: give a prefix, or --yes to delete all keys.")
 
 
 def _delete_prefix(store: Store, prefix: bytes) -> dict[str, int]:
