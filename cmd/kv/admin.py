@@ -10,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, EngineError, OutcomeUnknown, RefusedError
-from engine.kv.class_data import NO_SNAPSHOTS
 from engine.terminal import next_command, print_lines, print_notice, quote_path
 from engine_cmd import health_flags
 from engine_cmd.flags import (
@@ -30,7 +29,7 @@ from engine_cmd.kv.admin_flags import (
     whole_sharded_store,
 )
 from engine_cmd.kv.quota import quota, quota_arguments, quota_json, quota_suffix
-from engine_cmd.kv.reports import Report, merge_reports, print_report, report_parts
+from engine_cmd.kv.reports import Report, merge_reports, print_report, report_parts, warnings_json
 from engine_cmd.kv.serve import exit_with_parent, parent_flag, store_flags
 from engine_cmd.kv.upgrade import upgrade
 from engine_cmd.replica_flags import (
@@ -181,10 +180,11 @@ def status(argv: list[str]) -> int:
     parser = kv_parser(
         "status",
         "Print the status of each replica of a cluster; exit code 4 without a leader.\n"
-        "While a majority answers, it first waits up to 5 s for an election.\n\n"
-        "--json prints leader, term and replicas; a sharded store has these for each\n"
-        "group and the controller in `groups`. A replica that is `reachable` has, among\n"
-        "others, pid, version, role, commit, applied, revision, disk_full, redis (its\n"
+        "While a majority answers, it first waits up to 5 s for an election.\n"
+        "Warnings on stderr name limits that are near, and snapshots that are not taken.\n\n"
+        "--json prints warnings, leader, term and replicas; a sharded store has the last\n"
+        "three for each group and the controller in `groups`. A `reachable` replica has,\n"
+        "among others, pid, version, role, commit, applied, revision, disk_full, redis (its\n"
         "port), slow (requests, with their keys) and quota. The quota has bytes,\n"
         "used_bytes, limited_by_memory, limited_by_disk and state: ok, warning or full.",
     )
@@ -195,6 +195,7 @@ def status(argv: list[str]) -> int:
         report = ask(resolve_endpoints(flags))
     else:
         report = merge_reports(report_parts(store, ask))._replace(error=_store_problem(store))
+    report = report._replace(json=report.json | warnings_json(report.warnings))
     return print_report(flags, report, ConnectionFailed)
 
 
@@ -202,6 +203,7 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
     """Return the status of the replicas of one group, after an election that is under way."""
     from engine.kv.admin.cluster_control import current_leader
     from engine.kv.admin.endpoints import ELECTION_SECONDS
+    from engine.kv.admin.status_warnings import find_warnings
     from engine.waiting import Deadline
 
     seconds = min(timeout or ELECTION_SECONDS, ELECTION_SECONDS)
@@ -217,7 +219,8 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
     versions = _differing_versions(statuses)
     lines = [_status_line(one, statuses.get(one.id)) + versions.get(one.id, "") for one in members]
     error = None if leader else f"No leader: {len(statuses)} of {len(members)} replicas reachable."
-    return Report({"leader": leader, "term": term, "replicas": replicas}, lines, error)
+    result: dict[str, object] = {"leader": leader, "term": term, "replicas": replicas}
+    return Report(result, lines, error, find_warnings(statuses))
 
 
 def _store_problem(store: Deployment) -> str | None:
@@ -282,7 +285,6 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
         f"{status.commands}, committed {status.commit}, applied {status.applied}"
         f"{quota_suffix(status)}{', disk full' if status.full else ''}"
         f"{'' if votes else ', no vote'}"
-        f"{', no snapshots (see its log)' if dict(status.figures).get(NO_SNAPSHOTS) else ''}"
     )
 
 

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import Namespace
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.errors import EngineError
 from engine.kv.store_parts import CONTROLLER, part_label, part_name
 from engine.record import Record
-from engine.terminal import print_lines
+from engine.terminal import print_lines, print_notice
 from engine_cmd.flags import print_json
 
 if TYPE_CHECKING:
     from engine.kv.admin.endpoints import ClusterEndpoints
+    from engine.kv.admin.status_warnings import StatusWarning
     from engine.shards.deployments.deployment import Deployment
 
 
 class Report(Record):
-    """Result of a verb as JSON and as lines, and the sentence with which it fails, if any."""
+    """Result of a verb as JSON and as lines, and the sentence with which it fails, if any.
+    `warnings` do not change the exit code."""
 
     json: dict[str, object]
     lines: list[str]
     error: str | None
+    warnings: Sequence[StatusWarning] = ()
 
 
 def report_parts(store: Deployment, ask: Callable[[ClusterEndpoints], Report]) -> dict[int, Report]:
@@ -56,7 +60,20 @@ def merge_reports(reports: Mapping[int, Report]) -> Report:
         if report.error
     ]
     first = next(iter(reports.values()))
-    return Report({**first.json, "groups": groups}, lines, " ".join(errors) or None)
+    warnings = [one._replace(part=part) for part in reports for one in reports[part].warnings]
+    return Report({**first.json, "groups": groups}, lines, " ".join(errors) or None, warnings)
+
+
+def warnings_json(warnings: Iterable[StatusWarning]) -> dict[str, object]:
+    """Return the key `warnings` of a status."""
+    return {"warnings": [warning.as_json() for warning in warnings]}
+
+
+def print_warnings(warnings: Iterable[StatusWarning]) -> None:
+    """Print warnings on stderr, after the lines on stdout, which scripts parse."""
+    for warning in warnings:
+        sys.stdout.flush()
+        print_notice(f"warning: {warning.message}")
 
 
 def print_report(flags: Namespace, report: Report, error_class: type[EngineError]) -> int:
@@ -65,6 +82,7 @@ def print_report(flags: Namespace, report: Report, error_class: type[EngineError
         print_json({**report.json, "error": report.error})
         return error_class.exit_code if report.error else 0
     print_lines(*report.lines)
+    print_warnings(report.warnings)
     if report.error:
         raise error_class(report.error)
     return 0

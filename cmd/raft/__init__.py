@@ -18,6 +18,7 @@ from engine_cmd.flags import (
     parse_client_flags,
     print_result,
 )
+from engine_cmd.kv.reports import print_warnings, warnings_json
 from engine_cmd.kv.values import read_bytes
 from engine_cmd.raft.flags import ADMIN_ENDPOINTS, CLIENT_ENDPOINTS, endpoints, fetch_statuses
 from engine_cmd.raft.members import change_several, lead, member
@@ -115,14 +116,20 @@ def status(argv: list[str]) -> int:
     """print the status of the replicas"""
     parser = RAFT.parser("status", "Print the status of each replica.")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
+    from engine.kv.admin.status_warnings import find_warnings
+
     addresses = endpoints(flags, "admin")
     by_address = fetch_statuses(flags, addresses)
+    warnings = find_warnings({one.member: one for one in by_address.values()})
     replicas = [_status_json(by_address.get(address), address) for address in addresses]
     lines = [_status_line(by_address.get(address), address) for address in addresses]
+    result = {"replicas": replicas, **warnings_json(warnings)}
     if not by_address:
         error = ConnectionFailed(f"0 of {len(addresses)} replicas reachable.")
-        return fail_with_result(flags, error, {"replicas": replicas}, *lines)
-    print_result(flags, {"replicas": replicas}, *lines)
+        return fail_with_result(flags, error, result, *lines)
+    print_result(flags, result, *lines)
+    if not flags.json:
+        print_warnings(warnings)
     return 0
 
 

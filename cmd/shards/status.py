@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from engine.errors import ConnectionFailed
+from engine.errors import ConnectionFailed, EngineError
+from engine.kv.store_parts import CONTROLLER
 from engine.terminal import print_lines
 from engine_cmd.flags import print_json
 from engine_cmd.kv.quota import quota_json, quota_suffix
+from engine_cmd.kv.reports import print_warnings, warnings_json
 from engine_cmd.shards.flags import error_json, open_store, store_parser, wait_flags
 
 if TYPE_CHECKING:
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
 
 DESCRIPTION = """\
 Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
-needs is down, or the shard controller."""
+needs is down, or the shard controller. Warnings are those of `engine kv status`."""
 
 
 def status(argv: list[str]) -> int:
@@ -26,6 +29,8 @@ def status(argv: list[str]) -> int:
     parser = store_parser("status", DESCRIPTION)
     wait_flags(parser)
     flags = parser.parse_args(argv)
+    from engine.kv.admin.cluster_control import current_leader
+    from engine.kv.admin.status_warnings import find_warnings
     from engine.runtime.stderr_log import log_line
     from engine.shards.admin.operations import follow_moves
     from engine.shards.admin.overview import survey
@@ -36,14 +41,21 @@ def status(argv: list[str]) -> int:
     overview = survey(store)
     problems = overview.problems()
     code = ConnectionFailed.exit_code if problems else 0
-    leaders = {n: store.leader_status(n) for n, answer in overview.groups.items() if answer}
+    statuses = {n: store.statuses(n) for n, answer in overview.groups.items() if answer}
+    leaders = {group: found.get(current_leader(found)) for group, found in statuses.items()}
+    if not overview.controller_problem:
+        with suppress(EngineError):  # its admin endpoints may be unknown
+            statuses[CONTROLLER] = store.statuses(CONTROLLER)
+    warnings = [one for part, found in statuses.items() for one in find_warnings(found, part)]
     leading = {group: leader for group, leader in leaders.items() if leader is not None}
     stuck = {n: moves for n in leading if (moves := overview.stuck_moves(n, leading[n]))}
     if flags.json:
-        print_json(_status_json(overview, leading, stuck) | error_json(problems, code))
+        result = _status_json(overview, leading, stuck) | warnings_json(warnings)
+        print_json(result | error_json(problems, code))
         return code
     _print_status(overview, leading, {shard for one in stuck.values() for shard in one.shards})
     sys.stdout.flush()
+    print_warnings(warnings)
     for problem in [*[one.reason for one in stuck.values()], *problems]:
         log_line(problem)
     return code

@@ -14,6 +14,8 @@ from engine.errors import RefusedError
 
 CLASS_ENTRY = b"\x03class"
 BINDING_CHUNK, OBJECT_CHUNK = b"\x07", b"\x08"
+HALTED = "halted"
+"""Figure of the status that is 1 after the replicas were found to differ."""
 NO_SNAPSHOTS = "snapshots_blocked"
 """Figure of the status that is 1 while a class has state that a snapshot would lose."""
 

@@ -71,6 +71,11 @@ def quota_of(figures: Mapping[str, int]) -> QuotaFigures | None:
     return QuotaFigures(*[figures.get(name, 0) for name in QuotaFigures._fields])
 
 
+def is_near(used: int, limit: int) -> bool:
+    """Return whether the use of a limit deserves a warning."""
+    return used > 0 and 100 * used >= WARNING_PERCENT * limit
+
+
 def format_size(size: float) -> str:
     """Return a number of bytes with a binary unit, as quotas are given."""
     unit, *larger = UNITS

@@ -198,6 +198,11 @@ class Gateway:
             return f"No Redis user can log in any more: {error}"
         return NO_LEADER if time.monotonic_ns() < self._outage_until else self.listener.warning
 
+    @property
+    def connection_use(self) -> tuple[int, int]:
+        """Return the number of connections and its limit."""
+        return self.listener.connection_count, self.listener.clients_max
+
     def poll(self, frames: int, size: int) -> list[Event]:
         """Handle what has arrived, and return request frames for this replica's own request
         handler."""

@@ -13,7 +13,7 @@ clients and status. Read the modules in this order:
 * `process`: `ReplicaProcess` with its data directory, its endpoints for peers, clients and
   administrators, and its status; `config` has its start parameters, and `bootstrap` opens its log.
 * `event_log` writes its log lines, and `reporting` decides whether it can serve and passes that to
-  HTTP probes and systemd.
+  HTTP probes and systemd. `resource_figures` measures its disk, descriptors and connections.
 * `address_tracker` finds members that have moved, `address_handler` runs it in the process, and
   `force_new_cluster` begins a new group after the loss of a majority.
 * `client` and `client_messages`: `CommandClient`, `AdminClient` and their messages.

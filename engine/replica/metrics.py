@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from engine.replica.client_messages import Status
 from engine.runtime.histogram import FSYNC_DURATION
-from engine.runtime.metrics_text import MetricsText
+from engine.runtime.metrics_text import Labels, MetricsText
 
 GAUGES = {
     "term": "The member's term.",
@@ -26,6 +26,21 @@ GAUGES = {
     "log_bytes": "Bytes of live entries.",
     "disk_bytes": "Bytes of all files in the data directory.",
 }
+RESOURCE_GAUGES = {
+    "descriptors_used": "Open file descriptors.",
+    "descriptors_limit": "Number of open file descriptors from which clients are refused.",
+    "disk_free_bytes": "Free space of the disk.",
+    "disk_needed_bytes": "Space that should be free: room for a snapshot, and a margin.",
+    "next_snapshot_bytes": "Estimate of the disk space that the next snapshot still needs.",
+    "snapshot_failures": "Consecutive failures of the snapshot that is due.",
+}
+"""Figures that every replica has from release 0.5 on."""
+CONNECTION_GAUGES = {
+    "connections_used": "Connections at the fullest port that has keys or Redis clients.",
+    "connections_limit": "Limit of the connections at that port.",
+}
+"""Figures that exist only with such a port."""
+SNAPSHOT_OVERDUE = "snapshot_overdue_seconds"
 FSYNC_DESCRIPTION = "Time that a sync of the log to disk took."
 COUNTERS_AS_GAUGES = {
     "redis_clients": ("redis_connected_clients", "Redis clients that are connected."),
@@ -60,5 +75,19 @@ def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> 
         else:
             text.add(f"{name}_total", "Since the process was started.", rows)
     figures = [(labels, dict(status.figures)) for labels, status in known]
+    add_resources(text, figures)
     text.add_histograms(FSYNC_DURATION, FSYNC_DESCRIPTION, figures)
     return text.render()
+
+
+def add_resources(text: MetricsText, figures: Sequence[tuple[Labels, Mapping[str, int]]]) -> None:
+    """Add the use and the limits of resources, for the replicas that have these figures."""
+
+    def rows(name: str) -> list[tuple[Labels, int]]:
+        return [(labels, values[name]) for labels, values in figures if name in values]
+
+    for name, description in (RESOURCE_GAUGES | CONNECTION_GAUGES).items():
+        text.add(name, description, rows(name))
+    description = "Time without progress of a snapshot, while the log has twice its limit."
+    seconds = [(labels, ms / 1000) for labels, ms in rows("snapshot_overdue_ms")]
+    text.add(SNAPSHOT_OVERDUE, description, seconds)

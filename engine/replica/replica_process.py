@@ -20,6 +20,7 @@ from engine.replica.event_log import EventLog
 from engine.replica.replica_server import ReplicaServer
 from engine.replica.reporting import Readiness
 from engine.replica.request_handler import RequestHandler
+from engine.replica.resource_figures import DiskUse, connection_figures, descriptor_figures
 from engine.replica.server import RaftServer
 from engine.runtime.durable_environment import DurableEnvironment
 from engine.runtime.environment import ClientListener
@@ -89,6 +90,7 @@ class ReplicaProcess(ReplicaServer):
         self._disk_full = False
         self._may_busy_poll = True
         self._must_restart = self._is_stopping = False
+        self._disk = DiskUse(snapshots.directory)  # type: ignore[arg-type]
 
     def monitor(self, health: Health) -> None:
         """Log events from here on, and report to `health`. Must precede the first iteration."""
@@ -209,7 +211,6 @@ class ReplicaProcess(ReplicaServer):
     def status(self, number: int, commands: int, digest: int) -> Status:
         raft = self.raft
         snapshots = raft.snapshots.retained
-        figures = own_usage() | self.sockets.fsync_durations.as_figures(FSYNC_DURATION)
         return Status(
             number=number,
             member=raft.node_id,
@@ -232,10 +233,10 @@ class ReplicaProcess(ReplicaServer):
             lost=raft.missing_until is not None,
             full=raft.disk_full,
             log_bytes=raft.log.size_after(raft.log.base),
-            disk_bytes=self.member_dir.log.used_bytes(),
+            disk_bytes=self._disk.used_bytes(),
             up_ms=(monotonic_ns() - self.started_at) // MILLISECOND,
             counters=tuple(sorted(self._counters().items())),
-            figures=tuple(figures.items()),
+            figures=tuple(self._figures().items()),
             redis=self.gateway.address if self.gateway is not None else "",
         )
 
@@ -252,6 +253,19 @@ class ReplicaProcess(ReplicaServer):
                 silent_ms = (raft.now - follower.last_response_at) // MILLISECOND
                 statuses.append(MemberStatus(*member, follower.match, follower.state, silent_ms))
         return tuple(statuses)
+
+    def _figures(self) -> dict[str, int]:
+        usage, taker = own_usage(), self.taker
+        snapshot_bytes = max(0, self.request_handler.next_snapshot_bytes() - taker.unfinished_bytes)
+        return {
+            **usage,
+            **descriptor_figures(usage),
+            **connection_figures(self.sockets.listeners),
+            **self._disk.figures(snapshot_bytes),
+            "snapshot_failures": taker.consecutive_failures,
+            "snapshot_overdue_ms": taker.overdue_time(monotonic_ns()) // MILLISECOND,
+            **self.sockets.fsync_durations.as_figures(FSYNC_DURATION),
+        }
 
     @property
     def up_seconds(self) -> int:

@@ -176,6 +176,11 @@ class RequestHandler:
         """Return the status for administrators."""
         raise NotImplementedError
 
+    def next_snapshot_bytes(self) -> int:
+        """Return an estimate of the size of a snapshot that is taken now."""
+        snapshots = self.replica.raft.snapshots.retained
+        return snapshots[0].size if snapshots else 0
+
     def snapshot_chunks(self) -> Iterator[bytes]:
         raise NotImplementedError
 

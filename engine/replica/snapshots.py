@@ -44,6 +44,9 @@ MANY_ENTRIES, ENTRY_BYTES_MIN = 1 << 16, 1024
 """Number of entries since the last snapshot from which on each counts with at least this size. Even
 an empty entry takes memory in the log's index, space on disk, and time at a start."""
 
+OVERDUE_FACTOR = 2
+"""A snapshot is overdue when the entries since the last one have this multiple of a limit."""
+
 
 class WriteChunk(Record):
     """Job: write the next chunks of this member's own snapshot."""
@@ -89,6 +92,10 @@ class SnapshotTaker:
         """Number of snapshots that the disk did not take."""
         self.state_bytes: int | None = None
         """Estimated size of a snapshot of the current state, if the state machine provides it."""
+        self.consecutive_failures = 0
+        """Number of attempts that the disk did not take since a snapshot has been due."""
+        self._progress_at: Nanos = environment.now()
+        """Last time at which no snapshot was due, or a part of one was written."""
         self._began_at: Nanos = 0
         self._early_at: Nanos = 0
         self.check_at: Nanos = 0
@@ -126,6 +133,18 @@ class SnapshotTaker:
             or self._is_newest_damaged()
         ):
             self._begin(self._limits.snapshot_pause)
+        else:
+            self.consecutive_failures, self._progress_at = 0, now
+
+    def overdue_time(self, now: Nanos) -> Nanos:
+        """Return for how long no snapshot has made progress; 0 unless one is overdue. Fast writes
+        alone may exceed any multiple of a limit while a snapshot is written."""
+        return now - self._progress_at if self.has_applied_enough(OVERDUE_FACTOR) else 0
+
+    @property
+    def unfinished_bytes(self) -> int:
+        """Return the disk space that the current snapshot has taken so far."""
+        return 0 if self._writer is None else self._written_bytes
 
     def _is_space_short(self, now: Nanos) -> bool:
         """Return whether the disk may be full before a limit is reached."""
@@ -166,19 +185,19 @@ class SnapshotTaker:
         self._begin(pause=0)
         return self.chunks is not None
 
-    def has_applied_enough(self) -> bool:
-        """Return whether the entries since the last snapshot have reached a limit."""
+    def has_applied_enough(self, factor: int = 1) -> bool:
+        """Return whether the entries since the last snapshot reach `factor` times a limit."""
         limits, applier, snapshots = self._limits, self._applier, self._raft.snapshots.retained
         last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
         entries, applied = applier.applied_index - last, applier.applied_bytes
-        if 0 < limits.snapshot_every <= entries:
+        if 0 < factor * limits.snapshot_every <= entries:
             return True
         if entries >= MANY_ENTRIES:
             applied = max(applied, entries * ENTRY_BYTES_MIN)
-        if not 0 < limits.snapshot_bytes <= applied:
+        if not 0 < factor * limits.snapshot_bytes <= applied:
             return False
         distance = max(limits.snapshot_bytes, LOG_PER_SNAPSHOT * size) + self._copied_bytes
-        return applied >= min(distance, limits.snapshot_bytes_max)
+        return applied >= factor * min(distance, limits.snapshot_bytes_max)
 
     def add_copied_bytes(self, size: int) -> None:
         """Postpone the next snapshot for entries that hold this much of the state as compactly as a
@@ -225,6 +244,7 @@ class SnapshotTaker:
                 raise
             self._retry_at = now + SPACE_CHECK_INTERVAL
             self.space_failures += 1
+            self.consecutive_failures += 1
             self._start_job(Release())
             return
         try:
@@ -281,6 +301,9 @@ class SnapshotTaker:
             now = self._environment.now()
             self._early_at = now + EARLY_RETRY_FACTOR * (now - self._began_at)
             self.space_failures += 1
+            self.consecutive_failures += 1
+        else:
+            self._progress_at = self._environment.now()
         if event.error or (self._state_replaced and type(work) is WriteChunk):
             self._abandon()
         elif type(work) is WriteChunk:
@@ -291,6 +314,7 @@ class SnapshotTaker:
             self._write_chunk_if_due()
         elif type(work) is CloseSnapshot:
             self._writer = self.chunks = None
+            self.consecutive_failures = 0
             self._applier.applied_bytes -= min(self._covered_bytes, self._applier.applied_bytes)
             assert isinstance(event.result, Snapshot), event
             return SnapshotSaved(event.result.last, event.result.size, self._is_newest_damaged())

@@ -10,13 +10,14 @@ from typing import Any
 
 from engine.bounded_input import read_limited
 from engine.errors import EngineError, RefusedError, unreadable_file
-from engine.kv.class_data import CLASS_ENTRY, NO_SNAPSHOTS
+from engine.kv.class_data import CLASS_ENTRY, HALTED, NO_SNAPSHOTS
 from engine.kv.class_folder import CLASS_FILE, has_class_file
 from engine.kv.messages import StateDigest, TakeSnapshot
 from engine.kv.server.request_handler import Frames, KvRequestHandler
 from engine.raft.messages import Propose, RaftEvent, TransferLeadership
 from engine.raft.node import NO_NODE
 from engine.replica.client_messages import AdminReply
+from engine.replica.request_handler import RequestHandler
 from engine.replica.state_machine import SnapshotPostponed
 from engine.replicated.calls import without_output
 from engine.replicated.comparison import DigestComparison
@@ -56,8 +57,6 @@ NO_MAJORITY = f", and no majority agrees{HALT_ADVICE}"
 DISPUTED = "the replicas differ, and more of them must answer to show which state is the majority's"
 DIFFERS, REPAIRED = "differs from the leader", "repaired"
 EMPTY_ENTRY = b"\x03"
-HALTED = "halted"
-"""Figure of the status that is 1 after the replicas were found to differ."""
 REPAIRS = "repairs"
 """Figure of the status: how often this process has taken over the state of the majority."""
 
@@ -242,6 +241,9 @@ class ClassRequestHandler(QueryRequestHandler):
         self.admission.memory.is_reading_snapshot, self._download = False, None
         self._queries.mark_outdated()
         self.fail_pending()
+
+    def next_snapshot_bytes(self) -> int:
+        return RequestHandler.next_snapshot_bytes(self)  # only a snapshot measures the object
 
     def figures(self) -> dict[str, int]:
         halted = int(bool(self.state_machine.halt_reason))

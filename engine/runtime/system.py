@@ -506,12 +506,15 @@ def own_memory_figures(root: str = "") -> dict[str, int]:
 
 def own_usage() -> dict[str, int]:
     """Return the processor time, memory and file descriptors of this process, for a monitor on
-    another host. The result is empty if no descriptor is left to read them."""
+    another host. If no descriptor is left to read them, the result has only their number."""
+    import errno
+    import resource
     from time import process_time
 
     try:
         if IS_LINUX:
-            resident = int(_read("/proc/self/statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            with open("/proc/self/statm", "rb", buffering=0) as file:
+                resident = int(file.readall().split()[1]) * os.sysconf("SC_PAGE_SIZE")
             # Since Linux 6.2 the size is the number of entries, which saves listing thousands.
             descriptors = os.stat("/proc/self/fd").st_size or len(os.listdir("/proc/self/fd")) - 1
         else:
@@ -519,8 +522,9 @@ def own_usage() -> dict[str, int]:
 
             process = psutil.Process()
             resident, descriptors = process.memory_info().rss, process.num_fds()
-    except (OSError, IndexError):
-        return {}
+    except OSError as error:
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return {"process_open_fds": limit} if error.errno == errno.EMFILE else {}
     return {
         "process_cpu_ms": int(process_time() * 1000),
         "process_resident_bytes": resident,

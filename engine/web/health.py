@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
+from engine.kv.admin.status_warnings import find_warnings, replica_names
 from engine.kv.sharding import NO_GROUP
 from engine.raft.membership import LEAVING, VOTER
 from engine.record import Record
@@ -74,7 +75,7 @@ def check_health(cluster: ClusterStatus) -> Health:
     needed = group.votes // 2 + 1
     silent = [replica.id for replica in cluster.members if replica.id not in cluster.statuses]
     verb = "does" if len(silent) == 1 else "do"
-    unreachable = f"; {_replica_names(silent)} {verb} not answer" if silent else ""
+    unreachable = f"; {replica_names(silent)} {verb} not answer" if silent else ""
     leader = cluster.leader
     if len(reachable_voters) < needed:
         reason = f"Nothing can be written: {reachable}, {needed} needed{unreachable}."
@@ -119,23 +120,18 @@ def check_store_health(store: StoreStatus) -> Health:
     return Health(level, tuple(sentences))
 
 
-def _replica_names(numbers: Iterable[int]) -> str:
-    """Return `replica 3`, `replicas 1 and 3` or `replicas 1, 2 and 3`."""
-    *others, last = map(str, sorted(numbers))
-    return f"replicas {', '.join(others)} and {last}" if others else f"replica {last}"
-
-
 def _warnings(cluster: ClusterStatus, group: GroupMembers) -> list[str]:
     """Return sentences about further problems, which do not affect availability."""
-    sentences = list(_replica_warnings(cluster))
+    sentences = [warning.message for warning in find_warnings(cluster.statuses)]
+    sentences += _replica_warnings(cluster)
     known = {*group.voters, *group.learners}
     unknown = [number for number in cluster.statuses if number not in known]
     if unknown:
         verb = "is no member" if len(unknown) == 1 else "are no members"
-        sentences.append(f"{_replica_names(unknown).capitalize()} {verb} of the group.")
+        sentences.append(f"{replica_names(unknown).capitalize()} {verb} of the group.")
     if group.learners:
         verb = "learns and does" if len(group.learners) == 1 else "learn and do"
-        sentences.append(f"{_replica_names(group.learners).capitalize()} {verb} not vote yet.")
+        sentences.append(f"{replica_names(group.learners).capitalize()} {verb} not vote yet.")
     if group.joint:
         sentences.append("The members are being changed.")
     return sentences
@@ -146,7 +142,5 @@ def _replica_warnings(cluster: ClusterStatus) -> Iterator[str]:
     for number, status in sorted(cluster.statuses.items()):
         if status.lost:
             yield f"Replica {number} repairs its log, and does not vote before."
-        if status.full:
-            yield f"Replica {number} has no space on its disk."
         if (lag := commit - status.applied) > LAG_ENTRIES:
             yield f"Replica {number} is {lag:,} entries behind."

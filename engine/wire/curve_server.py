@@ -118,6 +118,12 @@ class CurveServer:
         why = allowed.load_error.rstrip(".")
         return f"New connections are refused because of {allowed.path}: {why}."
 
+    @property
+    def connection_use(self) -> tuple[int, int]:
+        """Return the number of connections, and how many may authenticate. The rest of the limit is
+        for connections that are still authenticating."""
+        return len(self._open_fds), self._connection_limit() * 7 // 8
+
     # --- socket setup ----------------------------------------------------------------------------
 
     def install_on(self, socket: zmq.Socket[bytes]) -> None:
@@ -204,8 +210,9 @@ class CurveServer:
         while self.zap.getsockopt(zmq.EVENTS) & zmq.POLLIN:
             frames = self.zap.recv_multipart(zmq.NOBLOCK)
             key, reason = self._check_request(frames)
-            if not reason and len(self._open_fds) > self._connection_limit() * 7 // 8:
-                reason = "full"  # the rest is for connections that are still authenticating
+            connections, limit = self.connection_use
+            if not reason and connections > limit:
+                reason = "full"
             code, text = (b"400", b"not allowed") if reason else (b"200", b"")
             if reason == "full":
                 code, text = b"%d" % STATUS_FULL, b"too many connections"

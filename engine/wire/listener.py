@@ -157,6 +157,11 @@ class Listener(Closeable):
         return curve_warning or self._listening_socket.warning
 
     @property
+    def connection_use(self) -> tuple[int, int] | None:
+        """Return the number of connections and its limit; None if only descriptors limit it."""
+        return None if self._curve is None else self._curve.connection_use
+
+    @property
     def counts(self) -> dict[str, int]:
         """Return counters: received, sent, lost (no such link, or its queue is full), refused
         (connections, and by reason as `refused_REASON`), malformed (frames); with keys, dismissed

@@ -206,6 +206,9 @@ def test_store_keeps_a_key_across_a_restart(verb: str, flags: str) -> None:
         engine("kv put key value --cluster store --timeout never")
     with store(verb, ""):
         assert engine("kv get key --cluster store --timeout never").out.strip() == "value"
+        figures = report("kv status --cluster store")["replicas"][0]["figures"]
+        assert 0 < figures["descriptors_used"] < figures["descriptors_limit"]
+        assert figures["disk_free_bytes"] > 0
 
 
 def test_replicas_end_with_a_killed_supervisor() -> None:

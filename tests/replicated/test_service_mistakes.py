@@ -137,7 +137,7 @@ def test_class_attribute_is_reported_and_survives_a_restart(tmp_path):
     with Replicas(cls, data, 1), connect(cls, data, timeout=WATCHDOG) as client:
         client.put("a", 1)
         eventually(lambda: "WithClassAttribute.items has changed" in (data / "1.log").read_text())
-        eventually(lambda: "no snapshots" in engine("kv", "status", "--cluster", data).out)
+        eventually(lambda: "No snapshots" in engine("kv", "status", "--cluster", data).err)
         with pytest.raises(RefusedError, match=r"WithClassAttribute\.items has changed"):
             backup.save(resolve_cluster(str(data)), str(tmp_path / "backup"), timeout=WATCHDOG)
     with Replicas(cls, data), connect(cls, data, timeout=WATCHDOG) as client:

@@ -49,7 +49,8 @@ def healthy_except(number: int, **others: object) -> tuple[Status, ...]:
         (
             cluster_status(*healthy_except(2, full=True)),
             WARNING,
-            "All 3 voters reachable; replica 1 leads term 4. Replica 2 has no space on its disk.",
+            "All 3 voters reachable; replica 1 leads term 4. The disk is full on replica 2 (new "
+            "entries are refused): free some space, enlarge the disk, or delete data.",
         ),
         (
             cluster_status(*healthy_except(3, lost=True, applied=50 - LAG_ENTRIES)),

@@ -13,8 +13,16 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from engine.kv.admin.cluster_control import current_leader
+from engine.kv.admin.status_warnings import check_replica
+from engine.kv.class_data import HALTED, NO_SNAPSHOTS
 from engine.record import Record
-from engine.replica.metrics import COUNTERS_AS_GAUGES, FSYNC_DESCRIPTION
+from engine.replica.metrics import (
+    COUNTERS_AS_GAUGES,
+    FSYNC_DESCRIPTION,
+    RESOURCE_GAUGES,
+    SNAPSHOT_OVERDUE,
+    add_resources,
+)
 from engine.runtime.histogram import FSYNC_DURATION, READ_DURATION, WRITE_DURATION
 from engine.runtime.metrics_text import MetricsText, Series
 from engine.wire.addresses import tcp_host
@@ -59,7 +67,11 @@ FIGURE_GAUGES = {
     "quota_by_disk": "1 if the disk of a replica has lowered the quota.",
     "quota_full": "1 while writes that need space are refused.",
     "sessions": "Client sessions.",
+    "sessions_used": "Sessions that count towards their limit, in the fullest shard.",
+    "sessions_limit": "Limit of the sessions in that shard.",
     "leases": "Leases.",
+    "leases_used": "Leases that count towards their limit, in the fullest shard.",
+    "leases_limit": "Limit of the leases in that shard.",
     "watchers": "Watches of the replica's clients.",
     "format_level": "Format level of the group; releases before 0.3 do not report it.",
 }
@@ -69,6 +81,11 @@ SHARD_GAUGES = {
     "arriving_shards": "Shards that the group copies from another one, to take them over.",
 }
 """Figures that exist only in the groups of a sharded store."""
+CLASS_GAUGES = {
+    HALTED: "1 after the replicas of a class were found to differ.",
+    NO_SNAPSHOTS: "1 while a class has state that a snapshot would lose.",
+}
+"""Figures that exist only for a replicated class."""
 COUNTERS = {
     "write_requests": "Answered writes and other requests that go through the log.",
     "read_requests": "Answered reads.",
@@ -178,7 +195,7 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     ]
     text.add("role", "1 for the current role of the replica.", roles)
     _add_followers(text, replicas, statuses)
-    for name, description in (FIGURE_GAUGES | SHARD_GAUGES).items():
+    for name, description in (FIGURE_GAUGES | SHARD_GAUGES | CLASS_GAUGES).items():
         text.add(name, description, _rows(known, "figures", name))
     for name, (gauge, description) in COUNTERS_AS_GAUGES.items():
         text.add(gauge, description, _rows(known, "counters", name))
@@ -196,6 +213,13 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
     for name, description in {**COUNTERS, **of_process}.items():
         text.add(f"{name}_total", description, _rows(known, "counters", name))
     figures = [({"replica": number}, dict(status.figures)) for number, status in known]
+    add_resources(text, figures)
+    warnings = [
+        ({"replica": number, "kind": kind}, int(problem is not None))
+        for number, status in known
+        for kind, problem in check_replica(status).items()
+    ]
+    text.add("warning", "1 while `engine kv status` has a warning of this kind.", warnings)
     for name, description in HISTOGRAMS.items():
         text.add_histograms(name, description, figures)
     for name, (field, description) in PROCESS_METRICS.items():
@@ -236,10 +260,10 @@ def _add_followers(
 
 
 def metric_names() -> set[str]:
-    """Return the names of all metrics."""
+    """Return the names of all metrics, except those of classes, Redis and connections."""
     names = {"up", "role", "follower_lag_entries", "follower_silent_seconds", "votes"}
     names |= STATUS_GAUGES.keys() | FIGURE_GAUGES.keys() | PROCESS_METRICS.keys()
-    names |= SHARD_GAUGES.keys()
+    names |= {*SHARD_GAUGES, *RESOURCE_GAUGES, SNAPSHOT_OVERDUE, "warning"}
     names |= {f"{one}_seconds_{part}" for one in HISTOGRAMS for part in ("bucket", "sum", "count")}
     names |= {HOST_INFO, REFUSED_TOTAL, *[f"{name}_total" for name in COUNTERS]}
     return {f"{PREFIX}{name}" for name in names}

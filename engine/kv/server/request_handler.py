@@ -57,6 +57,7 @@ from engine.kv.server.frame_rights import (
 )
 from engine.kv.server.level_negotiation import LevelNegotiation, LevelSupport, ReserveLevel
 from engine.kv.server.limit_figures import add_limit_figures
+from engine.kv.server.limit_use import limit_use_figures
 from engine.kv.server.maintenance import Maintenance
 from engine.kv.server.memory_watch import MemoryReport
 from engine.kv.server.published import PublishedMessages
@@ -655,6 +656,9 @@ class KvRequestHandler(RequestHandler):
         figures |= self.slowlog.read_durations.as_figures(READ_DURATION)
         return status._replace(figures=tuple(figures.items()), slow=slow)
 
+    def next_snapshot_bytes(self) -> int:
+        return self.replica.taker.state_bytes or 0
+
     def figures(self) -> dict[str, int]:
         """Return the current figures of the store for its status."""
         info = self.store.info()
@@ -666,6 +670,7 @@ class KvRequestHandler(RequestHandler):
             "leases": info.leases,
             "watchers": self.watchers.watch_count,
             **self.admission.figures()._asdict(),
+            **limit_use_figures(self),
         }
 
     # --- end of an iteration ----------------------------------------------------------------------

@@ -113,10 +113,15 @@ class Deployment(ABC):
         reports = ask_groups(asked, timeout=ANSWER_SECONDS, **self.connection_options)
         return {group: reports.get(group) for group in numbers}
 
+    def statuses(self, part: int) -> dict[int, Status]:
+        """Return the status of each replica of a part that answers, by id. Raises EngineError
+        without the admin key."""
+        return {} if self.known_problem(part) else self.admin(part).statuses(ANSWER_SECONDS)
+
     def leader_status(self, group: int) -> Status | None:
         """Return the status of a group's leader; None if there is none. Raises EngineError without
         the admin key."""
-        statuses = {} if self.known_problem(group) else self.admin(group).statuses(ANSWER_SECONDS)
+        statuses = self.statuses(group)
         return statuses.get(current_leader(statuses))
 
     def adopted_configuration(self) -> ShardConfiguration | None:

@@ -23,6 +23,7 @@ from engine.kv.admin.metrics import (
     metric_names,
 )
 from engine.replica.client_messages import Status
+from engine.replica.metrics import RESOURCE_GAUGES
 from engine.runtime.histogram import DurationHistogram
 from engine.web.status_poller import ClusterStatus
 
@@ -64,7 +65,8 @@ def value(poll: ClusterStatus, name: str, replica: int, **labels: str) -> float:
 
 def test_all_metric_names_are_exported() -> None:
     """Renaming a metric breaks dashboards of users: such a change belongs in CHANGELOG.md."""
-    figures = tuple([(name, 1) for name in FIGURE_GAUGES | SHARD_GAUGES])
+    figures = tuple([(name, 1) for name in FIGURE_GAUGES | SHARD_GAUGES | RESOURCE_GAUGES])
+    figures += (("snapshot_overdue_ms", 1),)
     for name in HISTOGRAMS:
         figures += tuple(DurationHistogram().as_figures(name).items())
     counters = tuple(ALL.items())

@@ -39,6 +39,7 @@ def test_full_store_serves_reads_and_deletes(
     verb = "shards" if deployment.is_sharded else "kv"
     status = engine(verb, "status", "--cluster", deployment.cluster.removesuffix("/client"))
     assert re.search(r"quota .* of 512 B \(\d+ %, full\)", status.out)
+    assert re.search(r"The quota is used up on .*: delete data, or raise it with", status.err)
     for options in ({}, {"ttl": 60}):
         with pytest.raises(RefusedError, match=r"store is full \([\d,]+ of 512 bytes are in use"):
             store.put(f"{prefix}more", "", **options)
