@@ -4,7 +4,7 @@ Any replica accepts Redis clients and forwards their commands to the leader. Fil
 Redis' own source where there is one. In the order of reading:
 
 * `gateway`: `Gateway` connects clients to the store and dispatches their commands, which see it as
-  a `command_gateway`;
+  a `command_gateway`; `orderly_stop` finishes its work before the replica exits;
 * `net`: connections; `commands`: what the gateway does for each command; `store`: the way to
   the leader of a shard;
 * `executor` runs the commands of `datatypes` at the leader; `lua`: the process that runs scripts;

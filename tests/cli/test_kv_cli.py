@@ -717,7 +717,8 @@ def test_up_prints_addresses_and_down_stops_cluster(tmp_path: Path, cli: InProce
             ran = engine("kv", "up", "--dir", folder, *flags)
             output = ran.out if "--json" in flags else ran.err
             assert ran.code == 6, (flags, ran)
-            assert re.search(rf"{folder} is in use by process \d+", output), (flags, ran)
+            assert re.search(rf"is up already, so {folder} is in use by process \d+", output), ran
+            assert f"`engine kv down --cluster {folder}`" in output, (flags, ran)
             assert (ran.err if "--json" in flags else ran.out) == "", (flags, ran)
     finally:
         ran = cli("down", "--dir", folder)

@@ -23,7 +23,7 @@ from support import WATCHDOG, engine, eventually, needs_linux, run
 
 from engine.errors import RefusedError
 from engine.kv import cluster_config
-from engine.kv.admin.cluster_control import is_listening
+from engine.kv.admin.cluster_control import is_listening, stop_cluster
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import address_overrides, load_cluster
 from engine_cmd.kv.admin import _status_json, _status_line
@@ -39,6 +39,24 @@ SHORT_STUCK_TIMEOUT = (
     "from engine.kv.admin import startup_progress; startup_progress.STUCK_SECONDS = 0.5; "
     "from engine_cmd.main import main; main()"
 )
+CLOCK_OF_THE_REPLICA = """
+import psutil
+from engine.kv.admin import lifecycle, startup_progress
+lifecycle.monotonic = lambda: sum(sum(one.cpu_times()[:2]) for one in psutil.Process().children())
+lifecycle.PROGRESS_CHECK_SECONDS, startup_progress.STUCK_SECONDS = 0, 1.1
+from engine_cmd.main import main; main()
+"""
+"""Lets `up` measure time as the processor time of its replica, whatever the machine's load."""
+SLOW_REPLAY = """
+import os, time
+from engine.replicated import command
+
+class Slow:
+    @command
+    def work(self):
+        while "SLOW_REPLAY" in os.environ and time.process_time() < 4:
+            pass
+"""
 
 
 @pytest.fixture
@@ -306,6 +324,23 @@ def test_a_replica_that_refuses_to_start(tmp_path: Path) -> None:
         assert json.loads(ran.out)["error"].startswith(sentence)
 
 
+def test_up_waits_for_a_replica_that_is_too_busy_to_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "slow.py").write_text(SLOW_REPLAY)
+    folder, name = tmp_path / "s", f"{tmp_path}/slow.py:Slow"
+    up = "raft", "up", name, "--dir", folder, "--replicas", "1", "--json"
+    with programs(tmp_path) as start, stopped_and_checked(tmp_path):
+        start(*up).announcement()
+        assert engine("raft", "call", name, "work", "--cluster", folder).code == 0
+        second = engine(*up)
+        assert second.code == 6
+        assert f"`engine raft down --cluster {folder}`" in second.out
+        stop_cluster(str(folder))
+        monkeypatch.setenv("SLOW_REPLAY", "1")
+        assert start(*up, code=CLOCK_OF_THE_REPLICA).announcement()["replicas"]
+
+
 def test_elections_that_fail_are_no_progress(tmp_path: Path) -> None:
     """The replicas of this copy do not know each other's addresses."""
     with cluster(tmp_path, "--replicas", "2") as made:
@@ -321,9 +356,7 @@ def test_elections_that_fail_are_no_progress(tmp_path: Path) -> None:
             supervisor = start("kv", "up", "--dir", copy, code=SHORT_STUCK_TIMEOUT)
             assert supervisor.wait() == 4
             last = supervisor.stderr().splitlines()[-1]
-            seen = (
-                r"replica 1 (is (follower|candidate) in term \d+ and applied \d+|is loading, .*|.*)"
-            )
+            seen = r"replica 1 (is (follower|candidate) in term \d+ and applied \d+|does not .*)"
             error = rf"engine: No leader after \d+ s, and no progress lately \({seen}; .*\): see "
             assert re.fullmatch(rf"{error}{copy}/\*\.log\.", last), last
 

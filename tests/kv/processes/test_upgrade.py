@@ -7,7 +7,9 @@ import re
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import psutil
@@ -19,10 +21,11 @@ from shards.running_store import sharded_store
 from support import WATCHDOG, CommandResult, engine, eventually
 
 import engine as package
-from engine.errors import RefusedError
+from engine.errors import EngineError, RefusedError
 from engine.kv.admin.cluster_control import current_leader, is_listening, version_of
 from engine.kv.admin.endpoints import AdminEndpoint, ClusterEndpoints, resolve_cluster
 from engine.kv.admin.restart_methods import RestartClient, choose_method
+from engine.kv.admin.startup_progress import ReplicaProgress
 from engine.kv.admin.upgrade import CatchUpCheck, GroupUpgrade, has_restarted
 from engine.kv.client.store import Store
 from engine.kv.cluster_config import load_cluster
@@ -283,6 +286,34 @@ def test_followers_of_a_busy_leader_count_as_caught_up() -> None:
     catch_up = CatchUpCheck(REPLICAS)
     assert catch_up.problem({number: status(number, applied=8) for number in (1, 2, 3)})
     assert not catch_up.problem({number: status(number, last=12) for number in (1, 2, 3)})
+
+
+@pytest.mark.parametrize("is_patient", [True, False])
+@pytest.mark.parametrize("activity", ["computes", "replays", "idles"])
+def test_upgrade_without_a_timeout_waits_while_the_replica_loads(
+    monkeypatch: pytest.MonkeyPatch, activity: str, is_patient: bool
+) -> None:
+    """Each check takes a second; the replica is back after eight, and the timeout is three."""
+    clock = SimpleNamespace(now=0, sleep=lambda _: None, monotonic=lambda: clock.now)
+
+    def statuses(_: float) -> dict[int, Status]:
+        clock.now += 1
+        others = {1: status(1), 3: status(3)}
+        if clock.now > 8 or activity == "replays":
+            return others | {2: status(2, pid=7, applied=clock.now, counters=())}
+        return others
+
+    def of_process(replica: int, _: int) -> ReplicaProgress:
+        return ReplicaProgress(replica, {"processor": 1 if activity == "idles" else clock.now}, "")
+
+    monkeypatch.setattr("engine.waiting.time", clock)
+    monkeypatch.setattr("engine.kv.admin.upgrade.replica_pid", lambda *_: 7)
+    monkeypatch.setattr(ReplicaProgress, "of_process", of_process)
+    endpoints: Any = SimpleNamespace(replicas=REPLICAS, folder="s", statuses=statuses)
+    steps = GroupUpgrade(endpoints, (), 3, print, is_patient=is_patient)
+    gives_up = pytest.raises(EngineError, match="3 s after the restart of replica 2")
+    with nullcontext() if is_patient and activity != "idles" else gives_up:
+        steps._wait_until_back(REPLICAS[1], status(2))
 
 
 def test_restart_is_recognised_also_with_the_same_pid() -> None:

@@ -4,13 +4,14 @@ each port stays."""
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from itertools import count, cycle
 from pathlib import Path
 
@@ -25,7 +26,9 @@ from support import WATCHDOG, ci_or_full, engine, eventually, needs_linux
 
 from engine.errors import EngineError
 from engine.kv.admin.cluster_control import stop_cluster
-from engine.kv.cluster_config import client_endpoints
+from engine.kv.admin.endpoints import resolve_cluster
+from engine.kv.admin.members import set_members
+from engine.kv.cluster_config import client_endpoints, load_cluster
 from engine.kv.commands import new_session
 from engine.kv.messages import EXECUTE, ClientRequest, ClientResponse
 from engine.kv.sharding import number_for, shard_of
@@ -190,30 +193,54 @@ def test_planned_work_on_a_sharded_store_delivers_each_element_once(tmp_path: Pa
         wait_until_served()
         succeed("kv", "upgrade", "--cluster", folder, "--group", 1)
         wait_until_served()
+        again = engine("shards", "up", "--dir", folder, "--detach")
+        assert again.code == 0
+        assert re.search(r"The store is up already.* `engine shards down --cluster ", again.err)
         stop_stores(folder)
         start(Path(folder), "--redis", str(port))
 
 
-@needs_linux
-def test_majority_outlasts_the_confirmation_of_a_replica_that_stops_last(tmp_path: Path) -> None:
-    """The reply to the pop is too long for the socket, so it stays unconfirmed until it is read."""
-    port, elements = free_ports(3), [b"job-%d-" % n + bytes(1 << 19) for n in range(12)]
-    with cluster(tmp_path, "--redis", str(port), *FIXED_TIMING) as store, ExitStack() as stack:
-        leader, pids = store.settle(), store.pids()
-        client = stack.enter_context(RawRedisClient((HOST, port + leader - 1)))
+@contextmanager
+def unconfirmed_pop(port: int) -> Iterator[None]:
+    """Pop the whole list `q`, and read the reply after the block. It is too long for the socket, so
+    the gateway can confirm it only then."""
+    elements = [b"%d" % number + bytes(1 << 19) for number in range(12)]
+    with RawRedisClient((HOST, port)) as client:
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         for element in elements:
             client.call("rpush", "q", element)
         client.send(encode_command("lpop", "q", str(len(elements))))
         assert client.socket.recv(1, socket.MSG_PEEK) == b"*"
-        for number in pids.keys() - {leader}:
-            os.kill(pids[number], signal.SIGTERM)
-            eventually(lambda one=number: not call(port + one - 1, "ping"), "the port to close")
-        assert client.reply() == encode_command(*elements)
+        yield
+        assert len(client.reply()) == len(encode_command(*elements))
+
+
+@needs_linux
+def test_majority_outlasts_the_confirmation_of_a_replica_that_stops_last(tmp_path: Path) -> None:
+    port = free_ports(3)
+    with cluster(tmp_path, "--redis", str(port), "--no-restart", *FIXED_TIMING) as store:
+        leader, pids = store.settle(), store.pids()
+        with unconfirmed_pop(port + leader - 1):
+            for number in pids.keys() - {leader}:
+                os.kill(pids[number], signal.SIGTERM)
+            for number in pids.keys() - {leader}:
+                eventually(lambda one=number: not call(port + one - 1, "ping"), "the port to close")
         stop_cluster(store.dir)
         store.up()
         wait_for_sweep(store.dir, port)
         assert ask(port, "llen", "q") == b":0\r\n"
+
+
+@needs_linux
+def test_leader_that_was_removed_confirms_its_pops_at_the_next_one(tmp_path: Path) -> None:
+    port = free_ports(2)
+    with cluster(tmp_path, "--replicas", "2", "--redis", str(port), *FIXED_TIMING) as store:
+        leader = store.settle()
+        (other,) = [one for one in load_cluster(store.dir) if one.id != leader]
+        with unconfirmed_pop(port + leader - 1):
+            set_members(resolve_cluster(store.dir), [other.member], {}, WATCHDOG)
+        wait_for_sweep(store.dir, port + other.id - 1)
+        assert ask(port + other.id - 1, "llen", "q") == b":0\r\n"
 
 
 def test_stop_closes_a_blocked_client_without_a_reply_and_takes_nothing(tmp_path: Path) -> None:

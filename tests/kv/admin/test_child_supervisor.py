@@ -1,0 +1,31 @@
+"""Supervisor of replicas: the end of one that was removed."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+
+import pytest
+from support import WATCHDOG
+
+from engine.kv.admin import supervisor
+
+
+class DeafChildren(supervisor.ChildSupervisor):
+    """Runs processes that ignore SIGTERM, as a paused replica does."""
+
+    def _spawn(self, number: int, child: supervisor.SupervisedReplica) -> subprocess.Popen[bytes]:
+        command = ["sh", "-c", "trap '' TERM; echo; read line"]
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+
+def test_removed_replica_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would keep a share of the connections to the Redis port of its successor."""
+    monkeypatch.setattr(supervisor, "SHUTDOWN_SECONDS", 0)
+    children = DeafChildren([1])
+    children.check()
+    with children.children[1].process as process:
+        process.stdout.readline()
+        children._keep_children(())
+        children.check()
+        assert process.wait(WATCHDOG) == -signal.SIGKILL
