@@ -566,6 +566,8 @@ def test_allowed_client_gets_connection_limit_error(people: KeyFolders, serve: S
             dialer = stack.enter_context(Dialer(service.address, **way))
             if node < 7:
                 dialer.connect(WATCHDOG)
+            if node == 6:
+                assert service.listener.connection_use == (7, 7)
         with pytest.raises(RefusedError, match="has reached its connection limit"):
             dialer.connect(WATCHDOG)
         assert service.counts["refused_full"] == 1

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
+from time import monotonic
 from typing import Any
 
 import pytest
@@ -240,14 +241,16 @@ def test_snapshots_that_lag_behind_fast_writes_are_no_warning(tmp_path: Path) ->
     with started(folder, "--replicas", 1, "--snapshot-bytes", 1000), ExitStack() as stack:
         store = stack.enter_context(Store(folder, timeout=WATCHDOG))
         admin = stack.enter_context(AdminClient(load_cluster(str(folder))[0].admin, timeout=None))
-        snapshots, has_lagged = set(), False
+        seen_at: dict[int, float] = {}  # time before the last status with each snapshot
         for number in count():
             store.put(f"key{number % 10}", value)
-            status = admin.status()
+            asked_at, status = monotonic(), admin.status()
             assert find_warnings({1: status}) == []
-            snapshots.add(status.snapshot)
-            has_lagged |= status.applied > status.snapshot + 1
-            if has_lagged and len(snapshots) > 5:
+            seen_at[status.snapshot] = asked_at
+            if earlier := [at for snapshot, at in seen_at.items() if snapshot < status.snapshot]:
+                overdue_ms = dict(status.figures)["snapshot_overdue_ms"]
+                assert overdue_ms <= 1000 * (monotonic() - max(earlier)), "a snapshot is progress"
+            if len(seen_at) > 8:
                 break
 
 
