@@ -468,7 +468,7 @@ def test_status(three: Cluster) -> None:
     assert all(re.fullmatch(line, output) for output in ran.out.splitlines()), ran.out
     assert len(ran.out.splitlines()) == 3
     output = json_result(complete_status(three.dir, "--json"))
-    assert output.keys() == {"leader", "term", "replicas"}
+    assert output.keys() == {"leader", "term", "replicas", "warnings"}
     assert [one["id"] for one in output["replicas"]] == [1, 2, 3]
     leads = next(one for one in output["replicas"] if one["role"] == "leader")
     assert (leads["id"], leads["term"]) == (output["leader"], output["term"])
