@@ -8,13 +8,19 @@ from engine.kernels.key_table import OrderedHashTable
 Link = TypeVar("Link")
 
 def execute_gets(
-    frame: bytes, table: OrderedHashTable, revision: int, bytes_max: int, rows_max: int
+    frame: bytes,
+    table: OrderedHashTable,
+    revision: int,
+    bytes_max: int,
+    rows_max: int,
+    is_expired: Callable[[int], bool] | None = None,
 ) -> bytes | None:
     """Return the response frame for a frame of gets.
 
     The response has at most `bytes_max` bytes of keys and records and `rows_max` rows; the first
     row always fits. Returns None if the frame contains anything else, or is not in the shortest
-    msgpack form.
+    msgpack form. A key is missing if `is_expired` returns True for its lease; that function must
+    not change the table.
     """
 
 def read_shards(

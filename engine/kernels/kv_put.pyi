@@ -1,4 +1,4 @@
-"""Fast path for frames that contain only plain puts in existing sessions, the records that writes
+"""Fast path for frames that contain only puts in existing sessions, the records that writes
 replace, and removal of old events and sessions (`ext/store/kv_put.pyx`)."""
 
 from collections import deque
@@ -44,13 +44,15 @@ def execute_puts(
     horizon: int,
     bytes_left: int,
     replaced: ReplacedRecords,
+    state: object = None,
 ) -> tuple[int, int, int, int]:
-    """Execute write frames from index `first` on, up to one that contains anything but plain puts.
+    """Execute write frames from index `first` on, up to one that contains anything but puts.
 
     `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by
     `bytes_left` bytes. `on_change`, if given, is called before each change with the key and its old
     record. The responses are appended to `responses`. The old record of each key that is
-    overwritten is added to `replaced`.
+    overwritten is added to `replaced`. Puts with a ttl, and puts that replace a key with a lease,
+    need the `StoreState` of a format level from 5 on as `state`.
 
     Returns (index of the first frame that was not executed, new revision, growth of the event
     history in bytes, growth of the session rows in bytes).

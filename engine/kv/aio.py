@@ -34,6 +34,7 @@ from engine.kv.client.pending_requests import error_of_all
 from engine.kv.client.pipeline import AsyncPipeline, Batches, Pairs, put_requests
 from engine.kv.client.reads import RangeOptions, given_options
 from engine.kv.client.store import Cluster, Path, connection_settings
+from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch_aio import AsyncWatchStream
 from engine.runtime.forks import process_identity
 from engine.sansio import to_nanos
@@ -62,6 +63,7 @@ class AsyncStore:
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = LoopConnections(connection_settings(cluster, token, via))
+        self._engine_ttl_support = TtlSupport()
 
     @settable_property
     def is_sharded(self) -> bool:
@@ -107,6 +109,17 @@ class AsyncStore:
         """Write a key and return the new revision: see `Store.put`."""
         if ttl is None:
             return int(await self.run(operations.put(key, value, lease)))
+        request, support = operations.put_with_ttl(key, value, lease, ttl), self._engine_ttl_support
+        name = request.command[1]
+        is_one_write = support.is_known(name)
+        if not is_one_write:
+            level = await self.run(level_of(name))
+            shard_count = self._engine_connections.current().core.shard_count()
+            is_one_write = support.note_level(name, level, shard_count)
+        if is_one_write:
+            if (revision := await self.run(request)) is not None:
+                return int(revision)
+            support.forget()
         lease, _ = await self.run(operations.grant_for_put(key, value, lease, ttl))
         try:
             return int(await self.run(operations.put_with_own_lease(key, value, lease)))

@@ -55,7 +55,9 @@ which the client detects at once:
 
 `lease` of a write is 0 for none, or -1 to keep the one that the key has. `ttl` and `remaining` are
 milliseconds; with id 0 the store chooses an unused one. CAS_VALUE with nil and CAS_REVISION with 0
-expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key.
+expect that the key does not exist. PUT_VERSION is that of the MIT labs: 0 creates a key. PUT_TTL
+gives the key a new lease of its own, which ends when it has no key. With EXPIRE, the leader records
+that the Unix time `at` has passed: see `engine.kv.server.deadlines`.
 
 In a transaction, then and else are lists of at most 128 (from format level 2 on, 1024) operations,
 as [op, argument, …]; no key may be written by two of them. A compare is [key, target, operator,
@@ -140,6 +142,8 @@ CONFIGURE = 13
 COMPACT = 14
 END_SESSION = 15
 EFFECTS = 16
+PUT_TTL = 17
+EXPIRE = 18
 CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
 """Op codes of writes."""
 
@@ -266,6 +270,8 @@ OPERATIONS = {row.code: row for row in (
     Operation(COMPACT, "compact", "revision", "compacted", 1),
     Operation(END_SESSION, "end session", "", "", 1),
     Operation(EFFECTS, "effects", "guards counts writes answers messages growth", "", 3),
+    Operation(PUT_TTL, "put", "key value ttl", "version", 5),
+    Operation(EXPIRE, "expire", "at", "", 5),
     Operation(GET, "get", "key", "value create mod version lease", 1, in_txn=True),
     Operation(RANGE, "range", "start end limit flags", "more total rows", 1, in_txn=True),
     Operation(LEASE_GET, "lease get", "id", "ttl remaining keys", 1),

@@ -12,6 +12,7 @@ what is new in a level has no effect on any replica before the group has reached
     3      0.3       the effects of Redis commands (`engine.kv.state.effects`), and containers
     4      0.4       consumer groups of streams, ranges of rows in effects, and expiring keys beyond
                      the limit of leases
+    5      0.5       puts with a ttl; a key is missing once its lease has ended
 
 The level is also the version of the group's snapshots and of the file `member` in each data
 directory, so a release that does not know it opens neither.
@@ -22,8 +23,8 @@ Grammar of the entry that raises the level, little-endian::
 
 Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
 
-A replicated class has level 2 from the start. The snapshot of a shard has version 3 or 4 only once
-the shard has effects in a group of that level.
+A replicated class has level 2 from the start. The snapshot of a shard gets the level of its group
+only when the shard needs it: with effects, with a put with a ttl, or while it hides expired keys.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ from engine.kv.commands import EFFECTS, OPERATIONS, Command, operations_in
 FIRST_LEVEL = 1
 EFFECTS_LEVEL = 3
 QUEUES_LEVEL = 4
-CURRENT_LEVEL = 4
+EXPIRY_LEVEL = 5
+CURRENT_LEVEL = 5
 """Highest level that this release knows."""
 FORMAT_LEVEL = "format_level"
 """Name of the level among the figures of a status; releases before 0.3 do not report it."""

@@ -60,7 +60,7 @@ RIGHTS = (
         messages=("Submit",),
     ),
     Right("find Redis ports", (CLIENT, ADMIN, OPERATOR), messages=("GetRedisAddress",)),
-    Right("set limits and the quota", (ADMIN,), operations=("configure",)),
+    Right("set limits and the quota", (ADMIN,), operations=("configure", "expire")),
     Right(
         "read the status, snapshots and the log",
         (OPERATOR,),

@@ -5,7 +5,7 @@ Replicas of different groups talk to each other at their endpoints for replicas.
 
 # No `from __future__ import annotations` here: the codec needs the types.
 from engine.kernels.checksum import crc32c
-from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL
+from engine.kv.format_level import EFFECTS_LEVEL, EXPIRY_LEVEL, QUEUES_LEVEL
 from engine.kv.sharding import GroupEndpoints, ShardConfiguration
 from engine.record import Record
 from engine.shards.group.log_commands import ShardItem
@@ -62,8 +62,8 @@ class Addressed(Record):
     request: AnyMessage
 
 
-TAKES_EFFECTS, TAKES_QUEUES = 1 << 61, 1 << 59
-LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES}
+TAKES_EFFECTS, TAKES_QUEUES, TAKES_EXPIRY = 1 << 61, 1 << 59, 1 << 58
+LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES, EXPIRY_LEVEL: TAKES_EXPIRY}
 """Flags in the number of a `FetchShard` of a group that has reached these format levels. A shard of
 such a level is not handed to any other, which could not load it; earlier releases ignore a flag."""
 TAKES_LARGE_PARTS = 1 << 60

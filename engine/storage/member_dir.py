@@ -38,7 +38,7 @@ from engine.storage.filesystem import LocalDirectory
 
 ID_FILE_BYTES_MAX = 4096
 VERSION = 1
-VERSION_MAX = 4
+VERSION_MAX = 5
 """Highest version of `member`, and highest format level of a store, that this release knows."""
 MEMBER_BITS = 53
 """Small enough that every JSON parser represents the number exactly."""

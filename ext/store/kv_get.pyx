@@ -56,16 +56,22 @@ cdef int _put_found(Buffer *answers, table_entry *entry, uint64_t revision) exce
     return 0
 
 
+cdef bint _has_expired(table_entry *entry, is_expired) except -1:
+    cdef const uint8_t *at = table_record(entry)
+    return little(at + 16, 8) & LEASED != 0 and is_expired(little(at + HEAD, 8))
+
+
 def execute_gets(
     bytes frame not None,
     OrderedHashTable table not None,
     uint64_t revision,
     int64_t bytes_max,
     int64_t rows_max,
+    is_expired=None,
 ):
     cdef Buffer answers = Buffer(NULL, 0, 0, 0)
     try:
-        return _execute(&answers, frame, table, revision, bytes_max, rows_max)
+        return _execute(&answers, frame, table, revision, bytes_max, rows_max, is_expired)
     finally:
         PyMem_Free(answers.at)
 
@@ -88,7 +94,7 @@ def read_shards(
             if found is not None:
                 buffer.end = 0
                 table = <OrderedHashTable?> found[0]
-                answer = _execute(&buffer, frame, table, found[1], bytes_max, rows_max)
+                answer = _execute(&buffer, frame, table, found[1], bytes_max, rows_max, None)
             if answer is None:
                 answer = read(frame)
             answers.append(answer)
@@ -102,7 +108,7 @@ def read_shards(
 
 cdef bytes _execute(
     Buffer *answers, bytes frame, OrderedHashTable table, uint64_t revision, int64_t bytes_max,
-    int64_t rows_max
+    int64_t rows_max, is_expired
 ):
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
@@ -125,7 +131,7 @@ cdef bytes _execute(
         if at == NULL:
             return None
         found = table_get(&table.impl, key, key_size)
-        if found == NULL:
+        if found == NULL or (is_expired is not None and _has_expired(found, is_expired)):
             _put_missing(answers, revision)
             continue
         if table_record(found)[HEAD - 1] & KIND:

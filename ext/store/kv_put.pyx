@@ -1,4 +1,4 @@
-"""Fast path for frames that contain only plain puts in existing sessions.
+"""Fast path for frames that contain only puts, plain or with a ttl, in existing sessions.
 
 `engine.kv.commands` documents frames; the Python key table and session table document records and
 rows. Tests compare the resulting state with that of the Python state machine.
@@ -11,8 +11,8 @@ from cpython.list cimport PyList_GET_ITEM
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.ref cimport PyObject
 from key_table_api cimport (
-    OrderedHashTable, key_table, table_entry, table_find, table_hashed, table_prefetch,
-    table_prefetch_all, table_put, table_record, table_slot_entry
+    OrderedHashTable, key_table, table_entry, table_find, table_get, table_hashed,
+    table_prefetch, table_prefetch_all, table_put, table_record, table_slot_entry
 )
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
@@ -26,13 +26,18 @@ cdef extern from "Python.h":
     Py_ssize_t size_of "Py_SIZE" (PyObject *items)
     void prefetch "__builtin_prefetch" (const void *address)
 
+include "own_leases.pxi"
 include "replaced_records.pxi"
 
 cdef enum:
     HEAD = 24     # bytes of a record's header: create, mod, version
     ROW = 16      # bytes of a session row's header: last sequence, time of last use
     SESSION = 16
+    LEASE = 8     # further bytes of a record that has a lease
+    LEASE_ROW = 9         # bytes of the row that marks a key's own lease
+    LEASE_OVERHEAD = 400  # bytes that the first one of a key counts for
     PUT = 2
+    PUT_TTL = 17
     PUT_EVENT = 1
     ANSWER = 32   # maximum bytes of a packed response
     REQUESTS_MAX = 1024
@@ -45,11 +50,14 @@ cdef struct Request:
     const uint8_t *key
     const uint8_t *value
     size_t key_size, value_size
+    uint64_t ttl   # 0 in a plain put
     uint64_t hash  # of the key
 
 
 # Greatest version of a string without a lease: the highest byte has the kind and the lease flag.
 cdef uint64_t VERSION_MAX = (<uint64_t> 1 << 56) - 1
+cdef uint64_t LEASED = <uint64_t> 1 << 63
+cdef uint64_t TTL_MS_MAX = <uint64_t> 10 * 365 * 86_400_000
 
 
 cdef const uint8_t *_byte(const uint8_t *at, const uint8_t *end, uint8_t byte) noexcept:
@@ -57,19 +65,34 @@ cdef const uint8_t *_byte(const uint8_t *at, const uint8_t *end, uint8_t byte) n
 
 
 cdef const uint8_t *_parse(const uint8_t *at, const uint8_t *end, Request *found) noexcept:
-    """Parse [session, sequence, PUT, key, value, 0]; NULL if it is anything else."""
+    """Parse [session, sequence, PUT, key, value, 0] or [session, sequence, PUT_TTL, key, value,
+    ttl]; NULL if it is anything else."""
     cdef size_t session = 0
+    cdef bint has_ttl
     at = binary(_byte(at, end, 0x96), end, &found.session, &session)
-    at = _byte(natural(at, end, &found.sequence), end, PUT)
+    at = natural(at, end, &found.sequence)
+    has_ttl = _byte(at, end, PUT_TTL) != NULL
+    at = _byte(at, end, PUT_TTL if has_ttl else PUT)
     at = binary(at, end, &found.key, &found.key_size)
     at = binary(at, end, &found.value, &found.value_size)
-    return _byte(at, end, 0) if session == SESSION else NULL
+    found.ttl = 0
+    if not has_ttl:
+        return _byte(at, end, 0) if session == SESSION else NULL
+    at = natural(at, end, &found.ttl)
+    return at if session == SESSION and 0 < found.ttl <= TTL_MS_MAX else NULL
 
 
-cdef bytes _record(uint64_t create, uint64_t revision, uint64_t version, Request *request):
-    cdef bytes record = PyBytes_FromStringAndSize(NULL, HEAD + request.value_size)
+cdef bytes _record(
+    uint64_t create, uint64_t revision, uint64_t version, uint64_t lease, Request *request
+):
+    cdef size_t head = HEAD + LEASE if lease else HEAD
+    cdef bytes record = PyBytes_FromStringAndSize(NULL, head + request.value_size)
     cdef uint8_t *out = <uint8_t *> PyBytes_AS_STRING(record)
-    out = put_little(put_little(put_little(out, create, 8), revision, 8), version, 8)
+    out = put_little(put_little(out, create, 8), revision, 8)
+    if lease:
+        out = put_little(put_little(out, version | LEASED, 8), lease, 8)
+    else:
+        out = put_little(out, version, 8)
     memcpy(out, request.value, request.value_size)
     return record
 
@@ -91,7 +114,7 @@ cdef bytes _row(uint64_t sequence, uint64_t used, const uint8_t *answer, int siz
 cdef int _parse_frame(
     bytes frame, size_t key_max, size_t value_max, uint64_t *number, Request *requests
 ) noexcept:
-    """Parse a frame. Returns its number of requests if all are plain puts, otherwise 0."""
+    """Parse a frame. Returns its number of requests if all are puts, otherwise 0."""
     cdef const uint8_t *at = <const uint8_t *> PyBytes_AS_STRING(frame)
     cdef const uint8_t *end = at + PyBytes_GET_SIZE(frame)
     cdef uint64_t count = 0, n
@@ -126,7 +149,7 @@ cdef int _prefetch_keys(list frames, key_table *table, Request *requests) except
 
 cdef bint _can_execute(
     Request *requests, int count, key_table *table, dict rows, uint64_t horizon, int64_t capacity,
-    list sessions
+    list sessions, OwnLeases leases
 ) except -1:
     """Return whether all requests of the frame can be executed, and list their sessions.
 
@@ -138,6 +161,7 @@ cdef bint _can_execute(
     cdef uint64_t *slot
     cdef const uint8_t *at
     cdef bytes session
+    cdef uint64_t version
     cdef int64_t growth, more = 0
     cdef int n
     del sessions[:]
@@ -160,9 +184,19 @@ cdef bint _can_execute(
             growth += request.key_size
         else:
             at = table_record(table_slot_entry(slot[0]))
-            if little(at + 16, 8) > VERSION_MAX - count:
+            version = little(at + 16, 8)
+            if version & LEASED:
+                if leases is None or leases.is_expired(little(at + HEAD, 8)):
+                    return False
+                version ^= LEASED
+            if version > VERSION_MAX - count:
                 return False
             growth -= table_slot_entry(slot[0]).record_size
+        if request.ttl:
+            if leases is None:
+                return False
+            leases.prepare()
+            growth = max(<int64_t> 0, growth) + LEASE + LEASE_OVERHEAD
         more += max(<int64_t> 0, growth)
         if growth > 0 and more > capacity:
             return False
@@ -172,20 +206,26 @@ cdef bint _can_execute(
 
 cdef bytes _put(
     key_table *table, Request *request, bytes key, uint64_t revision, uint64_t *version, on_change,
-    ReplacedRecords replaced
+    ReplacedRecords replaced, OwnLeases leases
 ):
     """Write the key and return its new record. `on_change` is called before the change, and the
     old record is added to `replaced`."""
     cdef uint64_t *slot = table_find(&table.places, request.hash, request.key, request.key_size)
     cdef table_entry *old = NULL if slot == NULL else table_slot_entry(slot[0])
-    cdef uint64_t create = revision
+    cdef uint64_t create = revision, old_lease = 0, lease = 0
     cdef bytes record, old_record = None
     version[0] = 1
     if old != NULL:
         create = little(table_record(old), 8)
         version[0] = little(table_record(old) + 16, 8) + 1
+        if version[0] & LEASED:
+            version[0], old_lease = version[0] ^ LEASED, little(table_record(old) + HEAD, 8)
         replaced._add(revision, request.key, request.key_size, table_record(old), old.record_size)
-    record = _record(create, revision, version[0], request)
+    if old_lease:
+        leases.leave(key, old_lease)
+    if request.ttl:
+        lease = leases.grant(key, request.ttl)
+    record = _record(create, revision, version[0], lease, request)
     if on_change is not None:
         if old != NULL:
             old_record = PyBytes_FromStringAndSize(<char *> table_record(old), old.record_size)
@@ -214,6 +254,7 @@ def execute_puts(
     uint64_t horizon,
     int64_t bytes_left,
     ReplacedRecords replaced not None,
+    state=None,
 ):
     cdef Request requests[REQUESTS_MAX]  # of the frame being executed
     cdef uint8_t answers[REQUESTS_MAX * ANSWER + ANSWER]
@@ -227,6 +268,7 @@ def execute_puts(
     cdef int size, count, n, length
     cdef size_t key_max = limits[0], value_max = limits[1]
     cdef Py_ssize_t position, frame_max = limits[2]
+    cdef OwnLeases leases = None if state is None else OwnLeases.__new__(OwnLeases, state)
     if first == 0 and table.impl.count >= LARGE_TABLE:
         _prefetch_keys(frames, &table.impl, requests)
     for position in range(first, len(frames)):
@@ -237,7 +279,7 @@ def execute_puts(
             break
         bytes_left = bytes_max - table.impl.bytes
         if not _can_execute(
-            requests, count, &table.impl, session_rows, horizon, bytes_left, sessions
+            requests, count, &table.impl, session_rows, horizon, bytes_left, sessions, leases
         ):
             break
         length = <int> (put_integer(put_array(answers, count + 1), number) - answers)
@@ -247,7 +289,11 @@ def execute_puts(
             used = little(<const uint8_t *> PyBytes_AS_STRING(row) + 8, 8)
             revision += 1
             key = PyBytes_FromStringAndSize(<char *> request.key, request.key_size)
-            record = _put(&table.impl, request, key, revision, &version, on_change, replaced)
+            record = _put(
+                &table.impl, request, key, revision, &version, on_change, replaced, leases
+            )
+            if request.ttl:
+                bytes_max -= LEASE_ROW
             event = revision, PUT_EVENT, key, record
             PyObject_GC_UnTrack(<void *> event)  # the collector would find that it has no cycle
             events.append(event)

@@ -25,6 +25,7 @@ from engine.kv.state.snapshot_codec import (
     HEAD,
     HISTORY,
     LEASES,
+    RELEASED,
     SESSIONS,
     pack_chunk,
     unpack_chunk,
@@ -45,7 +46,7 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
     offset = 0
     for chunk in chunks:
         kind = chunk[0]
-        if kind in (SESSIONS, HISTORY):
+        if kind in (RELEASED, SESSIONS, HISTORY):
             continue
         if kind not in (HEAD, LEASES, END):
             yield chunk

@@ -6,17 +6,16 @@ from collections.abc import Iterable, Iterator
 
 from engine.errors import RefusedError
 from engine.kernels.request_frames import slot_of
-from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.client.effect_import import EffectImport, remaining_ms
 from engine.kv.client.key_export import look_up_leases
 from engine.kv.client.key_records import KeyRecord
 from engine.kv.client.members import Rows
 from engine.kv.client.operations import KeyValue, or_none
-from engine.kv.client.response_errors import unwrap
 from engine.kv.client.store import Store
+from engine.kv.client.ttl_support import level_of
 from engine.kv.containers import BY_MEMBER, CONSUMER_ROWS
-from engine.kv.format_level import EFFECTS_LEVEL, FIRST_LEVEL, QUEUES_LEVEL, refusal
+from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL, refusal
 from engine.kv.sharding import shard_of
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
@@ -108,9 +107,7 @@ class KeyImport:
         """Return the format level of a key's shard; any below `EFFECTS_LEVEL` is the first."""
         shard = shard_of(key, self._store.shard_count())
         if shard not in self._levels:
-            read = operations.page(key, None, flags=commands.COUNT_ONLY | commands.WITH_LEVEL)
-            _, _, _, _, *level = self._store.run(read._replace(decode=unwrap))
-            self._levels[shard] = level[0] if level else FIRST_LEVEL
+            self._levels[shard] = self._store.run(level_of(key))
         return self._levels[shard]
 
     def _share_lease(self, record: KeyRecord, first_slot: int) -> None:

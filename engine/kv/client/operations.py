@@ -232,11 +232,29 @@ def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
     return CheckedRequest(WRITE, commands.put(key, value, lease), True, _decode_revision, None)
 
 
-def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
-    """Grant the lease for a put with a ttl, after a check of the put's arguments."""
+def put_with_ttl(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
+    """Write a key with a lease of its own; `lease` must be 0. The result is the new revision, or
+    None if the key's group is below format level 5 and has done nothing."""
     if lease is not None and commands.as_lease(lease):
         raise UsageError("A put with a ttl gets a lease of its own: give a ttl or a lease.")
-    as_bytes(value)
+    command = commands.PUT_TTL, as_bytes(key), as_bytes(value), _ttl_ms(ttl)
+    return CheckedRequest(WRITE, command, True, _decode_put_with_ttl, None)
+
+
+def _decode_put_with_ttl(answer: Answer, attempts: int) -> int | None:
+    if answer[0] == commands.OK:
+        return int(answer[1])
+    if answer[0] != commands.REFUSED or not answer[1].startswith(f"operation {commands.PUT_TTL}"):
+        return _decode_revision(answer, attempts)
+    if attempts > 1:
+        raise OutcomeUnknown("The key's shard has moved, and the write may have been carried out.")
+    return None
+
+
+def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
+    """Grant the lease for a put with a ttl below format level 5, after a check of the put's
+    arguments."""
+    put_with_ttl(key, value, lease, ttl)
     return in_shard_of(as_bytes(key), lease_grant(ttl))
 
 
@@ -470,20 +488,27 @@ def or_none(request: PreparedRequest) -> PreparedRequest:
     return request._replace(decode=decode)
 
 
-def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
-    """Grant a lease of `ttl` seconds; the result is (id, ttl in seconds)."""
+def _ttl_ms(ttl: float) -> int:
+    """Return the milliseconds of a ttl in seconds. Raises UsageError."""
+    if type(ttl) is int and 0 < ttl <= LEASE_SECONDS_MAX:
+        return ttl * 1000
     ttl = ttl if type(ttl) is float else as_seconds(ttl, "ttl")
     if not 0 < ttl <= LEASE_SECONDS_MAX:
         raise UsageError(
             "The ttl of a lease is a positive number of seconds, at most "
             f"{LEASE_SECONDS_MAX} (10 years), not {ttl:.12g}."
         )
+    return round(ttl * 1000) or 1
+
+
+def lease_grant(ttl: float, lease: int = 0) -> PreparedRequest:
+    """Grant a lease of `ttl` seconds; the result is (id, ttl in seconds)."""
 
     def decode(answer: Answer, attempts: int) -> tuple[int, float]:
         _, number, milliseconds = unwrap(answer, attempts)
         return number, milliseconds / 1000
 
-    return _write(commands.lease_grant(max(1, round(ttl * 1000)), lease), decode)
+    return _write(commands.lease_grant(_ttl_ms(ttl), lease), decode)
 
 
 def lease_revoke(lease: int) -> PreparedRequest:

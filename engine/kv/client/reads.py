@@ -162,8 +162,23 @@ def get_rows(
 def _get_current(
     names: list[bytes], shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
+    """Read the current keys. A key that has expired is still part of a revision until it is
+    deleted, so a read that may have found one there is repeated, and leaves it out."""
+    rows, vanished = yield from _get_at_earliest(names, shard_count, local=local)
+    if not vanished:
+        return rows
+    rows, _ = yield from _get_at_earliest(names, shard_count, local=local)
+    return [None if row and (row.key, row.modified) in vanished else row for row in rows]
+
+
+def _get_at_earliest(
+    names: list[bytes], shard_count: Callable[[], int], *, local: bool
+) -> Steps[tuple[list[KeyValue | None], set[tuple[bytes, int]]]]:
     """Read keys at the earliest revision that a response has. One frame is answered at one
-    revision; a key of a later frame is read again if it may have changed in between."""
+    revision; a key of a later frame is read again if it may have changed in between.
+
+    Also return key and revision of the rows with a lease that were missing in their frame.
+    """
     requests = [_get_with_revision(name, local=local) for name in names]
     results = yield from _in_batches(requests, GETS_AT_ONCE)
     shards = [shard_of(name, shard_count()) for name in names]
@@ -178,7 +193,12 @@ def _get_current(
     }
     answers = yield from _in_batches(list(repeats.values()), OLD_GETS_AT_ONCE)
     repeated = dict(zip(repeats, answers, strict=True))
-    return [repeated.get(index, found) for index, (_, found) in enumerate(results)]
+    vanished = {
+        (row.key, row.modified)
+        for index, row in repeated.items()
+        if row is not None and row.lease and results[index][1] is None
+    }
+    return [repeated.get(index, found) for index, (_, found) in enumerate(results)], vanished
 
 
 def _get_with_revision(key: bytes, *, local: bool) -> PreparedRequest:

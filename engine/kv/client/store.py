@@ -35,6 +35,7 @@ from engine.kv.client.operations import (
 from engine.kv.client.pipeline import Batches, Pairs, Pipeline, put_requests
 from engine.kv.client.process_connections import StoreConnections
 from engine.kv.client.reads import RangeOptions, given_options
+from engine.kv.client.ttl_support import TtlSupport, level_of
 from engine.kv.client.watches.watch import Event
 from engine.kv.client.watches.watch_stream import WatchStream
 from engine.kv.sharding import ShardConfiguration, ShardedEndpoints
@@ -98,6 +99,7 @@ class Store(Closeable):
     ) -> None:
         self._engine_timeout_ns = None if timeout is None else to_nanos(timeout)
         self._engine_connections = StoreConnections(connection_settings(cluster, token, via))
+        self._engine_ttl_support = TtlSupport()
 
     @settable_property
     def is_sharded(self) -> bool:
@@ -163,11 +165,21 @@ class Store(Closeable):
         when that lease ends.
 
         With `ttl`, the key is deleted after that many seconds unless it is written again. It gets a
-        lease of its own, which takes a second write. That lease counts towards the limit of leases
-        until it expires, even if the key is overwritten.
+        lease of its own, which goes when the key is replaced or deleted, and which does not count
+        towards the limit of leases.
         """
         if ttl is None:
             return int(self.run(operations.put(key, value, lease)))
+        request, support = operations.put_with_ttl(key, value, lease, ttl), self._engine_ttl_support
+        name = request.command[1]
+        is_one_write = support.is_known(name)
+        if not is_one_write:
+            level = self.run(level_of(name))
+            is_one_write = support.note_level(name, level, Store.shard_count(self))
+        if is_one_write:
+            if (revision := self.run(request)) is not None:
+                return int(revision)
+            support.forget()
         lease, _ = self.run(operations.grant_for_put(key, value, lease, ttl))
         try:
             return int(self.run(operations.put_with_own_lease(key, value, lease)))

@@ -15,6 +15,7 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
 from engine.kv.server.admission import Admission, Frames
+from engine.kv.state.live_range import LiveRange
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.writes import value_bytes_after
 from engine.kv.validation import write_requests
@@ -61,7 +62,7 @@ def _figures(
     machine: KvStateMachine, what: str, command: commands.Command, frame_bytes: int
 ) -> tuple[int | None, int]:
     """Return size and limit. The size is None if it is only known to be above the limit."""
-    limits, table, size = machine.limits, machine.key_table, 0
+    limits, size = machine.limits, 0
     if what == "sessions":
         return len(machine.sessions.rows), limits.sessions
     if what == "leases":  # their limit is lower while memory is short
@@ -74,8 +75,7 @@ def _figures(
         limit = commands.ROWS_MAX
         for op, *arguments in commands.operations_in(command):
             if op == commands.DELETE_RANGE:
-                first, last = table.positions(*arguments)
-                size = max(size, last - first)
+                size = max(size, LiveRange(machine, *arguments).count)
     else:
         limit = limits.key_bytes if what == "key" else limits.value_bytes
         for write in commands.operations_in(command):

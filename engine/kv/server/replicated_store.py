@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from engine.kv.messages import Watch, WatchEvents, WatchProgress
-from engine.kv.state.store_state import StateInfo
+from engine.kv.state.store_state import ReadClock, StateInfo
 from engine.raft.messages import RaftEvent
 from engine.sansio import Link, Nanos
 
@@ -19,7 +19,7 @@ class ReplicatedStore(Protocol):
     """State machine that carries out frames of requests."""
 
     time: Nanos
-    idle_time: Nanos
+    read_clock: ReadClock | None
     digest: int
     format_level: int
     outbox: list[tuple[bytes, bytes]] | None

@@ -72,6 +72,7 @@ from engine.kv.server.slowlog import SlowLog
 from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import ReadClock
 from engine.raft.messages import ChangeMembers, Propose, RaftEvent, RequestReadIndex, RequestRefused
 from engine.raft.node import NO_NODE
 from engine.replica.batching import AdaptiveBatching
@@ -153,6 +154,8 @@ class KvRequestHandler(RequestHandler):
         """Set while a read-index round is unconfirmed or its reads are not all answered."""
         self._confirmed_reads: Frames = []
         """Reads of a confirmed round that the next iterations answer."""
+        self._read_ticket = 0
+        """Ticket of `Deadlines` for the entry that those reads have needed, or 0."""
         self._response_header = b""
         self._time_base: tuple[int, Nanos, Nanos] = (0, 0, 0)
         """Current term of this leader, the replicated time at its start, and the local clock at
@@ -235,6 +238,8 @@ class KvRequestHandler(RequestHandler):
         self.slowlog.entry_proposed()
         if self.executor is not None and self.executor.has_writes:
             batch = self.executor.prepare(batch)
+        if self.replica.environment.now() >= self.deadlines.passes_at and self._is_leader:
+            yield from self.deadlines.step(self.replica.environment.now())
         admission, position = self.admission, 0
         while position < len(batch):
             time = self.replicated_time(self.replica.environment.now())
@@ -311,7 +316,7 @@ class KvRequestHandler(RequestHandler):
                 self.send(link, answer)
         if self.disk_recovery.is_needed:
             raft_events += self._recover_disks(now)
-        if self._confirmed_reads:
+        if self._confirmed_reads and self._can_answer_reads:
             self._answer_reads()
         if self._pending_reads and self.reads_due_at(now) <= now:
             raft_events.append(RequestReadIndex(self.start_read_round()))
@@ -348,7 +353,11 @@ class KvRequestHandler(RequestHandler):
     def has_responses(self) -> bool:
         if self.executor is not None and not self.executor.wake_at:
             return True
-        return bool(self._sends or self._confirmed_reads)
+        return bool(self._sends or (self._confirmed_reads and self._can_answer_reads))
+
+    @property
+    def _can_answer_reads(self) -> bool:
+        return not self._read_ticket or self.deadlines.is_served(self._read_ticket)
 
     def reads_due_at(self, now: Nanos) -> Nanos:
         if not self._pending_reads or self._read_round_active:
@@ -368,10 +377,12 @@ class KvRequestHandler(RequestHandler):
 
     @property
     def next_wakeup(self) -> Nanos | None:
-        if self._confirmed_reads:
+        if self._confirmed_reads and self._can_answer_reads:
             return 0
         raft = self.replica.raft
         wakeup = super().next_wakeup if self._queued_requests else None
+        if self.deadlines.is_entry_wanted and raft.leader == raft.node_id:
+            wakeup = earliest(wakeup, self.deadlines.check_at)
         if self.disk_recovery.is_needed:
             wakeup = earliest(wakeup, self.disk_recovery.next_wakeup(raft))
         if self._pending_reads and not self._read_round_active:
@@ -464,18 +475,26 @@ class KvRequestHandler(RequestHandler):
             self.slowlog.on_reads_ended(frames, None, self.replica.environment.now())
             self.reply_rejected(frames, answer.reason, answer.leader, unknown=False)
             return
-        self._confirmed_reads = frames
+        self._confirmed_reads, self._read_ticket = frames, 0
         self._answer_reads()
 
     def _answer_reads(self) -> None:
-        """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`."""
-        store = self.store
+        """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`, unless they meet a key that
+        expires with the next entry."""
+        store, clock = self.store, None
         if store.next_deadline() is not None and self._is_leader:
             if self.deadlines.are_overdue():
                 return
-            store.idle_time = self.replicated_time(self.replica.environment.now()) - store.time
+            clock = ReadClock()  # reads that have waited once are not behind their arrival
+            if not self._read_ticket:
+                idle_time = self.replicated_time(self.replica.environment.now()) - store.time
+                clock = ReadClock(idle_time, self.deadlines.wall_clock_ms())
+        store.read_clock = clock
         answers = self._read_frames(self._confirmed_reads, ITERATION_ANSWER_BYTES)
-        store.idle_time = 0
+        store.read_clock = None
+        if clock is not None and clock.needs_entry:
+            self._read_ticket = self.deadlines.request_entry()
+            return
         count = len(answers)
         batch, self._confirmed_reads = self._confirmed_reads[:count], self._confirmed_reads[count:]
         self._read_round_active = bool(self._confirmed_reads)

@@ -4,7 +4,8 @@
 primitive changes; it consists of `key_table.py`, `row_table.py`, `leases.py`, `sessions.py`,
 `event_history.py` and `limits.py`. `writes.py`, `reads.py`, `txn.py` and `effects.py` implement the
 commands, and `snapshot_codec.py` the snapshot format. `old_revisions.py` finds the records that
-keys had at an earlier revision.
+keys had at an earlier revision. `live_range.py` and `expired_keys.py` hide the keys that have
+expired until they are deleted.
 
 The state and each of its tables list their invariants, and assert them in `check`. That takes time
 in proportion to the state, so only simulations and tests call it.

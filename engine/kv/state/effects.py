@@ -28,7 +28,9 @@ from __future__ import annotations
 from engine.kv import commands
 from engine.kv.commands import KEEP_LEASE, KEEP_VALUE, Answer
 from engine.kv.format_level import QUEUES_LEVEL
+from engine.kv.state.expired_keys import ExpiredKeys
 from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.live_range import LiveRange
 from engine.kv.state.row_table import RowRange
 from engine.kv.state.sessions import NEW
 from engine.kv.state.store_state import Arguments, StoreState
@@ -43,8 +45,7 @@ def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
     if _lacks_leases(state, writes):
         return commands.TOO_MANY, "leases"
     if writes:
-        if state.group_level > state.format_level:
-            state.format_level = state.group_level
+        state.adopt_group_level()
         _write(state, writes)
     for session, sequence, answer in answers:
         state.sessions.record(session, sequence, state.time, answer, False)
@@ -57,11 +58,14 @@ def guards_hold(state: StoreState, guards: Arguments, counts: Arguments) -> bool
     """Return whether the keys and ranges are as they were read."""
     table = state.key_table
     for start, end, count, *revision in counts:
+        if LiveRange(state, start, end).count != count:
+            return False
         first, last = table.positions(start, end)
-        if last - first != count:
+        if revision and table.records.greatest_number(start, last - first) > revision[0]:
             return False
-        if revision and table.records.greatest_number(start, count) > revision[0]:
-            return False
+    if state.may_have_expired_keys():
+        revisions = [0 if state.is_key_expired(key) else table.mod(key) for key in guards[0]]
+        return revisions == list(guards[1])
     return list(map(table.mod, guards[0])) == list(guards[1])
 
 
@@ -87,8 +91,9 @@ def _write(state: StoreState, writes: Arguments) -> None:
             state.remove(revision, key, kept)
             continue
         if ttl > 0:
-            lease = state.leases.grant(0, min(ttl, TTL_MS_MAX), state.time).id
-            row_table.add_own_lease(lease, at)
+            lease = state.grant_own_lease(min(ttl, TTL_MS_MAX), at)
+            if 0 < at <= row_table.passed_at:  # the index may have passed this deadline
+                state.expired_keys = ExpiredKeys()
         else:
             lease = table.head(key).lease if ttl == KEEP_LEASE else 0
         if kind == KEEP_VALUE:

@@ -4,6 +4,10 @@ A lease whose deadline has passed is *ending*: clients no longer see it, and eac
 a bounded number of its keys. Revoking a lease moves its deadline to the past. Leases end in the
 order of (deadline, id), and the keys of a lease in key order.
 
+A key's own lease is *released* when it loses its last key: it is no longer listed or counted, and
+needs no entry to end. A program may still have its id, for example to move the key or to revoke the
+lease. So the latest released leases are remembered, and one that is used again comes back.
+
 The lease of a key is also part of its record. So snapshots do not contain the attached keys, and
 the result must not depend on the order in which keys were attached.
 
@@ -11,12 +15,13 @@ A lease is stored as one integer, which combines its deadline and its ttl; a `Le
 on demand. A hundred thousand tuples that are replaced with every keep-alive would be young objects,
 which Python's garbage collector would scan again and again, for 30 ms each time.
 
-The order of the deadlines is kept in a table in C, which that collector does not scan at all.
+The order of the deadlines is kept in a table in C, which that collector does not scan at all. The
+kernel for puts changes these tables directly (`ext/store/own_leases.pxi`).
 
 Invariants, which `LeaseTable.check` asserts:
 
 * Each lease is in that order once, with its current deadline.
-* Keys are attached only to leases that exist.
+* Keys are attached only to leases that exist, and a released lease does not exist.
 * The store never chooses an id that is in use: none is above `greatest_id`, except those of leases
   for all shards.
 """
@@ -26,6 +31,7 @@ from __future__ import annotations
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from typing import TypeAlias
 
 from engine.kernels.key_table import OrderedHashTable
@@ -90,7 +96,8 @@ class _LeasesById(Mapping[int, LeaseEntry]):
         return len(self._rows)
 
 
-_place = struct.Struct(">QQ").pack
+_PLACE = struct.Struct(">QQ")
+_place = _PLACE.pack
 """Returns the key in the order of the deadlines, for a deadline and a lease."""
 _DATABASE_BYTES = len(DATABASE_MARK) + 2
 
@@ -101,6 +108,8 @@ class LeaseTable:
     def __init__(self) -> None:
         self.rows: dict[int, int] = {}
         """Deadline by id, with the ttl in the lowest `_TTL_BITS` bits."""
+        self.released: dict[int, int] = {}
+        """Rows of the leases that were released last, the oldest first."""
         self.greatest_id = 0
         """Largest id that was ever used, except for those that clients have granted in all shards
         of a sharded store."""
@@ -125,6 +134,11 @@ class LeaseTable:
     def own_count(self) -> int:
         """Return the number of leases. One that was granted in all shards counts in the first."""
         return len(self.rows) - (self._all_shards_count if self.id_residue else 0)
+
+    @property
+    def attached_count(self) -> int:
+        """Return the number of keys with a lease."""
+        return self._key_count
 
     def leased_keys(self, prefix: bytes) -> int:
         """Return the number of keys with a lease in the database with this prefix."""
@@ -155,9 +169,29 @@ class LeaseTable:
         return found
 
     def get_active(self, lease: int, time: Nanos) -> LeaseEntry | None:
-        """Return the lease, or None if it has ended or is ending."""
-        row = self.rows.get(lease)
+        """Return the lease, which may be a released one, or None if it has ended or is ending."""
+        row = self.rows.get(lease) or self.released.get(lease)
         return unpack_lease(lease, row) if row is not None and row >> _TTL_BITS > time else None
+
+    def ends_by(self, lease: int, time: Nanos) -> bool:
+        """Return whether a lease exists, and its deadline is not after this time."""
+        row = self.rows.get(lease)
+        return row is not None and row >> _TTL_BITS <= time
+
+    def deadlines_until(
+        self, time: Nanos, after: tuple[Nanos, int], count_max: int
+    ) -> list[tuple[Nanos, int]]:
+        """Return deadline and id of the next leases that end by a time, after such a pair."""
+        start = _place(*after) + b"\0"
+        count = min(self._order.count(start, max(start, _place(time + 1, 0))), count_max)
+        return list(map(_PLACE.unpack, self._order.keys_from(start, 0, count)))
+
+    def has_deadline_between(self, after: Nanos, until: Nanos) -> bool:
+        """Return whether a lease ends after one time and by another."""
+        first = self.next_to_expire()
+        if first is None or first.deadline > until:
+            return False
+        return bool(self.deadlines_until(until, (after + 1, 0), 1))
 
     def key_count(self, lease: int) -> int:
         """Return the number of attached keys."""
@@ -175,6 +209,8 @@ class LeaseTable:
         lease = lease or self._next_id()
         if is_chosen or lease < ALL_SHARDS_LEASE or self.id_step == 1:
             self.greatest_id = max(self.greatest_id, lease)
+        if not is_chosen:
+            self.released.pop(lease, None)
         deadline = time + ttl * MILLISECOND
         self._insert(lease, ttl, deadline)
         return LeaseEntry(lease, ttl, deadline)
@@ -237,6 +273,21 @@ class LeaseTable:
             self._remove_from_order(lease, self.rows.pop(lease))
             self._ending_keys.pop(lease, None)
 
+    def release(self, lease: int) -> None:
+        """Remove a lease without keys, and remember it."""
+        self.released[lease] = self.rows[lease]
+        self.drop_if_empty(lease)
+
+    def bring_back(self, lease: int) -> None:
+        """Undo the release of a lease."""
+        self._insert(*unpack_lease(lease, self.released.pop(lease)))
+
+    def trim_released(self, count_max: int) -> None:
+        """Forget the older half of the released leases if there are too many."""
+        count = len(self.released)
+        if count > count_max:
+            self.released = dict(islice(self.released.items(), count - count_max // 2, None))
+
     def next_to_expire(self) -> LeaseEntry | None:
         """Return the lease that ends next."""
         if self._first is None and self.rows:
@@ -267,7 +318,7 @@ class LeaseTable:
         """Replace the leases, in this order. The caller sets `greatest_id` and attaches the
         keys."""
         self.rows, self._keys, self._ending_keys, self._database_keys = {}, {}, {}, Counter()
-        self._order, self._first = OrderedHashTable(), None
+        self._order, self._first, self.released = OrderedHashTable(), None, {}
         self._all_shards_count = self._key_count = 0
         self.extend(leases)
 
@@ -275,6 +326,11 @@ class LeaseTable:
         """Add leases of a snapshot."""
         for lease in leases:
             self._insert(*lease)
+
+    def extend_released(self, leases: Iterable[LeaseEntry]) -> None:
+        """Add released leases of a snapshot."""
+        for lease, ttl, deadline in leases:
+            self.released[lease] = deadline << _TTL_BITS | ttl
 
     def check(self, leased: Mapping[int, list[bytes]]) -> None:
         """Assert the invariants. `leased` has the sorted keys whose records name each lease."""
@@ -285,5 +341,6 @@ class LeaseTable:
         plain = [not key.startswith(DATABASE_MARK) for keys in leased.values() for key in keys]
         assert self.leased_keys(b"") == sum(plain), "the keys with a lease are counted wrongly"
         assert attached.keys() <= self.rows.keys(), "a key has outlived its lease"
+        assert self.rows.keys().isdisjoint(self.released), "a released lease still exists"
         own = [lease for lease in self.rows if lease < ALL_SHARDS_LEASE]
         assert max(own, default=0) <= self.greatest_id, "the id of a lease may be chosen again"

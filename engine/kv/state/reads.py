@@ -26,6 +26,7 @@ from engine.kv.format_level import EFFECTS_LEVEL
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value, visible_fields
 from engine.kv.state.leases import LeaseEntry
+from engine.kv.state.live_range import LiveRange
 from engine.kv.state.old_revisions import changed_records
 from engine.kv.state.store_state import Arguments, StoreState
 
@@ -51,7 +52,7 @@ class ResponseBudget:
 def get(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
     key = arguments[0]
     record = state.key_table.records.get(key)
-    if record is None:
+    if record is None or state.is_key_expired(key):
         return commands.NOT_FOUND, state.revision
     if kind := unpack_head(record).kind:
         return commands.WRONG_KIND, state.revision, kind
@@ -71,18 +72,13 @@ def _range_row(state: StoreState, key: bytes, old: bytes | None, flags: int) -> 
 
 def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
     start, end, limit, flags = arguments
-    key_table = state.key_table
-    first, last = key_table.positions(start, end)
-    total = last - first
+    live = LiveRange(state, start, end)
+    total = live.count
     if flags & commands.COUNT_ONLY:
         return commands.OK, state.revision, False, total, ()
     count = min(limit or total, total, commands.ROWS_MAX)
-    if flags & commands.REVERSE:
-        keys = key_table.keys_at(last - count, last, True)
-    else:
-        keys = key_table.keys_at(first, first + count)
     rows: list[Answer] = []
-    for key in keys:
+    for key in live.keys(count, reverse=bool(flags & commands.REVERSE)):
         row = _range_row(state, key, None, flags)
         if not budget.reserve(len(key) + len(row[1])):
             break
@@ -93,7 +89,8 @@ def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -
 def range_at_any_revision(
     state: StoreState, budget: ResponseBudget, arguments: Arguments
 ) -> Answer:
-    """Read a range outside a transaction, where it may name a revision."""
+    """Read a range outside a transaction, where it may name a revision. At a revision it shows
+    what the events show, in which an expired key lasts until it is deleted."""
     revision = commands.revision_to_read((commands.RANGE, *arguments))
     if revision is None:
         has_level = arguments[3] & commands.WITH_LEVEL and state.level >= EFFECTS_LEVEL
@@ -126,7 +123,7 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
     """Read a page of the rows of a container."""
     key, row, limit = arguments
     record = state.key_table.records.get(key)
-    if record is None:
+    if record is None or state.is_key_expired(key):
         return commands.NOT_FOUND, state.revision
     head, table = unpack_head(record), state.row_table.records
     if head.kind == STRING:
@@ -160,7 +157,7 @@ def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> 
 
 
 def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Answer:
-    lease = state.leases.get_active(arguments[0] & ~commands.WITH_TIME, state.time)
+    lease = state.active_lease(arguments[0] & ~commands.WITH_TIME)
     if lease is None:
         return commands.NOT_FOUND, state.revision
     at = (state.row_table.own_lease(lease.id) or 0,) if arguments[0] & commands.WITH_TIME else ()
@@ -189,9 +186,10 @@ def _leases_after(state: StoreState, budget: ResponseBudget, after: int) -> Answ
 
 
 def _lease_row(state: StoreState, lease: LeaseEntry) -> Answer:
-    remaining = lease.remaining(state.time + state.idle_time)
-    if lease.deadline > state.time:
-        remaining = max(1, remaining)  # only an entry ends a lease
+    idle_time = 0 if state.read_clock is None else state.read_clock.idle_time
+    remaining = 0
+    if not state.ends_by(lease.id, state.time, state.row_table.passed_at):
+        remaining = max(1, lease.remaining(state.time + idle_time))  # only an entry ends a lease
     return lease.id, lease.ttl, remaining, state.leases.key_count(lease.id)
 
 

@@ -6,26 +6,30 @@ Those records have keys below 0x80, big-endian::
     "D" at:u64 lease:u64    nothing        the lease also ends at this Unix time in milliseconds
     "G" container           nothing        garbage: a container without a key, which still has rows
     "L" lease:u64           at:u64 or nothing    a key's own lease, which ends when it has no key
+    "T"                     at:u64         this Unix time has passed; there is such a row only while
+                                           expired keys remain, and from format level 5 on
 """
 
 from __future__ import annotations
 
+import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
 from engine.kernels.key_table import OrderedHashTable
-from engine.kv.commands import prefix_end
+from engine.kv.commands import INTEGER_MAX, prefix_end
 from engine.kv.containers import BY_MEMBER, BY_SCORE, ID_BYTES, SORTED_SET, end_of_rows
 from engine.kv.state.key_table import KeyTable
 from engine.record import Record
 
-DEADLINE, GARBAGE, OWN_LEASE = b"D", b"G", b"L"
+DEADLINE, GARBAGE, OWN_LEASE, PASSED = b"D", b"G", b"L", b"T"
 FIRST_CONTAINER = b"\x80"
 DROP_ROWS_MAX = 32
 """Number of rows of a container that are removed together with its key."""
 SWEEP_ROWS_MAX = 2000
 """Number of rows of garbage that one entry removes, which takes about a millisecond."""
 _ANY_SIZE = 1 << 62
+_DEADLINE_FIELDS = struct.Struct(">QQ")
 _PAGE_ROWS, _PAGE_BYTES = 2048, 1 << 20
 _SCORE_AT, _MEMBER_AT = ID_BYTES + 1, ID_BYTES + 9
 
@@ -76,6 +80,15 @@ class RowTable(KeyTable):
     def __init__(self) -> None:
         super().__init__()
         self.has_garbage = False
+        self.passed_at = 0
+        """Unix time of the row "T", or 0. The leases with a time up to this one have ended."""
+        self._earliest_at = 0
+        """Lower bound of the Unix times after `passed_at`, which saves reads a search."""
+
+    def on_loaded(self) -> None:
+        """Update the attributes, after rows were loaded."""
+        self._find_garbage()
+        self.passed_at, self._earliest_at = int.from_bytes(self.records.get(PASSED) or b""), 0
 
     def keys_between(self, start: bytes, end: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
         """Return the first keys from `start` to before `end`."""
@@ -111,10 +124,9 @@ class RowTable(KeyTable):
             if not left:
                 break
             self.remove(key)
-        self.find_garbage()
+        self._find_garbage()
 
-    def find_garbage(self) -> None:
-        """Update `has_garbage`, after rows were loaded."""
+    def _find_garbage(self) -> None:
         self.has_garbage = bool(self._keys_of(GARBAGE, 1))
 
     def _remove_rows(self, container: bytes, count_max: int) -> int:
@@ -131,6 +143,7 @@ class RowTable(KeyTable):
         self.write(OWN_LEASE + lease.to_bytes(8), at.to_bytes(8) if at else b"")
         if at:
             self.write(DEADLINE + at.to_bytes(8) + lease.to_bytes(8), b"")
+            self._earliest_at = min(self._earliest_at, at)
 
     def own_lease_count(self) -> int:
         return self.records.count(OWN_LEASE, prefix_end(OWN_LEASE))
@@ -147,10 +160,34 @@ class RowTable(KeyTable):
             if at:
                 self.remove(DEADLINE + at.to_bytes(8) + lease.to_bytes(8))
 
+    def set_passed(self, at: int) -> None:
+        """Record the Unix time that has passed, or with 0 forget it."""
+        if at:
+            self.write(PASSED, at.to_bytes(8))
+        elif self.passed_at:
+            self.remove(PASSED)
+        self.passed_at = at
+
+    def deadlines_until(
+        self, at: int, after: tuple[int, int], count_max: int
+    ) -> list[tuple[int, int]]:
+        """Return Unix time and ID of the next leases that end by such a time, after such a pair."""
+        start = DEADLINE + _DEADLINE_FIELDS.pack(*after) + b"\0"
+        end = max(start, DEADLINE + _DEADLINE_FIELDS.pack(at + 1, 0))
+        keys = self.keys_between(start, end, count_max)
+        return [_DEADLINE_FIELDS.unpack_from(key, 1) for key in keys]
+
     def first_deadlines(self, count_max: int) -> list[tuple[int, int]]:
-        """Return Unix time and ID of the leases with the earliest such times."""
-        keys = self._keys_of(DEADLINE, count_max)
-        return [(int.from_bytes(key[1:9]), int.from_bytes(key[9:])) for key in keys]
+        """Return Unix time and ID of the leases with the earliest such times after `passed_at`."""
+        return self.deadlines_until(INTEGER_MAX, (self.passed_at + 1, 0), count_max)
+
+    def has_deadline_by(self, at: int) -> bool:
+        """Return whether a lease ends after `passed_at` and by this Unix time."""
+        if at < self._earliest_at:
+            return False
+        first = self.first_deadlines(1)
+        self._earliest_at = first[0][0] if first else INTEGER_MAX
+        return bool(first) and self._earliest_at <= at
 
     def check(self, containers: Iterable[bytes], leases: Iterable[int]) -> None:
         """Assert that all rows belong to these containers and leases, or to garbage."""
@@ -161,4 +198,5 @@ class RowTable(KeyTable):
         own = {int.from_bytes(key[1:]) for key in self._keys_of(OWN_LEASE)}
         assert own <= set(leases), "a row has outlived its lease"
         timed = {(self.own_lease(lease), lease) for lease in own if self.own_lease(lease)}
-        assert timed == set(self.first_deadlines(_ANY_SIZE)), "deadlines differ from their leases"
+        deadlines = self.deadlines_until(INTEGER_MAX, (0, 0), _ANY_SIZE)
+        assert timed == set(deadlines), "deadlines differ from their leases"

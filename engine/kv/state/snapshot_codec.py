@@ -5,6 +5,7 @@ Grammar: a chunk is one byte for its kind, and one msgpack array::
     head     = 1 [version, group, revision, time, digest, compacted, horizon, greatest lease,
                   [limit, …]]
     leases   = 2 [[id, ttl, deadline], …]             in the order of granting
+    released = 10 [[id, ttl, deadline], …]            in the order of release; from version 5 on
     sessions = 3 [[session, …], [row, …]]             in the order of the sweep
     history  = 4 [[revision, kind, key, record], …]
     keys     = 5 [[key, …], [record, …]]              in order
@@ -31,6 +32,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import DamagedData
 from engine.kv.format_level import CURRENT_LEVEL, FIRST_LEVEL
+from engine.kv.state.expired_keys import ExpiredKeys
 from engine.kv.state.key_table import SnapshotIterator
 from engine.kv.state.leases import LeaseEntry, unpack_lease
 from engine.kv.state.limits import Limits
@@ -40,8 +42,8 @@ from engine.kv.state.store_state import StoreState
 VERSION = FIRST_LEVEL
 """Lowest version; that of a snapshot is the format level of its state."""
 HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
-ROWS = 9  # 7 and 8 are those of `engine.kv.class_data`
-_ORDER = (0, HEAD, LEASES, SESSIONS, HISTORY, KEYS, ROWS, END)
+ROWS, RELEASED = 9, 10  # 7 and 8 are those of `engine.kv.class_data`
+_ORDER = (0, HEAD, LEASES, RELEASED, SESSIONS, HISTORY, KEYS, ROWS, END)
 CHUNK_BYTES = 1 << 17
 """Size at which a chunk is complete; only a chunk with a long value is much larger."""
 _ROWS = 1024
@@ -67,7 +69,7 @@ def encode_snapshot(
     The iterators must have been started just before; they end with the last chunk, or when the
     generator is closed. Chunks may be b"".
     """
-    leases = state.leases.rows.copy()
+    leases, released = state.leases.rows.copy(), state.leases.released.copy()
     sessions, rows = list(state.sessions.sweep_order), state.sessions.rows.copy()
     events = state.history.events[state.history.head :]
     head = (
@@ -85,9 +87,9 @@ def encode_snapshot(
     try:
         yield b""
         yield pack_chunk(HEAD, head)
-        rest = iter(leases.items())
-        while batch := [unpack_lease(*row) for row in islice(rest, _ROWS)]:
-            yield pack_chunk(LEASES, batch)
+        for kind, rest in (LEASES, iter(leases.items())), (RELEASED, iter(released.items())):
+            while batch := [unpack_lease(*row) for row in islice(rest, _ROWS)]:
+                yield pack_chunk(kind, batch)
         for names in _split(sessions, lambda name: len(rows[name])):
             yield pack_chunk(SESSIONS, (names, [rows[name] for name in names]))
         for batch in _split(events, lambda event: len(event[2]) + len(event[3])):
@@ -156,7 +158,7 @@ class SnapshotLoader:
                 self._load_keys(chunk)
             elif kind == ROWS:
                 self._state.row_table.load_packed(chunk, 1)
-                self._state.row_table.find_garbage()
+                self._state.row_table.on_loaded()
             else:
                 self._load(kind, unpack_chunk(chunk))
         except CHUNK_ERRORS as error:
@@ -176,6 +178,8 @@ class SnapshotLoader:
             self._load_head(content)
         elif kind == LEASES:
             state.leases.extend(LeaseEntry(*row) for row in content)
+        elif kind == RELEASED:
+            state.leases.extend_released(LeaseEntry(*row) for row in content)
         elif kind == SESSIONS:
             state.sessions.extend(zip(*content, strict=True))
         elif kind == HISTORY:
@@ -204,7 +208,8 @@ class SnapshotLoader:
         state.history.compacted = compacted
         state.key_table.clear()
         state.row_table.clear()
-        state.row_table.find_garbage()
+        state.row_table.on_loaded()
+        state.expired_keys = ExpiredKeys()
 
     def _load_keys(self, chunk: bytes) -> None:
         key_table, leases = self._state.key_table, self._state.leases

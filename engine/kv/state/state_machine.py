@@ -25,7 +25,7 @@ from engine.kernels.request_frames import decode_entry
 from engine.kv import commands
 from engine.kv.class_data import CLASS_ENTRY, not_a_store
 from engine.kv.commands import Answer
-from engine.kv.format_level import CURRENT_LEVEL, level_after, required_level
+from engine.kv.format_level import CURRENT_LEVEL, EXPIRY_LEVEL, level_after, required_level
 from engine.kv.state import snapshot_codec
 from engine.kv.state.event_history import HistoryEvent
 from engine.kv.state.key_table import SnapshotIterator
@@ -34,7 +34,7 @@ from engine.kv.state.sessions import EXPIRED, FULL, NEW, REPEATED
 from engine.kv.state.sessions import STALE as LATE_REQUEST
 from engine.kv.state.store_state import Arguments, StoreState
 from engine.kv.state.txn import txn
-from engine.kv.state.writes import WRITE_HANDLERS
+from engine.kv.state.writes import WRITE_HANDLERS, delete_expired_keys
 from engine.kv.validation import unpack_frame, well_formed_read, well_formed_write
 from engine.sansio import Nanos
 
@@ -83,28 +83,37 @@ class KvStateMachine(StoreState):
         if time > self.time:
             self.time = time
         self.sessions.advance_time(self.time, self.limits.session_timeout)
-        if self.leases.rows:
+        leases = self.leases
+        if leases.rows or self.row_table.passed_at:
             self.expire_leases()
         if self.row_table.has_garbage:
             self.row_table.sweep()
+        attached_before = leases.attached_count if leases.rows else 0
         self._apply_frames(frames, answers)
+        if leases.rows and self.may_have_expired_keys():
+            self.adopt_group_level()
+            # Otherwise large entries could add expiring keys faster than they are deleted.
+            self.delete_expired(leases.attached_count - attached_before)
+        if leases.released:
+            leases.trim_released(self.limits.history_events)
         self.trim_history()
 
     def _apply_frames(self, frames: list[bytes], answers: list[bytes]) -> None:
         """Apply the request frames of an entry.
 
-        The most common frame is a single plain put in a known session. A kernel handles it, with
-        the same result as `_apply_request`, `SessionTable`, `writes.put` and `StoreState.put`;
-        other frames are handled here.
+        The most common frame has only puts, plain or with a ttl, in known sessions. A kernel
+        handles it, with the same result as `_apply_request`, `SessionTable`, `writes` and
+        `StoreState.put`; other frames are handled here.
         """
         key_table, sessions, history = self.key_table, self.sessions, self.history
         position = 0
         while True:
             on_change = key_table.overwrite_hook(self.revision) if key_table.snapshots else None
+            takes_ttls = self.format_level >= EXPIRY_LEVEL
             position, self.revision, history_growth, session_growth = execute_puts(
                 frames, position, answers, key_table.records, sessions.rows, history.events,
                 on_change, self.limits, self.revision, self.time, sessions.horizon,
-                self.limits.state_bytes - self.size, self.replaced,
+                self.limits.state_bytes - self.size, self.replaced, self if takes_ttls else None,
             )  # fmt: skip
             history.bytes += history_growth
             sessions.bytes += session_growth
@@ -155,6 +164,8 @@ class KvStateMachine(StoreState):
         return self._pack(REJECTED_RESPONSES[classification])
 
     def _execute(self, op: int, arguments: Arguments, budget: ResponseBudget, large: bool) -> bytes:
+        if self.leases.rows and self.may_have_expired_keys():
+            delete_expired_keys(self, (op, *arguments))
         if large and op != commands.EFFECTS:  # those stand for many requests
             answer: Answer = (commands.TOO_LARGE, "request")
         elif op == commands.TXN:
@@ -168,8 +179,8 @@ class KvStateMachine(StoreState):
     def next_deadline(self) -> Nanos | None:
         """Return the deadline of the lease that ends next. From then on the leader must append
         entries, empty ones if necessary, until this is later than the replicated time. Garbage is
-        due at once."""
-        if self.row_table.has_garbage:
+        due at once, and so are keys whose Unix time has passed."""
+        if self.row_table.has_garbage or self.row_table.passed_at:
             return self.time
         lease = self.leases.next_to_expire() if self.leases.rows else None
         return None if lease is None else lease.deadline
@@ -178,9 +189,11 @@ class KvStateMachine(StoreState):
 
     def read(self, frame: bytes) -> bytes:
         """Carry out a frame of reads and return the answer frame, b"" if it is malformed."""
+        is_expired = self.is_expired if self.leases.rows and self.may_have_expired_keys() else None
         answer = execute_gets(
-            frame, self.key_table.records, self.revision, commands.READ_BYTES_MAX, commands.ROWS_MAX
-        )
+            frame, self.key_table.records, self.revision, commands.READ_BYTES_MAX,
+            commands.ROWS_MAX, is_expired,
+        )  # fmt: skip
         if answer is not None:
             return answer
         message = unpack_frame(frame)
@@ -227,7 +240,7 @@ class KvStateMachine(StoreState):
         vars(self.leases).update(vars(other.leases))
         vars(self.sessions).update(vars(other.sessions))
         vars(self.history).update(vars(other.history))
-        self.replaced = other.replaced
+        self.replaced, self.expired_keys = other.replaced, other.expired_keys
         self.revision, self.time, self.digest = other.revision, other.time, other.digest
         self.limits, self.format_level = other.limits, other.format_level
 

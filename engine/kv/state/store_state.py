@@ -3,6 +3,10 @@
 All changes of one request share the next revision. The first operation of a request advances the
 revision of the state; a request that changes nothing does not.
 
+A key *expires* when its lease ends, by the replicated time or by `RowTable.passed_at`. Each entry
+deletes only some of the expired keys. From format level 5 on the others count as missing: reads
+hide them, and a write deletes those that it names before it runs.
+
 Invariants, which `check` asserts with those of the tables. They hold between two entries, but not
 while a snapshot is partly loaded:
 
@@ -20,8 +24,9 @@ from typing import Any
 
 from engine.kernels.kv_put import ReplacedRecords
 from engine.kv.containers import STRING
-from engine.kv.format_level import FIRST_LEVEL, QUEUES_LEVEL
+from engine.kv.format_level import EXPIRY_LEVEL, FIRST_LEVEL, QUEUES_LEVEL
 from engine.kv.state.event_history import DELETE, PUT, EventHistory
+from engine.kv.state.expired_keys import ExpiredKeys
 from engine.kv.state.key_table import HEAD_BYTES, HEAD_BYTES_MAX, Head, KeyTable, pack_record
 from engine.kv.state.leases import LeaseEntry, LeaseTable
 from engine.kv.state.limits import Limits
@@ -49,6 +54,20 @@ class StateInfo(Record):
     compacted: int
 
 
+class ReadClock:
+    """Clocks of the leader while it answers reads: the time since the last entry, and the Unix time
+    in milliseconds.
+
+    Only an entry lets a key expire, since the next leader might have other clocks. A read that
+    meets a key that is due by these clocks sets `needs_entry`, and is repeated after the next one.
+    """
+
+    __slots__ = ("idle_time", "needs_entry", "unix_ms")
+
+    def __init__(self, idle_time: Nanos = 0, unix_ms: int = 0) -> None:
+        self.idle_time, self.unix_ms, self.needs_entry = idle_time, unix_ms, False
+
+
 class StoreState:
     """State that `writes`, `txn` and `reads` operate on."""
 
@@ -56,13 +75,12 @@ class StoreState:
         self.group = group
         self.revision = 0
         self.time: Nanos = 0
-        self.idle_time: Nanos = 0
-        """Time since the last entry by the leader's clock, which is set before reads. It is not
-        replicated, and only shortens the remaining time that a read reports for a lease."""
+        self.read_clock: ReadClock | None = None
+        """Set while the leader answers reads. It is not replicated."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
         """Format level of an unsharded store. A shard gets that of its group only with
-        effects, since it moves between groups of different levels."""
+        `adopt_group_level`, since it moves between groups of different levels."""
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
@@ -71,6 +89,7 @@ class StoreState:
         self.key_table = KeyTable()
         self.row_table = RowTable()
         self.leases = LeaseTable()
+        self.expired_keys = ExpiredKeys()
         self.sessions = SessionTable()
         self.history = EventHistory()
         self.replaced = ReplacedRecords()
@@ -85,6 +104,10 @@ class StoreState:
     def level(self) -> int:
         """Return the format level that decides which operations this state carries out."""
         return max(self.format_level, self.group_level)
+
+    def adopt_group_level(self) -> None:
+        """Keep a shard from moving to a group of a lower level, which would misread its data."""
+        self.format_level = self.level
 
     @property
     def limited_leases(self) -> int:
@@ -109,6 +132,9 @@ class StoreState:
         if head.kind or head.lease:
             self._release(key, head, lease, kept)
         if lease and head.lease != lease:
+            if lease in self.leases.released:
+                self.leases.bring_back(lease)
+                self.row_table.add_own_lease(lease, 0)
             self.leases.attach(lease, key)
         record = pack_record(head.create or revision, revision, version, lease, value, kind)
         if head.version:
@@ -136,9 +162,30 @@ class StoreState:
         if head.kind and (container := self.key_table.container_id(key)) and container not in kept:
             self.row_table.release(container)
         if head.lease not in (0, new_lease):
-            self.leases.detach(head.lease, key)
-            if self.row_table.own_lease(head.lease) is not None:
-                self._drop_lease_if_empty(head.lease)
+            self.leave_lease(key, head.lease)
+
+    # --- leases -----------------------------------------------------------------------------------
+
+    def grant_own_lease(self, ttl: int, at: int) -> int:
+        """Grant a lease for the key that is written next, and return its id: see
+        `RowTable.add_own_lease`."""
+        lease = self.leases.grant(0, ttl, self.time).id
+        self.row_table.add_own_lease(lease, at)
+        return lease
+
+    def leave_lease(self, key: bytes, lease: int) -> None:
+        """Detach a key. A key's own lease goes with its last key."""
+        self.leases.detach(lease, key)
+        if self.expired_keys.is_started:
+            self.expired_keys.discard(key)
+        if self.row_table.own_lease(lease) is None or self.leases.key_count(lease):
+            return
+        if self.level >= EXPIRY_LEVEL and self.active_lease(lease) is not None:
+            self.adopt_group_level()
+            self.leases.release(lease)
+            self.row_table.forget_lease(lease)
+        else:
+            self._drop_lease_if_empty(lease)
 
     def _drop_lease_if_empty(self, lease: int) -> None:
         if lease in self.leases.rows and not self.leases.key_count(lease):
@@ -155,14 +202,75 @@ class StoreState:
         self._drop_lease_if_empty(lease.id)
         return len(keys)
 
+    def active_lease(self, lease: int) -> LeaseEntry | None:
+        """Return a lease that clients may use, or None if it has ended."""
+        if self._has_unix_deadline_by(lease, self.row_table.passed_at):
+            return None
+        return self.leases.get_active(lease, self.time)
+
+    # --- expiry -----------------------------------------------------------------------------------
+
     def expire_leases(self) -> None:
-        """Run lease expiry: end the leases whose deadline has passed, as many as one entry may."""
-        left = EXPIRE_KEYS_MAX
-        while left > 0:
-            lease = self.leases.next_to_expire()
-            if lease is None or lease.deadline > self.time:
-                return
-            left -= max(1, self.end_lease(lease, left))
+        """Run lease expiry: delete as many expired keys as one entry may."""
+        self.delete_expired(EXPIRE_KEYS_MAX)
+
+    def delete_expired(self, keys_max: int) -> None:
+        """Delete expired keys, and the leases that have ended; one without keys counts as a key."""
+        while keys_max > 0 and (lease := self._next_ended_lease()) is not None:
+            keys_max -= max(1, self.end_lease(lease, keys_max))
+        if keys_max > 0:
+            self.row_table.set_passed(0)
+            if self.expired_keys.is_started:
+                self.expired_keys = ExpiredKeys()
+
+    def _next_ended_lease(self) -> LeaseEntry | None:
+        lease = self.leases.next_to_expire()
+        if lease is not None and lease.deadline <= self.time:
+            return lease
+        if passed_at := self.row_table.passed_at:
+            for _, number in self.row_table.deadlines_until(passed_at, (0, 0), 1):
+                return self.leases.by_id[number]
+        return None
+
+    def ends_by(self, lease: int, time: Nanos, unix_ms: int) -> bool:
+        """Return whether a lease ends by a replicated time or by a Unix time."""
+        return self.leases.ends_by(lease, time) or self._has_unix_deadline_by(lease, unix_ms)
+
+    def _has_unix_deadline_by(self, lease: int, unix_ms: int) -> bool:
+        return unix_ms > 0 and 0 < (self.row_table.own_lease(lease) or 0) <= unix_ms
+
+    def has_due_lease(self, time: Nanos, unix_ms: int) -> bool:
+        """Return whether an entry with these times would end a further lease."""
+        leases, rows = self.leases, self.row_table
+        return leases.has_deadline_between(self.time, time) or rows.has_deadline_by(unix_ms)
+
+    def may_have_expired_keys(self) -> bool:
+        """Return False if `is_expired` would return False for every lease, and do nothing else."""
+        if not self.leases.rows or self.level < EXPIRY_LEVEL:
+            return False
+        first, clock = self.leases.next_to_expire(), self.read_clock
+        if self.row_table.passed_at or (first is not None and first.deadline <= self.time):
+            return True
+        return clock is not None and self.has_due_lease(self.time + clock.idle_time, clock.unix_ms)
+
+    def is_expired(self, lease: int) -> bool:
+        """Return whether the keys of a lease count as missing. If they are only due by the
+        `read_clock`, note that there."""
+        if self.level < EXPIRY_LEVEL:
+            return False
+        if self.ends_by(lease, self.time, self.row_table.passed_at):
+            return True
+        clock = self.read_clock
+        if clock is not None and self.ends_by(lease, self.time + clock.idle_time, clock.unix_ms):
+            clock.needs_entry = True
+        return False
+
+    def is_key_expired(self, key: bytes) -> bool:
+        """Return whether a key is in the table, but counts as missing."""
+        lease = self.key_table.head(key).lease
+        return lease > 0 and self.is_expired(lease)
+
+    # --- sizes ------------------------------------------------------------------------------------
 
     @property
     def size(self) -> int:
@@ -211,5 +319,6 @@ class StoreState:
             if lease:
                 leased.setdefault(lease, []).append(key)
         self.leases.check(leased)
+        assert all(map(self.is_key_expired, self.expired_keys.keys)), "a live key is hidden"
         containers = filter(None, map(self.key_table.container_id, records))
         self.row_table.check(containers, self.leases.rows)

@@ -10,6 +10,7 @@ from engine.record import Record
 KEY_OVERHEAD = 48
 SESSION_OVERHEAD = 160
 LEASE_OVERHEAD = 400
+RELEASED_LEASE_OVERHEAD = 120
 EVENT_OVERHEAD = 180
 """Bytes that the tables need for each row, beside its content."""
 DISK_OVERHEAD_SHARE = 8
@@ -69,4 +70,5 @@ def _overhead(state: StoreState) -> int:
         KEY_OVERHEAD * (len(state.key_table.records) + len(state.row_table.records))
         + SESSION_OVERHEAD * len(state.sessions.rows)
         + LEASE_OVERHEAD * len(state.leases.rows)
+        + RELEASED_LEASE_OVERHEAD * len(state.leases.released)
     )

@@ -1,22 +1,40 @@
 """Write operations: one function for each write command.
 
-The arguments are well-formed. An operation returns its answer, and changes nothing unless that is
-OK.
+The arguments are well-formed, and `delete_expired_keys` has run. An operation returns its answer,
+and changes nothing unless that is OK.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from engine.kv import commands
 from engine.kv.commands import Answer, Command
 from engine.kv.state.effects import apply_effects
 from engine.kv.state.leases import CLIENT_LEASE_ID_MAX, TTL_MS_MAX
 from engine.kv.state.limits import with_changes
+from engine.kv.state.live_range import LiveRange
 from engine.kv.state.store_state import EXPIRE_KEYS_MAX, Arguments, StoreState
+from engine.kv.state.usage import LEASE_OVERHEAD
 
 _VALUE_POSITIONS = commands.operations_with("value")
 _ADDITION_POSITIONS = commands.operations_with("addition")
+_KEY_OPERATIONS = commands.operations_with("key")
+
+
+def delete_expired_keys(state: StoreState, command: Command) -> None:
+    """Delete the expired keys that a write names, each in a revision of its own."""
+    for key in _named_keys(command):
+        if state.is_key_expired(key):
+            state.remove(state.revision + 1, key)
+
+
+def _named_keys(command: Command) -> Iterator[bytes]:
+    if command[0] == commands.TXN:
+        yield from [compare[0] for compare in command[1]]
+    elif command[0] == commands.EFFECTS:
+        yield from [write[0] for write in command[3]]
+    yield from [one[1] for one in commands.operations_in(command) if one[0] in _KEY_OPERATIONS]
 
 
 def value_bytes_after(state: StoreState, command: Command) -> int | None:
@@ -46,7 +64,7 @@ def reject_reason(
         return commands.TOO_LARGE, "value"
     old_lease = state.key_table.head(key).lease
     if lease not in (0, commands.KEEP_LEASE):
-        if state.leases.get_active(lease, state.time) is None:
+        if state.active_lease(lease) is None:
             return commands.NOT_FOUND, state.revision
         key_count = state.leases.key_count(lease) + new_lease_keys
         if old_lease != lease and key_count >= limits.lease_keys:
@@ -79,6 +97,22 @@ def apply_put(state: StoreState, revision: int, arguments: Arguments) -> Answer:
     return commands.OK, state.revision, version
 
 
+def put_with_ttl(state: StoreState, arguments: Arguments) -> Answer:
+    """Write a key with a lease of its own. Only the quota limits such leases, so the memory of a
+    key's first one counts."""
+    key, value, ttl = arguments
+    if not 0 < ttl <= TTL_MS_MAX:
+        return commands.INVALID, "ttl"
+    if rejection := reject_reason(state, key, len(value), commands.KEEP_LEASE):
+        return rejection
+    if not state.key_table.head(key).lease:
+        growth = state.growth(key, len(value), True) + LEASE_OVERHEAD
+        if growth > 0 and state.size + growth > state.limits.state_bytes:
+            return commands.TOO_LARGE, "space"
+    state.adopt_group_level()
+    return apply_put(state, state.revision + 1, (key, value, state.grant_own_lease(ttl, 0)))
+
+
 def append(state: StoreState, arguments: Arguments) -> Answer:
     key, value = arguments
     size = state.key_table.value_bytes(key) + len(value)
@@ -106,9 +140,8 @@ def apply_delete(state: StoreState, revision: int, arguments: Arguments) -> Answ
 def range_reject_reason(state: StoreState, arguments: Arguments) -> Answer | None:
     """Reject a range with too many keys: it is deleted completely or not at all, and no request may
     take too long."""
-    start, end = arguments
-    first, last = state.key_table.positions(start, end)
-    return (commands.TOO_MANY, "range") if last - first > commands.ROWS_MAX else None
+    is_too_long = LiveRange(state, *arguments).count > commands.ROWS_MAX
+    return (commands.TOO_MANY, "range") if is_too_long else None
 
 
 def delete_range(state: StoreState, arguments: Arguments) -> Answer:
@@ -118,7 +151,8 @@ def delete_range(state: StoreState, arguments: Arguments) -> Answer:
 
 def apply_delete_range(state: StoreState, revision: int, arguments: Arguments) -> Answer:
     """Carry out a range deletion that was not rejected."""
-    keys = list(state.key_table.keys_at(*state.key_table.positions(*arguments)))
+    live = LiveRange(state, *arguments)
+    keys = list(live.keys(live.count))
     for key in keys:
         state.remove(revision, key)
     return commands.OK, state.revision, len(keys)
@@ -178,20 +212,37 @@ def lease_grant(state: StoreState, arguments: Arguments) -> Answer:
 
 def lease_revoke(state: StoreState, arguments: Arguments) -> Answer:
     """Revoke a lease. Keys beyond the limit for one entry are deleted with the next entries."""
-    lease = state.leases.get_active(arguments[0], state.time)
+    lease = state.active_lease(arguments[0])
     if lease is None:
         return commands.NOT_FOUND, state.revision
+    if lease.id in state.leases.released:
+        state.leases.bring_back(lease.id)
     state.leases.revoke(lease)
     deleted = state.end_lease(lease, EXPIRE_KEYS_MAX)
+    state.expired_keys.add_lease(state.leases, lease.id)
     return commands.OK, state.revision, deleted
 
 
 def lease_keep_alive(state: StoreState, arguments: Arguments) -> Answer:
-    lease = state.leases.get_active(arguments[0], state.time)
+    """Renew a lease. A released one becomes an ordinary lease, which lasts without keys."""
+    lease = state.active_lease(arguments[0])
     if lease is None:
         return commands.NOT_FOUND, state.revision
+    if lease.id in state.leases.released:
+        if state.limited_leases >= state.limits.leases:
+            return commands.TOO_MANY, "leases"
+        state.leases.bring_back(lease.id)
     state.leases.keep_alive(lease, state.time)
     return commands.OK, state.revision, lease.ttl
+
+
+def expire(state: StoreState, arguments: Arguments) -> Answer:
+    """End the leases whose Unix time is not after the one that has passed."""
+    rows = state.row_table
+    if rows.has_deadline_by(arguments[0]):
+        state.adopt_group_level()
+        rows.set_passed(min(arguments[0], commands.TIME_MAX))
+    return commands.OK, state.revision
 
 
 # --- configuration --------------------------------------------------------------------------------
@@ -234,6 +285,8 @@ WRITE_HANDLERS: dict[int, Callable[[StoreState, Arguments], Answer]] = {
     commands.COMPACT: compact,
     commands.END_SESSION: end_session,
     commands.EFFECTS: apply_effects,
+    commands.PUT_TTL: put_with_ttl,
+    commands.EXPIRE: expire,
 }
 """Handlers of all write commands except transactions (`txn`)."""
 TXN_WRITE_HANDLERS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = {

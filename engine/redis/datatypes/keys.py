@@ -111,7 +111,7 @@ def replace_container(
 
 
 def future_expiry(space: Keyspace, key: bytes) -> Expiry | None:
-    """Return the expiry of a key, which is not yet due: a key exists until the log removes it."""
+    """Return the expiry of a key, which is not yet due: a key exists until an entry ends it."""
     expiry = space.expiry(key)
     if expiry is not None and expiry.at <= space.now:
         return Expiry(space.now + 1, expiry.is_absolute)

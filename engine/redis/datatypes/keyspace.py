@@ -14,6 +14,7 @@ keyspace. Those that are small in the end are packed.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any
 
 from engine.bounded_input import over_limit
@@ -30,10 +31,11 @@ from engine.kv.containers import (
     pack_rows,
     unpack_rows,
 )
-from engine.kv.format_level import QUEUES_LEVEL
+from engine.kv.format_level import EXPIRY_LEVEL, QUEUES_LEVEL
 from engine.kv.state.effects import guards_hold
 from engine.kv.state.key_table import HEAD_BYTES_MAX, unpack_head, unpack_value
 from engine.kv.state.leases import TTL_MS_MAX
+from engine.kv.state.live_range import LiveRange
 from engine.kv.state.row_table import RowRange
 from engine.kv.state.store_state import StoreState
 from engine.kv.state.usage import LEASE_OVERHEAD
@@ -261,6 +263,10 @@ class Keyspace:
         """Stored revision of each key that was used, by its name with the database."""
         self.has_ranges: bool = state.level >= QUEUES_LEVEL
         """Set if the effects may stand for many rows and keys by their ranges."""
+        self.has_due_key = False
+        """Set if a key was used whose time has come since the last entry. The next entry lets it
+        expire, which breaks the guards of a write; a read must wait for that entry."""
+        self._checks_expiry: bool = self._may_meet_expiry()
         self.postponed: dict[bytes, _Removal] = {}
         """Removed ranges whose rows are still in the table, by container. Each is the first
         change of its container, and leaves it some rows."""
@@ -405,16 +411,18 @@ class Keyspace:
     def _stored_keys(self, pattern: bytes, low: bytes, high: bytes) -> list[bytes]:
         """Return the matching keys in a range of the state, and guard that range."""
         state, found = self.state, []
-        first, last = state.key_table.positions(low, high)
-        self.count_read((last - first) // PASSED_PER_READ, 0)
+        live = LiveRange(state, low, high)
+        if self._checks_expiry and state.has_due_lease(self._time, self.now):
+            self.has_due_key = True
+        self.count_read(live.count // PASSED_PER_READ, 0)
         self._count_written(len(low) + len(high) + WRITE_OVERHEAD)
         if self.has_ranges:
-            self.counts.append((low, high, last - first, state.revision))
+            self.counts.append((low, high, live.count, state.revision))
         else:
-            _check_old("use", last - first, KEYS_MAX, "keys")
-            self.counts.append((low, high, last - first))
-        for page in range(first, last, _PAGE_KEYS):
-            names = state.key_table.records.keys(page, min(page + _PAGE_KEYS, last))
+            _check_old("use", live.count, KEYS_MAX, "keys")
+            self.counts.append((low, high, live.count))
+        rest = live.keys(live.count)
+        while names := list(islice(rest, _PAGE_KEYS)):
             for name in () if self.has_ranges else names:
                 self._entry(name)
             keys = [name[len(self.prefix) :] for name in names] if self.prefix else names
@@ -446,7 +454,7 @@ class Keyspace:
         self._count_written(len(name) + ROW_OVERHEAD)
         records = self.state.key_table.records
         record = records.read_prefix(name, HEAD_BYTES_MAX)
-        if record is None:
+        if record is None or (self._checks_expiry and self._is_expired(record)):
             self.guards[name], entry = 0, _DELETED
         else:
             _, self.guards[name], _, lease, kind = unpack_head(record)
@@ -454,6 +462,20 @@ class Keyspace:
             entry = _Entry(kind, value, KEEP_EXPIRY if lease else None)
         self._stored[name] = entry
         return entry
+
+    def _may_meet_expiry(self) -> bool:
+        state = self.state
+        if not state.leases.rows or state.level < EXPIRY_LEVEL:
+            return False
+        return state.may_have_expired_keys() or state.has_due_lease(self._time, self.now)
+
+    def _is_expired(self, record: bytes) -> bool:
+        lease = unpack_head(record).lease
+        if lease and self.state.is_expired(lease):
+            return True
+        if lease and self.state.ends_by(lease, self._time, self.now):
+            self.has_due_key = True
+        return False
 
     def _write(self, name: bytes, entry: _Entry) -> None:
         if len(name) > (limit := self.state.limits.key_bytes):
@@ -678,6 +700,7 @@ class Keyspace:
         """Put the changed rows back into a state that `is_current`."""
         rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
         redo, self._redo = self._redo, None
+        self._checks_expiry = self._may_meet_expiry()
         for key, step in (rows or {}).items() if redo is None else reversed(redo):
             if not isinstance(step, _Removal):
                 _set_row(self._table, key, step)

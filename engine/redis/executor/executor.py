@@ -234,14 +234,16 @@ class Executor:
         for queue in self._queues.values():
             if queue.running is not None:
                 self._resume(queue, queue.running, deadline)
-            if queue.running is None and queue.reads:
+            if queue.entry_ticket and self._handler.deadlines.is_served(queue.entry_ticket):
+                queue.entry_ticket = 0
+            if queue.running is None and queue.reads and not queue.entry_ticket:
                 self._start(queue, queue.reads, deadline)
             self._schedule(queue, now)
 
     def _schedule(self, queue: ShardQueue, now: Nanos) -> None:
         """Make sure that the work of a queue goes on."""
         if queue.running is not None or queue.reads:
-            waits = queue.running is not None and not self.lua.can_continue
+            waits = bool(queue.entry_ticket) if queue.running is None else not self.lua.can_continue
             self.wake_at = min(self.wake_at, now + POLL_INTERVAL if waits else 0)
         if queue.held and not queue.holds_writes:
             self._release_held(queue)
@@ -296,10 +298,23 @@ class Executor:
             queue.complete, queue.is_proposed = batch, False
         else:
             queue.is_contested &= bool(queue.writes)  # reads pass a batch that has lost
+            if batch.space.has_due_key and batch.taken:
+                self._wait_for_expiry(queue, batch)
             self._answer(batch.taken)
             if (now := self._handler.replica.environment.now()) > deadline + SLOW_READ:
                 for read in batch.taken:
                     read.renewed_at, self._slow_reads[read.link, read.number] = now, read
+
+    def _wait_for_expiry(self, queue: ShardQueue, batch: Batch) -> None:
+        """Take the reads out of a batch that has met a key whose time has come, to run them again
+        after the next entry. Those that have waited once keep their answers."""
+        since = queue.entry_requested_at
+        repeated = [read for read in batch.taken if read.renewed_at > since]
+        if repeated:
+            batch.taken = [read for read in batch.taken if read.renewed_at <= since]
+            queue.reads.extendleft(reversed(repeated))
+            queue.entry_ticket = self._handler.deadlines.request_entry()
+            queue.entry_requested_at = self._handler.replica.environment.now()
 
     def prepare(self, batch: Frames) -> Frames:
         """Run the waiting writes, and return the frames of the next entry: their effects, and then

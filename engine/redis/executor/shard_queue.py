@@ -27,6 +27,10 @@ class ShardQueue:
         self.writes: deque[Request] = deque()
         self.reads: deque[Request] = deque()
         """Reads that a read-index round has confirmed."""
+        self.entry_ticket = 0
+        """Ticket of `Deadlines` while the reads wait for an entry that lets a key expire."""
+        self.entry_requested_at: Nanos = -1
+        """Time of the last such request. A read that has arrived by then needs no further entry."""
         self.waiters = Waiters()
         self.running: Batch | None = None
         self.complete: Batch | None = None

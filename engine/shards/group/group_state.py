@@ -23,7 +23,8 @@ Time stands still for a shard while it is frozen, so leases can only last longer
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import TypeVar
 
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
@@ -44,7 +45,7 @@ from engine.kv.state.leases import LeaseTable
 from engine.kv.state.limits import Limits
 from engine.kv.state.row_table import FIRST_CONTAINER
 from engine.kv.state.state_machine import KvStateMachine
-from engine.kv.state.store_state import StateInfo
+from engine.kv.state.store_state import ReadClock, StateInfo
 from engine.sansio import Link, Nanos
 from engine.shards.group.held_shards import ArrivingShard, FrozenShard, ServedShard
 from engine.shards.group.held_shards import apply_to_shard as apply_to_shard
@@ -72,6 +73,8 @@ HISTORY_BYTES_MIN = 1 << 20
 HISTORY_EVENTS_MIN = 1 << 10
 """Limits of a shard's event history that many shards do not reduce any further."""
 
+T = TypeVar("T")
+
 
 class GroupState:
     """State of group `group`. It implements `engine.kv.server.replicated_store.ReplicatedStore`.
@@ -91,8 +94,8 @@ class GroupState:
         self.limits = limits
         """Limits of new shards."""
         self.time: Nanos = 0
-        self.idle_time: Nanos = 0
-        """See `StoreState.idle_time`."""
+        self.read_clock: ReadClock | None = None
+        """See `StoreState.read_clock`."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
         self.identity = ""
@@ -368,9 +371,16 @@ class GroupState:
         served = self.serving.get(shard_of_frame(frame))
         if served is None:
             return REFUSED
-        served.machine.time = self.time + served.offset  # it may be behind without requests
-        served.machine.idle_time = self.idle_time
-        return served.machine.read(frame)
+        return self._with_clocks(served, served.machine.read, frame)
+
+    def _with_clocks(self, served: ServedShard, read: Callable[..., T], *arguments: bytes) -> T:
+        """Call a method that reads a shard, at the time of the group."""
+        machine = served.machine
+        machine.time = self.time + served.offset  # it may be behind without requests
+        machine.read_clock = self.read_clock
+        result = read(*arguments)
+        machine.read_clock = None
+        return result
 
     def read_frames(self, frames: list[tuple[Link, bytes]], bytes_max: int) -> list[bytes]:
         """Return what `read` answers to frames, until the answers have `bytes_max` bytes. A kernel
@@ -378,9 +388,13 @@ class GroupState:
         return read_shards(frames, self._table_of, self.read, bytes_max, READ_BYTES_MAX, ROWS_MAX)
 
     def _table_of(self, shard: int) -> tuple[OrderedHashTable, int] | None:
+        """Return the table and the revision of a shard in which every stored key can be read."""
         if (served := self.serving.get(shard)) is None:
             return None
-        return served.machine.key_table.records, served.machine.revision
+        machine = served.machine
+        if machine.leases.rows and self._with_clocks(served, machine.may_have_expired_keys):
+            return None
+        return machine.key_table.records, machine.revision
 
     def time_of(self, shard: int) -> Nanos | None:
         """Return the replicated time of a shard, or None if this group does not serve it."""
@@ -487,6 +501,7 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
         for lease in machine.leases.rows:
             if (at := rows.own_lease(lease)) is not None:
                 machine.row_table.add_own_lease(lease, at)
+        machine.row_table.set_passed(rows.passed_at)
 
 
 def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:

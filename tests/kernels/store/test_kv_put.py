@@ -16,6 +16,8 @@ from support import ci_or_full
 from engine.kernels.key_table import OrderedHashTable
 from engine.kernels.kv_put import ReplacedRecords, discard_events, execute_puts
 from engine.kv.commands import (
+    EFFECTS,
+    PUT_TTL,
     append,
     delete,
     lease_grant,
@@ -25,7 +27,10 @@ from engine.kv.commands import (
     put,
     request,
 )
+from engine.kv.format_level import EXPIRY_LEVEL
 from engine.kv.state import state_machine as machines
+from engine.kv.state import store_state
+from engine.kv.state.leases import ALL_SHARDS_LEASE, DATABASE_MARK, TTL_MS_MAX
 from engine.kv.state.limits import Limits
 from engine.kv.state.state_machine import KvStateMachine
 
@@ -134,6 +139,68 @@ def test_puts_equal_the_state_machine(
     assert taken > (30 if wide else 100)
     assert b"".join(snapshot) == copy
     assert _full_state(ours) == _full_state(slow)
+
+
+def _expiring_entries(rng: random.Random) -> list[bytes]:
+    """Return frames of puts with and without a ttl, and some other uses of their leases."""
+    sessions = [new_session(0, rng.randbytes(8)) for _ in range(12)]
+    keys = [b"", *[start + b"%d" % n for start in (b"k", DATABASE_MARK + b"01") for n in range(20)]]
+    entries, sequence = [], 0
+    for time in range(150):
+        frames = []
+        for _ in range(rng.randrange(4)):
+            commands = []
+            for _ in range(rng.choice((1, 2, 12))):
+                key, value = rng.choice(keys), rng.randbytes(rng.choice((0, 9, 200)))
+                ttl = rng.choice((1, 9, 9, 300, TTL_MS_MAX))
+                commands.append(rng.choice((put(key, value), *[(PUT_TTL, key, value, ttl)] * 3)))
+            if rng.random() < 0.2:
+                absolute = ((key, 0, value, 50, 99, (), ()),)
+                commands[0] = rng.choice(
+                    (
+                        put(key, value, rng.randrange(1, 2 + 5 * time)),
+                        (PUT_TTL, key, value, rng.choice((0, TTL_MS_MAX + 1))),
+                        (EFFECTS, ((), ()), (), absolute, (), (), 0),
+                        lease_grant(50, ALL_SHARDS_LEASE - 9 if time > 130 else 0),
+                    )
+                )
+            sequence += 1
+            requests = [request(sessions[n], sequence, one) for n, one in enumerate(commands)]
+            frames.append((0, pack_frame(time, *requests)))
+        entries.append(pack_entry(1, time // 8 * 8_000_000, frames))
+    return entries
+
+
+@pytest.mark.parametrize("seed", range(ci_or_full(8, 200)))
+def test_puts_with_a_ttl_equal_the_state_machine(seed: int, monkeypatch) -> None:
+    rng = random.Random(seed)
+    ours, slow = KvStateMachine(), KvStateMachine()
+    limits = Limits()._replace(state_bytes=1 << 30 if seed % 4 else 4000, history_events=50)
+    for machine in ours, slow:
+        machine.limits, machine.format_level = limits, EXPIRY_LEVEL
+        machine.leases.id_step, machine.leases.id_residue = (3, 2) if seed % 2 else (1, 0)
+    executed = []
+
+    def count_frames(frames, first, *rest):
+        result = execute_puts(frames, first, *rest)
+        executed.append(result[0] - first)
+        return result
+
+    monkeypatch.setattr(store_state, "EXPIRE_KEYS_MAX", 1)
+    for at, body in enumerate(_expiring_entries(rng)):
+        if at == 50:
+            snapshot, copy = ours.export_chunks(), b"".join(slow.snapshot_chunks())
+        elif at == 80:
+            assert b"".join(snapshot) == copy
+        monkeypatch.setattr(machines, "execute_puts", count_frames)
+        answers = ours.apply(body)
+        monkeypatch.setattr(machines, "execute_puts", _executes_nothing)
+        assert (slow.apply(body), slow.next_deadline()) == (answers, ours.next_deadline())
+        ours.check()
+    assert sum(executed) > (50 if seed % 4 else 5)
+    assert _full_state(ours) == _full_state(slow)
+    for prefix in b"", DATABASE_MARK + b"01":
+        assert ours.leases.leased_keys(prefix) == slow.leases.leased_keys(prefix)
 
 
 def test_puts_to_a_large_table_equal_the_state_machine(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,7 @@ from engine.kv.state import old_revisions
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import ReadClock
 from engine.shards.group.group_state import split_store
 from engine.shards.group.log_commands import EnableSharding
 
@@ -96,9 +97,9 @@ def test_pages_of_leases_have_each_lease_once(
 def test_remaining_time_of_lease_shrinks_without_entries() -> None:
     machine = KvStateMachine()
     write(machine, c.lease_grant(9000))
-    machine.idle_time = 4 * SECOND
+    machine.read_clock = ReadClock(4 * SECOND)
     assert all_leases(machine) == [(1, 9, 5, 0)]
-    machine.idle_time = 10 * SECOND
+    machine.read_clock = ReadClock(10 * SECOND)
     assert all_leases(machine) == [(1, 9, 0.001, 0)]
 
 

@@ -41,6 +41,8 @@ ALL_WRITES = [
     commands.compact(1),
     commands.end_session(),
     (commands.EFFECTS, ((), ()), (), (), (), (), 0),
+    (commands.PUT_TTL, b"k", b"v", 1000),
+    (commands.EXPIRE, 1),
 ]
 
 

@@ -224,7 +224,7 @@ def snapshot_forgets_that_records_were_replaced(original: Any) -> Any:
 
 @mutant(state_machine, "execute_puts")
 def fast_put_keeps_no_replaced_record(original: Any) -> Any:
-    return lambda *arguments: original(*arguments[:-1], ReplacedRecords())
+    return lambda *arguments: original(*arguments[:-2], ReplacedRecords(), arguments[-1])
 
 
 @mutant(old_revisions, "_first_replaced_of_range")

@@ -1,0 +1,90 @@
+"""Ranges of keys without the expired ones.
+
+From format level 5 on, a key is missing as soon as its lease has ended. The log deletes such keys a
+few hundred at a time, so a million of them stay in the key table for a while. A short range finds
+them by looking at each of its keys, and a long one in the `ExpiredKeys` of the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from engine.kernels.key_table import OrderedHashTable
+from engine.kv.commands import next_key
+from engine.kv.state.store_state import StoreState
+
+SHORT_RANGE_KEYS = 2048
+COLLECT_LEASES_MAX = 10_000
+"""Number of ended leases whose keys one read collects, which takes about ten milliseconds."""
+_SPAN_KEYS = 256
+
+
+class LiveRange:
+    """Keys of a range that have not expired. The state must not change while it is used.
+
+    A read that has a `ReadClock` may get a wrong range, and is then marked to be repeated.
+    """
+
+    def __init__(self, state: StoreState, start: bytes, end: bytes | None) -> None:
+        self._table = state.key_table
+        self._first, self._last = self._table.positions(start, end)
+        self._expired: OrderedHashTable | None = None
+        if state.may_have_expired_keys():
+            is_short = self._last - self._first <= SHORT_RANGE_KEYS
+            self._expired = self._examine_keys(state) if is_short else _all_expired_keys(state)
+        self.count = self._count(self._first, self._last)
+        """Number of keys."""
+
+    def keys(self, count: int, *, reverse: bool = False) -> Iterator[bytes]:
+        """Yield the first `count` keys in order, or with `reverse` the last ones; they must
+        exist."""
+        first, last = self._first, self._last
+        if self._expired:
+            return islice(self._keys_except(self._expired, first, last, reverse), count)
+        if reverse:
+            return self._table.keys_at(last - count, last, True)
+        return self._table.keys_at(first, first + count)
+
+    def _examine_keys(self, state: StoreState) -> OrderedHashTable:
+        expired = OrderedHashTable()
+        for key in self._table.keys_at(self._first, self._last):
+            if state.is_key_expired(key):
+                expired[key] = b""
+        return expired
+
+    def _count(self, first: int, last: int) -> int:
+        """Return the number of keys that have not expired between two positions of the table."""
+        if not self._expired or first == last:
+            return last - first
+        records = self._table.records
+        (lowest,), (highest,) = records.keys(first, first + 1), records.keys(last - 1, last)
+        return last - first - self._expired.count(lowest, next_key(highest))
+
+    def _keys_except(
+        self, expired: OrderedHashTable, first: int, last: int, reverse: bool
+    ) -> Iterator[bytes]:
+        """Yield the other keys between two positions. Halving skips long runs of expired keys."""
+        if not self._count(first, last):
+            return
+        if last - first <= _SPAN_KEYS:
+            keys = self._table.keys_at(first, last, reverse)
+            yield from [key for key in keys if key not in expired]
+            return
+        middle = (first + last) // 2
+        halves = [(first, middle), (middle, last)]
+        for half in reversed(halves) if reverse else halves:
+            yield from self._keys_except(expired, *half, reverse)
+
+
+def _all_expired_keys(state: StoreState) -> OrderedHashTable:
+    """Return the expired keys of the state. A read that can be repeated collects only some more of
+    them, so that the replica continues to send heartbeats."""
+    index, clock = state.expired_keys, state.read_clock
+    while not index.collect(state.leases, state.row_table, state.time, COLLECT_LEASES_MAX):
+        if clock is not None:
+            clock.needs_entry = True
+            break
+    if clock is not None and state.has_due_lease(state.time + clock.idle_time, clock.unix_ms):
+        clock.needs_entry = True
+    return index.keys
