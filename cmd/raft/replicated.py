@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from engine.replicated.definition import ReplicatedClass
 
 CLASS_HELP = "FILE.py:Class, or module:Class"
-OWN_FILES = r"\d+(\.log)?|up\.log|lock|lost\+found|\..*"
+OWN_FILES = r"\d+(\.log)?|up\.log(\.1)?|lock|lost\+found|\..*"
 """Names in a folder that do not keep a group from it: an interrupted start may have left them."""
 CALL_EXAMPLES = """\
 examples:

@@ -6,6 +6,7 @@ so a broken connection reveals the crash of a member within milliseconds.
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 from collections.abc import Callable
@@ -87,6 +88,7 @@ def serve(
         # A large snapshot takes seconds, so it is read before peers can connect.
         recovered, retained, state = recover(GROUP, log, snapshots, request_handler.read_snapshot)
         check_members(member_dir, recovered)
+        snapshots.remove_leftovers(retained[0].last if retained else 0)
         member, incarnation = member_dir.member, new_incarnation()
         settings = RaftConfig(member, GROUP, config.timeouts, replication_delay=REPLICATION_DELAY)
         settings = settings._replace(
@@ -135,10 +137,7 @@ def serve(
         if trace is not None:
             trace.close()
     except OSError as error:
-        raise EngineError(
-            f"The disk of {config.folder} failed ({error}). The member has stopped, since the "
-            "state of its files is unknown. Start it again when the disk works."
-        ) from error
+        raise _stop_error(config.folder, error) from error
     finally:
         if environment is not None:
             environment.close()
@@ -147,6 +146,20 @@ def serve(
                 listener.close()
         member_dir.close()
         reporters.close()
+
+
+def _stop_error(folder: str, error: OSError) -> EngineError:
+    """Return the error with which a member ends after a system call has failed."""
+    if error.errno in (errno.EMFILE, errno.ENFILE):
+        limit = "`ulimit -n`" if error.errno == errno.EMFILE else "the system's limit of open files"
+        return EngineError(
+            f"The member in {folder} has run out of file descriptors, and its data is intact: "
+            f"raise {limit}, and start it again."
+        )
+    return EngineError(
+        f"The disk of {folder} failed ({error}). The member has stopped, since the state of its "
+        "files is unknown. Start it again when the disk works."
+    )
 
 
 def _run(

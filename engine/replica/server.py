@@ -307,4 +307,7 @@ class RaftServer(Server):
             case CheckSnapshot():
                 snapshot = find_snapshot(self.snapshots, work.last)
                 return snapshot is not None and self.snapshots.verify(snapshot)
-        return self.taker.work(work)
+        snapshot = self.taker.work(work)
+        if snapshot is not None:
+            self._download.drop_up_to(snapshot.last)
+        return snapshot

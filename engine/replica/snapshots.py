@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from engine.errors import DamagedData
 from engine.raft.membership import encode_configuration
 from engine.raft.messages import SnapshotSaved, StoreChunk
 from engine.raft.node import Raft
@@ -250,6 +251,7 @@ class SnapshotTaker:
         try:
             self.chunks, self._state_replaced = applier.state.snapshot_chunks(), False
         except SnapshotPostponed:
+            self._writer.abandon()
             self._writer, self._retry_at = None, now + POSTPONED_SNAPSHOT_INTERVAL
             return
         self._covered_bytes, self._pause, self._written_bytes = applier.applied_bytes, pause, 0
@@ -287,6 +289,8 @@ class SnapshotTaker:
 
     def _abandon(self) -> None:
         """Take another snapshot later, because there is no space or the state was replaced."""
+        if self._writer is not None:
+            self._writer.abandon()
         self._writer = self.chunks = self.chunk_due_at = None
         self._retry_at = self._environment.now() + SPACE_CHECK_INTERVAL
         self.failures += 1
@@ -343,13 +347,28 @@ class SnapshotDownload:
         """Write a chunk if it is the next one, and return the offset of the chunk to request."""
         key = (work.last, work.term, work.size)
         if self._receiver is None or self._key != key:
+            self._close()
             self._receiver, self._key = self._snapshots.receiver(*key), key
         if work.offset == self._receiver.next_offset and work.data:
             self._receiver.write(work.data)
         return self._receiver.next_offset
 
     def finish(self) -> SnapshotMetadata:
-        """Verify and sync the complete snapshot. Raises DamagedData."""
+        """Verify and sync the complete snapshot, and delete old ones. Raises DamagedData."""
         receiver, self._receiver = self._receiver, None
-        assert receiver is not None
-        return metadata_of(receiver.finish())
+        if receiver is None:
+            raise DamagedData(f"snapshot {self._key[0]}", 0, "a later one has replaced it")
+        snapshot = receiver.finish()
+        self._snapshots.keep_newest()
+        return metadata_of(snapshot)
+
+    def drop_up_to(self, last: int) -> None:
+        """Delete a partly received snapshot if the member's own, up to this entry, covers it."""
+        if self._key[0] <= last:
+            self._close()
+        self._snapshots.remove_received_up_to(last)
+
+    def _close(self) -> None:
+        if self._receiver is not None:
+            self._receiver.close()
+            self._receiver = None

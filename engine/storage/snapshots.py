@@ -35,6 +35,7 @@ from typing import TypeVar
 from engine.errors import DamagedData, RefusedError
 from engine.kernels.checksum import crc32c, new_digest
 from engine.record import Record
+from engine.storage.files import is_disk_full
 from engine.storage.filesystem import Directory, File
 from engine.storage.segments import full_disk_error
 
@@ -146,6 +147,19 @@ class SnapshotStore:
         self._remove_partial(RECEIVING, keep=name)
         return SnapshotReceiver(self, Snapshot(last, term, b"", size, name))
 
+    def remove_leftovers(self, last: int) -> None:
+        """Remove the unfinished snapshots of an earlier process, except one that may still be
+        received: one that ends after entry `last`. Raises OSError."""
+        self._remove_partial(TAKING)
+        self.remove_received_up_to(last)
+
+    def remove_received_up_to(self, last: int) -> None:
+        """Remove partly received snapshots that end with this entry or earlier. Raises OSError."""
+        later = self.file_name(last + 1, 0)
+        for name in self.directory.names():
+            if name.startswith(self._prefix) and RECEIVING in name and name < later:
+                self.directory.remove(name)
+
     def keep_newest(self, count: int = 2) -> None:
         """Remove snapshots older than the newest `count` that verify. Raises OSError.
 
@@ -229,9 +243,13 @@ class SnapshotWriter:
         return self._store.commit(self._file, written, check_digest=False)
 
     def abandon(self) -> None:
-        """Remove the unfinished snapshot. Raises OSError."""
+        """Remove the unfinished snapshot, if it still exists. Raises OSError."""
         self._file.close()
-        self._store.directory.remove(self._name)
+        try:
+            self._store.directory.remove(self._name)
+        except OSError as error:  # a full disk may refuse even that; the next writer tries again
+            if not isinstance(error, FileNotFoundError) and not is_disk_full(error):
+                raise
 
     def _append(self, *buffers: bytes) -> None:
         for buffer in buffers:
@@ -276,6 +294,10 @@ class SnapshotReceiver:
         """Verify the file, make it durable and rename it. Raises DamagedData (it is removed then),
         OSError."""
         return self._store.commit(self._file, self._expected, check_digest=True)
+
+    def close(self) -> None:
+        """Close the file; a later receiver may continue it."""
+        self._file.close()
 
 
 # --- the format ----------------------------------------------------------------------------------

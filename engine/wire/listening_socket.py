@@ -7,6 +7,7 @@ an ipc socket, and would accept connections until no file descriptor is left.
 from __future__ import annotations
 
 import os
+import resource
 import socket
 from collections.abc import Collection
 from contextlib import suppress
@@ -34,6 +35,14 @@ CHECK_SECONDS, RETRY_SECONDS = 0.5, 10.0
 lookups of a host name."""
 WAITING_ROLES = frozenset({"replica", "client", "admin"})
 """Roles of the listeners of services, which wait for a host name that does not resolve yet."""
+
+
+def leaves_reserve(fd: int) -> bool:
+    """Return whether a client's new connection leaves the `RESERVE` free. A new descriptor has the
+    lowest free number, so at least that many are in use."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    divisor, reserve_max = RESERVE
+    return limit == resource.RLIM_INFINITY or fd < limit - min(limit // divisor, reserve_max)
 
 
 class ListeningSocket:

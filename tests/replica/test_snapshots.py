@@ -11,9 +11,11 @@ from storage.memory_directory import MemoryDirectory, MemoryFile
 
 from engine.errors import DamagedData
 from engine.raft.config import LAB_TIMEOUTS
+from engine.raft.messages import StoreChunk
 from engine.replica.config import ServerLimits
 from engine.replica.server import recover
-from engine.replica.snapshots import JOB_BYTES, SnapshotTaker
+from engine.replica.snapshots import JOB_BYTES, SnapshotDownload, SnapshotTaker
+from engine.replica.state_machine import SnapshotPostponed
 from engine.sansio import SECOND
 from engine.storage.segments import WalConfig
 from engine.storage.snapshots import DIGEST_BYTES, SnapshotStore
@@ -138,6 +140,59 @@ def test_stall_during_a_job_does_not_prolong_the_pause_after_it(monkeypatch):
     server.taker._chunk_started_at -= 60 * SECOND
     wait(cluster, 3 * SECOND)
     assert len(server.snapshots.find()) == 1
+
+
+@pytest.mark.parametrize("reason", ["postponed", "replaced"])
+def test_abandoned_snapshot_leaves_no_file_and_no_descriptor(monkeypatch, reason):
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20)
+    wait(cluster, 3 * SECOND)
+    server, folder = leader(cluster).server, MemoryDirectory()
+
+    def chunks():
+        if reason == "postponed":
+            raise SnapshotPostponed
+        return iter([b"one", b"two"])
+
+    monkeypatch.setattr(server.state, "snapshot_chunks", chunks)
+    monkeypatch.setattr(server.applier, "snapshots", SnapshotStore(folder, 1))
+    server.taker.take_now()
+    server.taker.on_state_replaced()
+    wait(cluster, SECOND)
+    assert "create" in dict(folder.operations)
+    assert (folder.names(), folder.open_files) == ([], set())
+
+
+def chunk_of_snapshot(last, size=None):
+    """Return the first `size` bytes of a snapshot, or all of it, as a leader sends them."""
+    folder = MemoryDirectory()
+    snapshot = SnapshotStore(folder, 1).writer(last, 1, b"").finish()
+    return StoreChunk(last, 1, snapshot.size, 0, bytes(folder.files[snapshot.name].data[:size]))
+
+
+def test_follower_that_only_receives_snapshots_keeps_two_and_no_descriptor():
+    folder = MemoryDirectory()
+    snapshots = SnapshotStore(folder, 1)
+    download = SnapshotDownload(snapshots)
+    for last in range(10, 60, 10):
+        download.store(chunk_of_snapshot(last - 1, size=20))
+        download.store(chunk_of_snapshot(last))
+        download.finish()
+    assert folder.names() == [snapshots.file_name(last, 1) for last in (40, 50)]
+    assert not folder.open_files
+
+
+def test_own_snapshot_removes_a_partly_received_one_that_it_covers():
+    cluster = staged_group(6, LAB_TIMEOUTS, uncommitted_max=1 << 20, snapshot_every=20)
+    wait(cluster, 3 * SECOND)
+    node = leader(cluster)
+    node.server.work(chunk_of_snapshot(30, size=20))
+    for is_covered in (False, True):
+        propose(cluster, 22)
+        wait(cluster, SECOND)
+        assert (node.server.snapshots.find()[0].last >= 30) == is_covered
+        assert any(".receiving" in name for name in node.disk.names()) != is_covered
+    with pytest.raises(DamagedData, match="a later one has replaced it"):
+        node.server._download.finish()
 
 
 def follower_catches_up(offset):

@@ -16,6 +16,7 @@ from time import monotonic
 from typing import IO, TYPE_CHECKING
 
 from engine.errors import EngineError, NotFoundError, RefusedError
+from engine.kv.admin.log_rotation import SUPERVISOR_LOG, rotate_if_large
 from engine.kv.cluster_config import (
     SHUTDOWN_SECONDS,
     ReplicaInfo,
@@ -257,7 +258,12 @@ class ReplicaSupervisor(ChildSupervisor):
         """Start the replicas that are due and return the seconds until the next check. Raises
         NotFoundError if the folder was removed."""
         self._path = self._current_path()
-        return super().check()
+        seconds = super().check()
+        rotate_if_large(SUPERVISOR_LOG)
+        for number, child in self.children.items():
+            if rotate_if_large(f"{number}.log"):
+                child.log_offset = 0
+        return seconds
 
     def _current_path(self) -> str:
         """Return the current path of the folder. Raises NotFoundError if it was removed."""
@@ -346,6 +352,7 @@ def replica_environment() -> dict[str, str]:
 def open_log(path: str) -> IO[bytes]:
     """Open a private log file for appending, or /dev/null if the disk is too full to create one.
     Raises OSError."""
+    rotate_if_large(path)
     try:
         return open(path, "ab", opener=open_private)
     except OSError as error:

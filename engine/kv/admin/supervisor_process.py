@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from engine.kv.admin.log_rotation import SUPERVISOR_LOG
 from engine.kv.admin.supervisor import open_log, replica_environment
 from engine.kv.cluster_config import create_directory, unusable_directory_error
 
@@ -23,7 +24,7 @@ class SupervisorProcess:
         import subprocess
 
         create_directory(folder)
-        self.log_path = os.path.join(folder, "up.log")
+        self.log_path = os.path.join(folder, SUPERVISOR_LOG)
         try:
             with open_log(self.log_path) as log:
                 self.log_start = log.name, log.tell()

@@ -23,6 +23,7 @@ from engine.redis.datatypes.command import Command
 from engine.runtime.system import TCP_INFO, keepalive_options, new_poller, raise_descriptor_limit
 from engine.runtime.tcp_ports import BACKLOG, bind_socket
 from engine.sansio import Int64
+from engine.wire.listening_socket import leaves_reserve
 
 if TYPE_CHECKING:
     from engine.redis.store.jobs import Pipeline
@@ -268,7 +269,7 @@ class RespListener:
             except OSError:
                 return  # no more connections, or no free file descriptor
             accepted.setblocking(False)
-            if self.connection_count >= self.clients_max:
+            if self.connection_count >= self.clients_max or not leaves_reserve(accepted.fileno()):
                 self.counts["refused"] += 1
                 try:
                     accepted.send(self.max_clients_reply)

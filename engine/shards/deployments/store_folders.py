@@ -233,7 +233,8 @@ def _data_owner(folder: str, place: int, parts: Mapping[int, Part]) -> int | Non
 def _has_files(path: str) -> bool:
     """Return whether a folder has more than a new volume and a refused start leave in it."""
     try:
-        return bool(set(os.listdir(path)) - {"shards", "lock", "up.log", "lost+found", SPARE})
+        names = set(os.listdir(path))
+        return bool(names - {"shards", "lock", "up.log", "up.log.1", "lost+found", SPARE})
     except OSError:
         return True
 

@@ -12,6 +12,7 @@ import pytest
 
 from engine.errors import RefusedError
 from engine.kv.admin import supervisor as keepers
+from engine.kv.admin.log_rotation import LOG_BYTES_MAX
 from engine.kv.admin.supervisor import (
     ReplicaSupervisor,
     last_error_message,
@@ -57,6 +58,32 @@ def test_log_on_full_disk_falls_back_to_dev_null(
     monkeypatch.undo()
     with pytest.raises(FileNotFoundError):
         open_log(str(tmp_path / "none" / "1.log"))
+
+
+@pytest.mark.parametrize("name", ["1.log", "up.log"])
+def test_log_of_a_running_process_is_rotated_at_its_limit(tmp_path: Path, name: str) -> None:
+    log, older = tmp_path / name, tmp_path / f"{name}.1"
+    with ReplicaSupervisor(str(tmp_path), 1) as supervisor, open_log(name) as writer:
+        child = supervisor.children[1]
+        child.start_at, child.log_offset = None, 1000
+        for letter in b"a", b"b":
+            os.write(writer.fileno(), letter * (LOG_BYTES_MAX - 1))
+            supervisor.check()
+            assert log.stat().st_size == LOG_BYTES_MAX - 1
+            os.write(writer.fileno(), letter)
+            supervisor.check()
+            assert (log.read_bytes(), older.read_bytes()) == (b"", letter * LOG_BYTES_MAX)
+        os.write(writer.fileno(), b"engine: failed\n")
+        assert log.read_bytes() == b"engine: failed\n"
+        assert supervisor._last_error(1, child) == ("failed" if name == "1.log" else "")
+    assert older.stat().st_mode & 0o077 == 0
+
+
+def test_large_log_is_rotated_before_a_start_even_if_the_copy_fails(tmp_path: Path) -> None:
+    (tmp_path / "up.log").write_bytes(bytes(LOG_BYTES_MAX))
+    (tmp_path / "up.log.1").mkdir()
+    with open_log(str(tmp_path / "up.log")) as log:
+        assert log.tell() == 0
 
 
 def test_last_error_message_is_read_from_log(tmp_path: Path) -> None:
