@@ -95,7 +95,7 @@ class SnapshotTaker:
         """Estimated size of a snapshot of the current state, if the state machine provides it."""
         self.consecutive_failures = 0
         """Number of attempts that the disk did not take since a snapshot has been due."""
-        self._progress_at: Nanos = environment.now()
+        self._progress_at: Nanos = 0
         """Last time at which no snapshot was due, or a part of one was written."""
         self._began_at: Nanos = 0
         self._early_at: Nanos = 0
@@ -125,6 +125,7 @@ class SnapshotTaker:
     def take_if_due(self, now: Nanos) -> None:
         """Continue the current snapshot, or start one if a limit is reached."""
         self.check_at = now + SNAPSHOT_CHECK_INTERVAL
+        self._progress_at = self._progress_at or now
         if self.chunks is not None:
             self._write_chunk_if_due()
         elif not self._applier.awaits_snapshot and (
