@@ -226,6 +226,8 @@ def test_majority_outlasts_the_confirmation_of_a_replica_that_stops_last(tmp_pat
             for number in pids.keys() - {leader}:
                 eventually(lambda one=number: not call(port + one - 1, "ping"), "the port to close")
         stop_cluster(store.dir)
+        # Otherwise the confirmation would survive only if this replica became the next leader.
+        assert "delivered twice" not in Path(store.dir, f"{leader}.log").read_text()
         store.up()
         wait_for_sweep(store.dir, port)
         assert ask(port, "llen", "q") == b":0\r\n"
