@@ -67,13 +67,13 @@ class RefusedError(EngineError):
 
 
 class NoSpaceError(RefusedError, ConnectionFailed):
-    """A write was refused because the disks of too many replicas are full. It can be repeated
-    later, as after a `ConnectionFailed`."""
+    """A write was refused because the disks of too many replicas are full, or at a quota that a
+    disk has lowered. It can be repeated later, as after a `ConnectionFailed`."""
 
     def __init__(self, *args: object) -> None:
         super().__init__(*args or [
             "Nothing was done: the disk is full at too many replicas (see `engine kv status`); "
-            "free some space, and writes resume by themselves."
+            "remove other files, enlarge the disk, or restore a backup on a larger one."
         ])  # fmt: skip
 
 

@@ -202,8 +202,8 @@ class SnapshotSaved(Record):
 
     last: int
     size: int
-    replaces_damaged: bool = False
-    """True if the snapshot before it is damaged, and must no longer be sent."""
+    replaces_all: bool = False
+    """True if the snapshot before it is damaged or deleted, and must no longer be sent."""
 
 
 class DiskSpace(Record):

@@ -67,7 +67,7 @@ class SnapshotTracker:
             return
         config = encode_configuration(raft.membership.configuration_at(index))
         newest = SnapshotMetadata(index, raft.log.term(index), config, event.size)
-        kept = 1 if event.replaces_damaged else raft.config.snapshots_kept
+        kept = 1 if event.replaces_all else raft.config.snapshots_kept
         self.retained = [newest, *self.retained[: kept - 1]]
         if len(self.retained) == kept:
             self._compact(self.retained[-1])

@@ -18,6 +18,8 @@ MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
 """Interval between two steps of log maintenance, which shares the disk with writes."""
 LOW_SPACE_FACTOR = 4
 """Maintenance does not pause while the free space is below this multiple of the reserve."""
+KEPT_RESERVE_SHARE = 8
+"""Fraction of the reserve that is kept while it is open."""
 WRITES_PER_MAINTENANCE = 16
 """Number of groups of writes between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
@@ -54,7 +56,8 @@ class SpaceKeeper:
         start_job: Callable[[Maintain], None],
     ) -> None:
         self._environment, self._log = environment, log
-        self._reserve, self._start_job = reserve, start_job
+        self._reserve = self._whole_reserve = reserve
+        self._start_job = start_job
         self.has_space = self.check_due = True
         self.margin = 0
         """Bytes of entries that can be written before the free space is checked again: half of what
@@ -110,6 +113,14 @@ class SpaceKeeper:
     def on_writes_refused(self, size: int) -> None:
         """Count the disk as full until the log has space for writes of this size."""
         self.has_space, self._refused_bytes = False, size
+
+    def open_reserve(self) -> None:
+        """Let entries use most of the reserve, until `close_reserve`."""
+        self._reserve = self._whole_reserve // KEPT_RESERVE_SHARE
+        self._refused_bytes, self.check_due = 0, True
+
+    def close_reserve(self) -> None:
+        self._reserve, self.check_due = self._whole_reserve, True
 
     def on_snapshot_saved(self) -> None:
         """Request maintenance, since the log can be shortened."""

@@ -45,6 +45,7 @@ from engine.sansio import (
 if TYPE_CHECKING:
     from engine.raft.node import Raft
     from engine.replica.client_messages import Status
+    from engine.replica.disk_space import SpaceKeeper
     from engine.replica.snapshots import SnapshotTaker
     from engine.sansio import Environment
     from engine.storage.entries import Entry
@@ -73,6 +74,7 @@ class Replica(Protocol):
     raft: Raft
     environment: Environment
     log: WriteAheadLog
+    space: SpaceKeeper
     taker: SnapshotTaker
     group: int
     reserved_level: int

@@ -82,7 +82,7 @@ RIGHTS = (
             "SnapshotReply", "TimeoutNow", "FindMember", "MemberFound", "GroupReplaced",
             "AnnounceMember", "GetStartState", "ReserveLevel", "LevelSupport", "MemoryReport",
             "StateDigest", "ClientEndpoint", "CommandTrail", "GetClassDigest", "ClassDigest",
-            "GetClassState", "ClassState", "DiskReport",
+            "GetClassState", "ClassState", "DiskReport", "OpenReserve",
         ),
     ),
     Right(

@@ -287,6 +287,9 @@ class RaftServer(Server):
         """Free the disk space of spare segments, and of snapshots that the log no longer
         continues."""
         self.log.release()
+        self._remove_unusable_snapshots()
+
+    def _remove_unusable_snapshots(self) -> None:
         retained = self.raft.snapshots.retained
         if retained and retained[0].last == self.raft.log.base:
             self.snapshots.keep_newest(1)
@@ -298,6 +301,8 @@ class RaftServer(Server):
             case FinishSnapshot():
                 return self._download.finish()
             case Maintain():
+                if self.raft.disk_full:
+                    self._remove_unusable_snapshots()
                 return self.log.maintain()
             case Release():
                 self._release()

@@ -37,6 +37,9 @@ JOB_BYTES, JOB_ENCODING_MAX = 2 << 20, SECOND // 500
 """Limits of the chunks that one job of a large snapshot writes: size, and time to encode them."""
 JOB_DURATION_MAX: Nanos = SECOND // 10
 """Longest duration of a job that counts for the pause after it. A longer one was stalled."""
+COVERED_LOG_SHARE = 4
+"""Fraction of the log before a snapshot that counts towards dropping it at once. With all of it,
+no early snapshot would keep the previous one."""
 LOG_PER_SNAPSHOT = 1
 """Size of the entries between two large snapshots, relative to the first of them. A snapshot then
 adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
@@ -57,6 +60,9 @@ class WriteChunk(Record):
 
 class CloseSnapshot(Record):
     """Job: verify and sync the complete snapshot, and delete old ones."""
+
+    replaces_all: bool = False
+    """True if the previous snapshot is not kept."""
 
 
 class CheckSnapshot(Record):
@@ -157,8 +163,17 @@ class SnapshotTaker:
         entries, obsolete = applier.applied_index - last, applier.applied_bytes
         if self.state_bytes is not None and entries:
             size = self.state_bytes
-            obsolete += sum([old.size - size for old in snapshots if old.size > 2 * size])
+            if snapshots and snapshots[0].size > 2 * size:  # keys were deleted
+                obsolete += snapshots[0].size - size
         return needs_early_snapshot(applier.log, entries, obsolete, size)
+
+    def _replaces_all(self) -> bool:
+        """Return whether the snapshot that was written is much smaller than the previous one and
+        the log since, and the disk needs their space."""
+        snapshots = self._raft.snapshots.retained
+        older = self._covered_bytes // COVERED_LOG_SHARE + (snapshots[0].size if snapshots else 0)
+        has_shrunk = self.state_bytes is not None and older > 2 * self._written_bytes
+        return has_shrunk and needs_early_snapshot(self._applier.log, 0, older, 0)
 
     def stream(self) -> tuple[int, int, Iterator[bytes]] | None:
         """Start a snapshot that is not written to the disk, and return its last entry, its term and
@@ -286,7 +301,7 @@ class SnapshotTaker:
             elapsed = self._environment.now() - self._chunk_started_at
             if self._written_bytes >= enough or elapsed >= JOB_ENCODING_MAX:
                 break
-        self._start_job(WriteChunk(chunks) if chunks else CloseSnapshot())
+        self._start_job(WriteChunk(chunks) if chunks else CloseSnapshot(self._replaces_all()))
 
     def _abandon(self) -> None:
         """Take another snapshot later, because there is no space or the state was replaced."""
@@ -322,7 +337,8 @@ class SnapshotTaker:
             self.consecutive_failures = 0
             self._applier.applied_bytes -= min(self._covered_bytes, self._applier.applied_bytes)
             assert isinstance(event.result, Snapshot), event
-            return SnapshotSaved(event.result.last, event.result.size, self._is_newest_damaged())
+            replaces_all = work.replaces_all or self._is_newest_damaged()
+            return SnapshotSaved(event.result.last, event.result.size, replaces_all)
         return None
 
     def work(self, work: WriteChunk | CloseSnapshot) -> Snapshot | None:
@@ -333,7 +349,8 @@ class SnapshotTaker:
                 self._writer.write(chunk)
             return None
         snapshot = self._writer.finish()
-        self._applier.snapshots.keep_newest(self._raft.config.snapshots_kept)
+        kept = 1 if work.replaces_all else self._raft.config.snapshots_kept
+        self._applier.snapshots.keep_newest(kept)
         return snapshot
 
 

@@ -1,4 +1,4 @@
-"""Quota and memory of simulated replicas, which compare their digests all the time."""
+"""Quota, memory and disk space of simulated replicas, which compare their digests all the time."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from typing import Any
 import pytest
 from shards.simulated_store import Probe, SimulatedStore, StoreClient
 
-from engine.errors import RefusedError
+from engine.errors import NoSpaceError, RefusedError
 from engine.kv import commands
 from engine.kv.client import operations
 from engine.kv.messages import WRITE, ClientRequest, ClientRequests, ClientResponse
 from engine.kv.quota import QuotaFigures
+from engine.kv.server import disk_watch
 from engine.kv.server.admission import DEFAULT_QUOTA
+from engine.kv.server.disk_watch import DATA_COPIES, DiskShare, DiskWatch
 from engine.kv.server.memory_watch import (
     DATA_SHARE,
+    REPORT_INTERVAL,
     REPORT_LIFETIME,
     RESERVED_BYTES,
     MemoryWatch,
@@ -28,6 +31,7 @@ from engine.shards.configurations import join_groups
 
 VALUE = bytes(1000)
 QUOTA = 50_000
+MIB = 1 << 20
 both_stores = pytest.mark.parametrize("sharded", [False, True])
 
 
@@ -46,6 +50,16 @@ def limit_memory(store: SimulatedStore, node: Any, capacity: int, quota: int = 0
     memory = ProcessMemory(0, min(8 * spare, RESERVED_BYTES + spare))
     node.handler.admission.memory = MemoryWatch(lambda: memory, quota)
     store.idle()
+
+
+def limit_disks(store: SimulatedStore, *capacities: int) -> None:
+    """Give the leader and then its followers the disk space for this much data."""
+    nodes = sorted(store.groups[1].nodes(), key=lambda node: node is not leader_of(store))
+    for node, capacity in zip(nodes, capacities, strict=True):
+        share = DiskShare(disk_watch.RESERVED_BYTES + DATA_COPIES * capacity, 1)
+        node.handler.admission.disk = DiskWatch(lambda share=share: share)
+        limit_memory(store, node, 1 << 40)
+    store.idle(REPORT_INTERVAL // SECOND + 1)
 
 
 def fill(client: StoreClient, count: int = 100, value: bytes = VALUE) -> int:
@@ -107,6 +121,35 @@ def test_smallest_member_limits_its_group_while_it_runs(sharded: bool) -> None:
     group.stop_node(follower, power=False, downtime=10 * REPORT_LIFETIME)
     store.idle(REPORT_LIFETIME // SECOND + 1)
     assert fill(client, 200) == 200
+
+
+@both_stores
+def test_smallest_disk_limits_its_group_unless_other_files_fill_a_minority(sharded: bool) -> None:
+    store = SimulatedStore(4, replicas=3, sharded=sharded)
+    client, value = StoreClient(store), 100 * VALUE
+    limit_disks(store, 100 * MIB, 100 * MIB, 2 * MIB)
+    assert 15 < fill(client, 30, value) <= 20
+    assert "limited by the disk" in figures(store).describe()
+    limit_disks(store, 100 * MIB, 0, 0)
+    with pytest.raises(NoSpaceError, match="the disk limits the quota"):
+        client.run(operations.put("more", value))
+    client.run(operations.delete_range("k1", "k11"))
+    limit_disks(store, 100 * MIB, 100 * MIB, 0)
+    client.run(operations.put("more", 8 * value))
+    assert figures(store).quota_bytes > 99 * MIB
+
+
+def test_capacity_ignores_small_changes_and_failed_measurements() -> None:
+    def measure() -> DiskShare:
+        if not space:
+            raise InterruptedError
+        return DiskShare(space * MIB, 1)
+
+    watch, capacities = DiskWatch(measure), []
+    for step, space in enumerate((108, 110, 106, 0, 58)):  # noqa: B007
+        watch.check(0, step * disk_watch.MEASURE_INTERVAL)
+        capacities.append(watch.own.capacity / MIB)
+    assert capacities == [20, 20, 20, 20, 10]
 
 
 def test_flag_applies_until_a_quota_is_set() -> None:

@@ -153,7 +153,7 @@ class Admission:
             self.credit = min(safe_size - size, credit)
         return False
 
-    def guard(self, batch: Frames) -> tuple[Frames, int]:
+    def guard(self, batch: Frames, *, drops_history: bool) -> tuple[Frames, int]:
         """Return the frames of a guarded entry, and how many frames of the batch are among them.
         No earlier entry that changes limits may be waiting to be applied."""
         budget, served = self.budget(), self._handler.served_machines()
@@ -166,7 +166,7 @@ class Admission:
                 break
             sizes[shard_of_frame(frame)] += len(frame)
             count, size = count + 1, size + len(frame)
-        before = self._compactions(budget)
+        before = self._full_compactions() if drops_history else self._compactions(budget)
         after = []
         for shard in sorted(sizes.keys() & served.keys()):
             limits = served[shard].limits
@@ -191,6 +191,15 @@ class Admission:
                     revision = history.events[history.head + (len(history) - 1) // 2][0]
                 frames.append(_frame(shard, commands.compact(revision)))
         return frames
+
+    def _full_compactions(self) -> list[bytes]:
+        """Return frames that drop all event histories."""
+        served = sorted(self._handler.served_machines().items())
+        return [
+            _frame(shard, commands.compact(machine.revision))
+            for shard, machine in served
+            if len(machine.history)
+        ]
 
     def client_answers(self, answers: list[bytes], count: int) -> list[bytes]:
         """Return the answers to the `count` frames of clients in the last guarded entry."""

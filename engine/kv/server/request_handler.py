@@ -48,6 +48,7 @@ from engine.kv.messages import (
 from engine.kv.server.admission import Admission
 from engine.kv.server.corruption_check import DIGEST_INTERVAL, CorruptionChecker
 from engine.kv.server.deadlines import Deadlines
+from engine.kv.server.deletion_reserve import DeletionReserve, OpenReserve
 from engine.kv.server.disk_watch import DiskReport
 from engine.kv.server.frame_rights import (
     CLIENT_OPERATIONS,
@@ -73,7 +74,14 @@ from engine.kv.server.watchers import Watchers, WatchMessage
 from engine.kv.sharding import NO_GROUP, UNSHARDED
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.store_state import ReadClock
-from engine.raft.messages import ChangeMembers, Propose, RaftEvent, RequestReadIndex, RequestRefused
+from engine.raft.messages import (
+    DISKS_FULL,
+    ChangeMembers,
+    Propose,
+    RaftEvent,
+    RequestReadIndex,
+    RequestRefused,
+)
 from engine.raft.node import NO_NODE
 from engine.replica.batching import AdaptiveBatching
 from engine.replica.client_messages import Rejected, Status
@@ -118,7 +126,7 @@ class KvRequestHandler(RequestHandler):
     bulk_kinds = (CLIENT_REQUEST, CLIENT_REQUESTS)
     peer_message_classes = frozenset(
         {StateDigest, AnnounceMember, GetStartState, ReserveLevel, LevelSupport}
-        | {MemoryReport, DiskReport}
+        | {MemoryReport, DiskReport, OpenReserve}
     )
     digest_interval = DIGEST_INTERVAL
     """Number of entries between two comparisons of state digests."""
@@ -139,6 +147,7 @@ class KvRequestHandler(RequestHandler):
         self.maintenance = Maintenance(self)
         self.levels = LevelNegotiation(self)
         self.admission = Admission(self)
+        self.reserve = DeletionReserve(self)
         self.revocations = Revocations()
         self.deadlines = Deadlines(self)
         self.published, state_machine.outbox = PublishedMessages(), []
@@ -240,6 +249,10 @@ class KvRequestHandler(RequestHandler):
             batch = self.executor.prepare(batch)
         if self.replica.environment.now() >= self.deadlines.passes_at and self._is_leader:
             yield from self.deadlines.step(self.replica.environment.now())
+        if self.reserve.is_open and self._is_leader:
+            if deletions := self.reserve.admit(batch):
+                yield from self._propose_guarded(deletions)
+            return
         admission, position = self.admission, 0
         while position < len(batch):
             time = self.replicated_time(self.replica.environment.now())
@@ -249,18 +262,19 @@ class KvRequestHandler(RequestHandler):
                 size = len(body) if frames is batch else sum([len(frame) for _, frame in batch])
                 admission.credit -= size
                 if admission.credit < 0 and self._is_leader and admission.needs_guard(size):
-                    yield from self._propose_guarded(batch, time)
+                    yield from self._propose_guarded(batch)
                     return
             yield self.make_proposal(body, self.on_batch_appended, frames)
             position = end
 
-    def _propose_guarded(self, batch: Frames, time: Nanos) -> Iterator[Propose]:
+    def _propose_guarded(self, batch: Frames) -> Iterator[Propose]:
         """Propose an entry within the quota, and queue the requests that are not in it again."""
         raft = self.replica.raft
         if raft.log.term(self.replica.applied_index) != raft.term:
             self.reply_rejected(batch, NEW_LEADER, raft.node_id, unknown=False)
             return
-        frames, count = self.admission.guard(batch)
+        frames, count = self.admission.guard(batch, drops_history=self.reserve.is_open)
+        time = self.replicated_time(self.replica.environment.now())
         body, _ = encode_entry(self.replica.group, time, frames, 0, 2 * FRAME_BYTES_MAX)
         self._queued_requests += batch[count:]
         yield self.make_proposal(body, self.on_batch_appended, batch[:count])
@@ -311,6 +325,8 @@ class KvRequestHandler(RequestHandler):
         raft_events: list[RaftEvent] = []
         if now >= self.admission.check_at:
             self.admission.check(now)
+            if self.reserve.is_open:
+                self.reserve.check(now)
         if not self.maintenance.is_idle:
             for link, answer in self.maintenance.pop_answers():
                 self.send(link, answer)
@@ -542,6 +558,8 @@ class KvRequestHandler(RequestHandler):
         return self._response_header
 
     def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
+        if reason == DISKS_FULL:
+            requests = self.reserve.on_refused(requests, self.replica.environment.now())
         if self.executor is not None and self.executor.has_writes:
             for link, _ in requests:
                 if link.role == EXECUTOR:
@@ -590,6 +608,8 @@ class KvRequestHandler(RequestHandler):
         elif type(message) is DiskReport:
             if message.sender in self.replica.raft.membership.peers:
                 self.admission.disk.on_report(message, self.replica.environment.now())
+        elif type(message) is OpenReserve:
+            self.reserve.open(self.replica.environment.now())
         elif type(message) is GetStartState:
             self.send(link, running_state(self.replica.raft, message))
         elif type(message) is StateDigest:

@@ -32,7 +32,12 @@ VALUE = os.urandom(100_000)
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    small = SmallDisk(tmp_path / "disk", 150)
+    yield from small_disk(tmp_path, 150)
+
+
+def small_disk(tmp_path: Path, megabytes: int) -> Iterator[Path]:
+    """Provide a disk for stores, which are stopped and checked at the end."""
+    small = SmallDisk(tmp_path / "disk", megabytes)
     try:
         small.open()
     except EngineError as error:
@@ -95,7 +100,7 @@ def test_overwriting_ten_keys_never_fills_a_shared_disk(disk: Path) -> None:
     with Store(disk / "store", timeout=WATCHDOG) as store:
         for number in range(600):  # 180 MB for three replicas
             store.put(f"key{number % 10}", VALUE)
-    assert "disk is full" not in "".join(log.read_text() for log in disk.glob("store/*.log"))
+    assert "disk full" not in "".join(log.read_text() for log in disk.glob("store/*.log"))
 
 
 @pytest.mark.parametrize(
