@@ -129,6 +129,9 @@ class Sentinel:
 
         self._publish(channel, text_for)
 
+    def _replica_flags(self, node: ClusterNode) -> bytes:
+        return b"s_down,slave" if node == self._down else b"slave"
+
     def _answer(self, client: Client, subcommand: bytes, master: ClusterNode | None) -> Reply:
         myself = self._nodes.myself
         nodes = self._nodes.nodes_of(self._gateway.store.connections.own_group)
@@ -141,8 +144,7 @@ class Sentinel:
             link = {b"master-host": host, b"master-port": port, b"master-link-status": b"ok"}
             others = [node for node in nodes if master is not None and node != master]
             return [
-                _describe(node, client, b"s_down,slave" if node == self._down else b"slave") | link
-                for node in others
+                {**_describe(node, client, self._replica_flags(node)), **link} for node in others
             ]
         raft, flags = self._gateway.replica.raft, b"master" if master else b"s_down,o_down,master"
         described = _describe(master or myself, client, flags) | {
