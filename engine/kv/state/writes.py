@@ -242,6 +242,7 @@ def expire(state: StoreState, arguments: Arguments) -> Answer:
     if rows.has_deadline_by(arguments[0]):
         state.adopt_group_level()
         rows.set_passed(min(arguments[0], commands.TIME_MAX))
+        state.expire_leases()
     return commands.OK, state.revision
 
 

@@ -43,6 +43,7 @@ REACHED = {
     "unknown": 1000,
     "failed": 2000,
     "lease expired": 500,
+    "expired key hidden": 500,
     "compacted": 700,
     "loaded": 700,
     "installed": 150,
@@ -91,8 +92,21 @@ def test_mutant_is_found(mutant: str) -> None:
 
 @in_soak
 def test_mutants_are_found_within_few_seeds() -> None:
-    assert len(SIMULATION.mutants) == 45
+    assert len(SIMULATION.mutants) == 49
     check_median_search(SIMULATION, MEDIAN_MAX)
+
+
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        "expired_key_readable_until_deleted",
+        "expired_key_compared",
+        "key_expires_by_clock_of_leader",
+        "due_key_readable_until_next_entry",
+    ],
+)
+def test_mutant_of_the_expiry_is_found(mutant: str) -> None:
+    check_mutant_is_found(SIMULATION, mutant, range(5, 200, 6))
 
 
 def test_mutants_are_removed_after_a_run() -> None:

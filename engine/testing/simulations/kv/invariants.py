@@ -9,7 +9,8 @@ its keys at its revision · 4 a write is applied once, at the acknowledged revis
 was reported as failed is never applied · 6 watchers receive every change once, in order · 7 a lease
 lasts for its TTL after the last keep-alive request, and then expires · 8 the operations on each key
 are linearizable (`engine.verify`) · 9 once all faults have ended, every client gets its responses ·
-10 a repeated request gets its first answer again, also if that was a failure.
+10 a repeated request gets its first answer again, also if that was a failure · 11 a key with a ttl
+expires on time and for good (`expiry_checker`). A key whose lease has ended may be missing in 3.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from engine.kv.state.event_history import DELETE, matches
 from engine.kv.state.key_table import unpack_head, visible_fields
 from engine.kv.state.state_machine import KvStateMachine
 from engine.sansio import Nanos
+from engine.testing.simulations.kv.expiry_checker import EXPIRING_PREFIX, ExpiryChecker
 from engine.testing.simulations.kv.model import KeyModel
 from engine.testing.simulations.redis.model import KEY_PREFIX
 from engine.testing.simulator.cluster import Cluster, Process
@@ -155,6 +157,7 @@ class StoreInvariantChecker(WriteChecker):
         self.fingerprints = [fingerprint(KvStateMachine())]
         """Fingerprints of the state by entry index."""
         self.events: list[Event] = []
+        self.expiry = ExpiryChecker(cluster)
         self.revision = self.compacted_revision = 0
         self.acknowledged_revision = 0
         """Latest revision in a response to any client, except responses to local reads."""
@@ -175,6 +178,7 @@ class StoreInvariantChecker(WriteChecker):
         counters = self.cluster.counters
         counters["compacted"] += state_machine.history.compacted > self.compacted_revision
         self.compacted_revision = state_machine.history.compacted
+        self.expiry.on_time(state_machine.time)
         self._record_changes(state_machine)
 
     def on_answered(self, body: bytes, answer_frames: list[bytes]) -> None:
@@ -219,6 +223,7 @@ class StoreInvariantChecker(WriteChecker):
                 self.events.append(Event(revision, key, False, value, head.create, head.version))
                 if not key.startswith(KEY_PREFIX):
                     self._on_token_written(token_of(value), revision)
+                    self.expiry.on_written(value, state_machine.time)
             revisions.append(revision)
         self.revision = state_machine.revision
         if new_events and new_events[0][0] != self.revision:
@@ -259,7 +264,9 @@ class StoreInvariantChecker(WriteChecker):
         """Check invariant 3 for a single key."""
         expected = self.key_at(key, response[1])
         actual = None if response[0] == NOT_FOUND else tuple(response[2:])
-        if actual != expected:
+        if actual is None and expected is not None and expected[4]:
+            self._on_key_hidden(key, expected)
+        elif actual != expected:
             raise InvariantViolation(
                 f"3: {client} gets {actual} for {key!r} at {response[1]}, and it was {expected}"
             )
@@ -270,6 +277,9 @@ class StoreInvariantChecker(WriteChecker):
         """Check invariant 3 for a complete range."""
         expected = self.range_at(start, end, response[1])
         actual = [tuple(record) for record in response[4]]
+        for row in [row for row in expected if row[5] and row not in actual]:
+            self._on_key_hidden(row[0], row[1:])
+            expected.remove(row)
         if actual != expected:
             raise InvariantViolation(
                 f"3: {client} gets {actual} at {response[1]}, and there was {expected}"
@@ -301,6 +311,13 @@ class StoreInvariantChecker(WriteChecker):
     def _on_key_deleted(self, key: bytes, record: KeyRecord | None) -> None:
         if key.startswith(LEASED_PREFIX) and record is not None and record[4]:
             self._end_lease(record[4])
+        elif key.startswith(EXPIRING_PREFIX) and record is not None:
+            self.expiry.check_missing(record[0], self.fastest_clock_rate)
+
+    def _on_key_hidden(self, key: bytes, record: KeyRecord) -> None:
+        """Check a key with a lease that a read has missed before its deletion."""
+        self.cluster.counters["expired key hidden"] += 1
+        self._on_key_deleted(key, record)
 
     def _end_lease(self, number: int) -> None:
         lease = self.leases.get(number)
@@ -327,5 +344,5 @@ class StoreInvariantChecker(WriteChecker):
         return [
             k
             for k, (_, records) in self._key_history.items()
-            if k.startswith(LEASED_PREFIX) and records[-1]
+            if k.startswith((LEASED_PREFIX, EXPIRING_PREFIX)) and records[-1]
         ]

@@ -7,7 +7,7 @@ rely on Raft's read index, and here the effect on clients is visible.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -18,6 +18,7 @@ from engine.kv.client.watches.watch import Event, WatchState
 from engine.kv.messages import Watch, WatchEvents
 from engine.kv.server.request_handler import KvRequestHandler
 from engine.kv.server.watchers import Watchers
+from engine.kv.state import state_machine
 from engine.kv.state.event_history import EventHistory
 from engine.kv.state.key_table import KeyTable, SnapshotIterator
 from engine.kv.state.leases import LeaseTable
@@ -232,6 +233,33 @@ def snapshot_without_lease_deadlines(original: Any, self: LeaseTable, leases: An
 @MUTANTS.patch(KvStateMachine, "next_deadline")
 def lease_expires_only_with_next_entry(*_: object) -> None:
     """Expire leases only when another entry is applied."""
+
+
+@MUTANTS.patch(StoreState, "is_expired")
+def expired_key_readable_until_deleted(original: Any, self: StoreState, lease: int) -> bool:
+    """Find a key that has expired until the log has deleted it."""
+    original(self, lease)
+    return False
+
+
+@MUTANTS.patch(cast("type", state_machine), "delete_expired_keys")
+def expired_key_compared(*_: object) -> None:
+    """Hide expired keys from reads, but not from the compares of a write."""
+
+
+@MUTANTS.patch(StoreState, "is_expired")
+def key_expires_by_clock_of_leader(original: Any, self: StoreState, lease: int) -> bool:
+    """Hide a key whose time has come without waiting for an entry, so that it returns after a
+    failover."""
+    clock = self.read_clock
+    is_due = clock is not None and self.ends_by(lease, self.time + clock.idle_time, 0)
+    return is_due or original(self, lease)
+
+
+@MUTANTS.patch(StoreState, "has_due_lease")
+def due_key_readable_until_next_entry(*_: object) -> bool:
+    """Answer a read of a key whose time has come since the last entry."""
+    return False
 
 
 # --- replicas ------------------------------------------------------------------------------------

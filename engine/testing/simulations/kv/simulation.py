@@ -4,7 +4,8 @@ Replicas run the production node, server loop, request handler, state machine, l
 clients run the production client core and watches. The faults are those of
 `engine.testing.simulations.raft.simulation`; besides, clients are partitioned from some replicas,
 and the monotonic clocks of computers start at random values. `invariants` lists the checks. Some
-seeds also have the Redis clients of `engine.testing.simulations.redis`.
+seeds also have the Redis clients of `engine.testing.simulations.redis`, and some have keys with a
+ttl, of which each entry deletes only one.
 
 After the fault period every pending request must get its response. Then one aimed fault cuts off
 the leader with a client. At the end leases expire, watchers receive all remaining events, and all
@@ -15,11 +16,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import product
+from typing import cast
 
 from engine.kv.client import operations
+from engine.kv.state import store_state
 from engine.kv.state.limits import Limits
 from engine.raft.config import LAN_TIMEOUTS
 from engine.sansio import SECOND, Nanos
+from engine.testing.simulations.kv.expiry_checker import has_expiring_keys
+from engine.testing.simulations.kv.expiry_workload import ExpiryClient
 from engine.testing.simulations.kv.invariants import StoreInvariantChecker, check_linearizability
 from engine.testing.simulations.kv.mutants import MUTANTS, OLD_NAMES
 from engine.testing.simulations.kv.simulated_replica import (
@@ -38,6 +43,7 @@ from engine.testing.simulations.raft.simulation import FAULTS as RAFT_FAULTS
 from engine.testing.simulations.redis.mutants import MUTANTS as REDIS_MUTANTS
 from engine.testing.simulations.redis.workload import RedisTraffic, has_redis_traffic
 from engine.testing.simulator.event_queue import MILLISECOND
+from engine.testing.simulator.mutation import Patch, apply_patches
 from engine.testing.simulator.runner import InvariantViolation, SimulationRunner
 from engine.verify.history import History
 
@@ -50,6 +56,8 @@ ISOLATED_LEADER_SHARE = 0.3
 clients: stale reads only show while two nodes consider themselves leader."""
 SPLIT_TIMEOUT: Nanos = 2 * LAN_TIMEOUTS.election_max
 """Timeout of a request to a leader that is cut off; it steps down before."""
+EXPIRY_CLIENTS = 3
+_SLOW_DELETION = Patch(cast("type", store_state), "EXPIRE_KEYS_MAX", lambda _: 1)
 
 SHAPE: Mapping[str, Sequence[object]] = {
     "members": (3, 3, 3, 3, 5),
@@ -115,6 +123,8 @@ class KvCluster(CheckedCluster, StoreNetwork):
         for name in self.member_ids:
             self.clocks[name] = UptimeClock(queue, rng.randrange(100 * SECOND))
         self.clients = [SimulatedClient(self, number) for number in range(plan["clients"])]
+        if has_expiring_keys(queue.seed):
+            self.clients += [ExpiryClient(self, plan["clients"] + n) for n in range(EXPIRY_CLIENTS)]
         self.watchers = [SimulatedWatcher(self, number) for number in range(plan["watchers"])]
         if has_redis_traffic(queue.seed):
             self.redis = RedisTraffic([self], is_sharded=False)
@@ -213,9 +223,10 @@ class KvCluster(CheckedCluster, StoreNetwork):
     def run(self) -> None:
         """Run until the fault period is over and everything has settled; then check what the
         clients observed."""
-        self.queue.run_until(self.faults_end_at + self.plan["timing"].election_max)
-        if self.has_quorum():
-            self._check_liveness()
+        with apply_patches((_SLOW_DELETION,) if has_expiring_keys(self.queue.seed) else ()):
+            self.queue.run_until(self.faults_end_at + self.plan["timing"].election_max)
+            if self.has_quorum():
+                self._check_liveness()
         for client in self.clients:
             client.abandon_pending()
         for node in self.nodes():

@@ -1,0 +1,70 @@
+"""Invariant 11 of the simulated store: a key that was put with a ttl expires exactly once.
+
+* It is not missing before its ttl has passed, nor before an entry has made that durable.
+* It is missing for each read and compare that begins after such an entry.
+* Without faults, it is missing for each one that begins a ttl after the put was acknowledged.
+"""
+
+from __future__ import annotations
+
+from engine.sansio import NEVER, Nanos
+from engine.testing.simulator.cluster import Cluster
+from engine.testing.simulator.runner import InvariantViolation
+
+EXPIRING_PREFIX = b"ttl/"
+"""Prefix of keys that are only deleted when they expire."""
+
+
+def has_expiring_keys(seed: int) -> bool:
+    return seed % 6 == 5
+
+
+class ExpiringPut:
+    """Put with a ttl. `deadline` is in replicated time, and known once the put is applied."""
+
+    def __init__(self, ttl: Nanos, requested_at: Nanos) -> None:
+        self.ttl, self.requested_at = ttl, requested_at
+        self.acknowledged_at = self.deadline = self.expired_at = NEVER
+
+
+class ExpiryChecker:
+    """Checker of the puts with a ttl, which are identified by their values."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self.puts: dict[bytes, ExpiringPut] = {}
+        self._pending: list[ExpiringPut] = []
+        """Puts that are applied, and whose deadline no entry has reached."""
+
+    def on_time(self, time: Nanos) -> None:
+        """Note the replicated time of a new entry."""
+        for put in self._pending:
+            if put.deadline <= time:
+                put.expired_at = self._cluster.queue.now
+        self._pending = [put for put in self._pending if put.expired_at == NEVER]
+
+    def on_written(self, value: bytes, time: Nanos) -> None:
+        """Note that an entry with this replicated time has written a value."""
+        if (put := self.puts.get(value)) is not None:
+            put.deadline = time + put.ttl
+            self._pending.append(put)
+
+    def check_missing(self, value: bytes, fastest_clock_rate: tuple[int, int]) -> None:
+        """Check a key that was deleted, or that a read has not found."""
+        put, (shown, passed) = self.puts[value], fastest_clock_rate
+        if put.expired_at == NEVER:
+            raise InvariantViolation(f"11: {value!r} is missing, and a new leader would have it")
+        if put.expired_at < put.requested_at + put.ttl * passed // shown:
+            raise InvariantViolation(f"11: {value!r} has expired before its ttl of {put.ttl} ns")
+
+    def check_found(self, client: str, value: bytes, requested_at: Nanos) -> None:
+        """Check a key that a linearizable read or a compare has found."""
+        if (put := self.puts.get(value)) is None:
+            return
+        expired_at = put.expired_at
+        if self._cluster.counters["no faults"] and put.acknowledged_at != NEVER:
+            expired_at = min(expired_at, put.acknowledged_at + put.ttl)
+        if expired_at < requested_at:
+            raise InvariantViolation(
+                f"11: {client} finds {value!r} at {requested_at}, which expired at {expired_at}"
+            )
