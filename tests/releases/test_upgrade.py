@@ -227,7 +227,9 @@ def test_sharded_hosts_move_shards_while_releases_are_mixed(installation, releas
         assert_whole(client, lease, release)
 
 
-@pytest.mark.parametrize(("release", "rolling"), [("0.2", True), ("0.2", False), ("0.3", False)])
+@pytest.mark.parametrize(
+    ("release", "rolling"), [("0.2", True), ("0.2", False), ("0.3", False), ("0.4", False)]
+)
 def test_sharded_store_and_its_backup(installation, release, tmp_path, rolling):
     """The store has a group that has left, and shards that have moved."""
     replicas = 3 if rolling else 1

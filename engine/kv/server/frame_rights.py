@@ -104,14 +104,23 @@ def refusal_frame(frame: bytes, reason: str) -> bytes | None:
 
 def newer_operation_refusal(frame: bytes) -> bytes | None:
     """Return the answer to a frame of writes that the state machine has dropped, if the reason is
-    an operation above the first format level, known to this release or not."""
+    an operation above the first format level, known to this release or not. The client is
+    made to repeat the other requests: an earlier attempt may have carried them out."""
     message = unpack_frame(frame)
-    for request in message[1:] if type(message) is tuple else ():
-        for op in _op_codes(request[2:] if type(request) is tuple else None):
-            row = commands.OPERATIONS.get(op)
-            if op >= commands.PUT and (row is None or row.level > FIRST_LEVEL):
-                return refusal_frame(frame, refusal(f"operation {op}"))
-    return None
+    if not _is_frame(message):
+        return None
+    answers = [_newer_operation_answer(request) for request in message[1:]]
+    if all(answer is _SEND_ALONE for answer in answers):
+        return None
+    return commands.pack_frame(message[0], *answers)
+
+
+def _newer_operation_answer(request: object) -> commands.Answer:
+    for op in _op_codes(request[2:] if type(request) is tuple else None):
+        row = commands.OPERATIONS.get(op)
+        if op >= commands.PUT and (row is None or row.level > FIRST_LEVEL):
+            return commands.REFUSED, refusal(f"operation {op}")
+    return _SEND_ALONE
 
 
 def _op_codes(command: object, *, is_in_txn: bool = False) -> Iterator[int]:

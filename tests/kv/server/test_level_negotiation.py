@@ -44,7 +44,9 @@ def test_operation_has_no_effect_below_its_level(monkeypatch, is_sharded, write)
     frame = commands.pack_frame(number, *[commands.request(b"", 1, one) for one in writes])
     entry = commands.pack_entry(1, 5, [(0, frame)])
     assert (store.apply(entry), store.revision) == ([b""], 0)
-    assert b"operation 3 needs a newer release" in newer_operation_refusal(frame)
+    repeated, refused = commands.unpack_answers(newer_operation_refusal(frame))[1]
+    assert repeated == (commands.TOO_LARGE, "answer")
+    assert refused[1].startswith("operation 3 needs a newer release")
 
     store.apply(encode_level(CURRENT_LEVEL))
     store.apply(encode_level(FIRST_LEVEL))

@@ -106,7 +106,7 @@ def test_mutants_are_found_within_few_seeds() -> None:
     ],
 )
 def test_mutant_of_the_expiry_is_found(mutant: str) -> None:
-    check_mutant_is_found(SIMULATION, mutant, range(5, 200, 6))
+    check_mutant_is_found(SIMULATION, mutant, range(5, 200, 7))
 
 
 def test_mutants_are_removed_after_a_run() -> None:

@@ -16,7 +16,7 @@ EXPIRING_PREFIX = b"ttl/"
 
 
 def has_expiring_keys(seed: int) -> bool:
-    return seed % 6 == 5
+    return seed % 7 == 5
 
 
 class ExpiringPut:

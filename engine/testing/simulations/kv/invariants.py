@@ -185,6 +185,8 @@ class StoreInvariantChecker(WriteChecker):
         """Check invariant 10 for the requests of an entry."""
         entry = unpack_entry(body)
         for frame, answer_frame in zip(entry.frames if entry else (), answer_frames, strict=True):
+            if not answer_frame:  # it came before the format level of an operation
+                continue
             requests = msgpack.unpackb(frame, use_list=False)[1:]
             for request, answer in zip(requests, unpack_answers(answer_frame)[1], strict=True):
                 if request[0] and answer[0] not in (STALE, SESSION_EXPIRED):
