@@ -189,7 +189,9 @@ class ReplicaServer(RaftServer):
 
     def apply_ready(self, ready: Ready) -> None:
         RaftServer.apply_ready(self, ready)
-        sends = self.request_handler.take_sends()
+        handler, raft = self.request_handler, self.raft
+        handler.holds_writes = self.taker.is_outrun and raft.leader == raft.node_id
+        sends = handler.take_sends()
         if sends:
             self.environment.send(sends)
 

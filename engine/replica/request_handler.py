@@ -108,6 +108,8 @@ class RequestHandler:
         self.malformed = 0
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
+        self.holds_writes = False
+        """Set while requests wait for a snapshot, which needs the disk space."""
         self.last_write_batch = 0
         """Number of requests in the last entry."""
         self.last_batch = 0
@@ -245,6 +247,7 @@ class RequestHandler:
             bool(self._queued_requests)
             and len(self._pending_proposals) < INFLIGHT_ENTRIES_MAX
             and not self.replica.has_backlog
+            and not self.holds_writes
         )
 
     @property

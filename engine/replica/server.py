@@ -147,7 +147,11 @@ class RaftServer(Server):
         for event in events:
             if type(event) is Received:
                 if type(event.message) is AppendEntries and (entries := event.message.entries):
-                    need += _entry_bytes(entries)
+                    size = _entry_bytes(entries)
+                    if size and self.taker.is_outrun:
+                        passed += self._without_entries(event, event.message)
+                        continue
+                    need += size
             elif type(event) is Propose:
                 for _, body in event.commands:
                     need += record_bytes(len(body))
@@ -159,6 +163,13 @@ class RaftServer(Server):
         if space.check_due:  # a full disk refuses the entries of this batch already
             passed = [*space.check(), *passed]
         return space.admit(passed, need) if need else passed
+
+    def _without_entries(self, event: Received, request: AppendEntries) -> list[Received]:
+        """Return a heartbeat in place of entries that have to wait; the leader will repeat them.
+        A request behind a gap is dropped, since its rejection would bring them back at once."""
+        if request.previous > self.raft.log.last:
+            return []
+        return [event._replace(message=request._replace(entries=()))]
 
     def _on_job_finished(self, event: JobFinished) -> list[SnapshotSaved]:
         """Handle the result of a background job."""

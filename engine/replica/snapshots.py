@@ -16,6 +16,7 @@ from engine.replica.disk_space import SPACE_CHECK_INTERVAL, needs_early_snapshot
 from engine.replica.state_machine import SnapshotPostponed
 from engine.sansio import SECOND, Environment, JobFinished, Nanos
 from engine.storage.files import is_disk_full
+from engine.storage.filesystem import UNLIMITED
 from engine.storage.snapshot_stream import encode_file
 from engine.storage.snapshots import (
     Snapshot,
@@ -40,6 +41,8 @@ JOB_DURATION_MAX: Nanos = SECOND // 10
 COVERED_LOG_SHARE = 4
 """Fraction of the log before a snapshot that counts towards dropping it at once. With all of it,
 no early snapshot would keep the previous one."""
+SNAPSHOT_PACE = 4
+"""Bytes of a snapshot that are written for each byte of new entries while space is short."""
 LOG_PER_SNAPSHOT = 1
 """Size of the entries between two large snapshots, relative to the first of them. A snapshot then
 adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
@@ -120,6 +123,8 @@ class SnapshotTaker:
         self._covered_bytes = 0
         """Size of the applied entries that the current snapshot covers."""
         self._copied_bytes = 0
+        self._log_allowance = UNLIMITED
+        """Size of the entries that the disk has space for beside the current snapshot."""
         self._state_replaced = False
         """True if the state was replaced since the current snapshot was started."""
         self._chunk_started_at: Nanos = 0
@@ -153,6 +158,15 @@ class SnapshotTaker:
     def unfinished_bytes(self) -> int:
         """Return the disk space that the current snapshot has taken so far."""
         return 0 if self._writer is None else self._written_bytes
+
+    @property
+    def is_outrun(self) -> bool:
+        """Return whether new entries must wait, since they would take the space that the current
+        snapshot needs. Without that snapshot, the log could never be shortened."""
+        if self._writer is None:
+            return False
+        paced = SMALL_SNAPSHOT_BYTES + self._written_bytes // SNAPSHOT_PACE
+        return self._applier.applied_bytes - self._covered_bytes > max(self._log_allowance, paced)
 
     def _is_space_short(self, now: Nanos) -> bool:
         """Return whether the disk may be full before a limit is reached."""
@@ -272,6 +286,9 @@ class SnapshotTaker:
             return
         self._covered_bytes, self._pause, self._written_bytes = applier.applied_bytes, pause, 0
         self._copied_bytes = 0
+        if self.state_bytes is not None:
+            free = applier.log.free_disk_bytes() // applier.log.disk_sharers
+            self._log_allowance = (free - self.state_bytes) // 2
         self._write_next_chunk()
 
     def _position(self) -> tuple[int, int, bytes]:
@@ -329,7 +346,7 @@ class SnapshotTaker:
         elif type(work) is WriteChunk:
             now, is_small = self._environment.now(), self._written_bytes <= SMALL_SNAPSHOT_BYTES
             duration = min(now - self._chunk_started_at, JOB_DURATION_MAX)
-            is_urgent = is_small or self._is_space_short(now)  # the log grows during a pause
+            is_urgent = is_small or self.is_outrun or self._is_space_short(now)
             self.chunk_due_at = now + (0 if is_urgent else self._pause * duration)
             self._write_chunk_if_due()
         elif type(work) is CloseSnapshot:

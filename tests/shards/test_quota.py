@@ -139,6 +139,31 @@ def test_smallest_disk_limits_its_group_unless_other_files_fill_a_minority(shard
     assert figures(store).quota_bytes > 99 * MIB
 
 
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_log_waits_for_a_snapshot_that_needs_the_space(is_leader: bool) -> None:
+    store = SimulatedStore(1, replicas=3, sharded=False)
+    client, nodes = StoreClient(store), store.groups[1].nodes()
+    client.run(operations.put("k", VALUE))
+    store.idle()
+    slow = next(node for node in nodes if (node is leader_of(store)) == is_leader).server
+    term, slow.taker.state_bytes = slow.raft.term, 1 << 63
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(slow.taker, "_write_next_chunk", lambda: None)
+        assert slow.taker.take_now()
+        puts = []
+        for _ in range(6):
+            put = operations.put("k", bytes(MIB // 2))
+            puts.append((put, client.submit(put)))
+            store.idle()
+        assert slow.applier.applied_bytes < 2 * MIB
+        assert is_leader or leader_of(store).server.applied_index > slow.applied_index
+    slow.taker.chunk_due_at = 0
+    for put, pending in puts:
+        client.result(put, pending)
+    store.idle(2)
+    assert {(node.server.raft.term, node.handler.store.revision) for node in nodes} == {(term, 7)}
+
+
 def test_capacity_ignores_small_changes_and_failed_measurements() -> None:
     def measure() -> DiskShare:
         if not space:
