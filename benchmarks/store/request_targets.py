@@ -5,6 +5,7 @@ that of the medians. `--release PYTHON` names the interpreter of an environment 
 release, whose blocking client and store are compared with those of today, turn by turn.
 
 * *clients*: one blocking `Store` beside redis-py, which uses hiredis if that is installed.
+* *ttl*: puts with a ttl of a day against plain ones, each to the keys of a store of their own.
 * *peers*: the loads of `run.py store` that have a target here.
 * *groups*: the puts of one `AsyncStore` to two groups, against one group.
 * *failover*: the leader is stopped just after 1000 clients have written for three seconds.
@@ -44,6 +45,7 @@ from store.throughput import StoreWorkload
 Options = argparse.Namespace
 TURNS = 3
 """Turns of each blocking client in a round: short ones see the same speed of a shared machine."""
+TTL_TASKS = 64, 1000
 
 
 @contextmanager
@@ -89,6 +91,29 @@ def clients(options: Options, work: Path) -> Iterator[Target]:
     many = seconds["ours", "put_many"]
     text = f"rate of `put_many` ({1 / many:,.0f} per second) ÷ a loop's"
     yield Target(text, seconds["ours", "put"] / many, 10, "x", at_least=True)
+
+
+def puts_with_ttl(options: Options, work: Path) -> Iterator[Target]:
+    ttls = {"put": None, "put_ttl": 86_400}
+    rates: dict[tuple[int, str], list[float]] = {}
+    with ExitStack() as stack:
+        folders = {
+            one: stack.enter_context(started_store(sys.executable, work / one)) for one in ttls
+        }
+        loops = {
+            one: stack.enter_context(client_loop(sys.executable, folders[one])) for one in ttls
+        }
+        for turn in range(1 + TURNS * options.rounds):
+            for name in rotated([*ttls], turn):
+                rates.setdefault((1, name), []).append(1 / loops[name](name, options.seconds)[0])
+            for tasks, name in product(TTL_TASKS, rotated([*ttls], turn)):
+                load = shards.LOAD_KEYS, tasks, folders[name], options.seconds, ttls[name]
+                rates.setdefault((tasks, name), []).append(shards.measure_async_rate(*load))
+    for tasks in (1, *TTL_TASKS):
+        plain, expiring = [median(rates[tasks, name][1:]) for name in ttls]
+        client = "one `Store`" if tasks == 1 else f"{tasks} tasks of an `AsyncStore`"
+        text = f"puts with a ttl ({expiring:,.0f} per second) ÷ plain ones, {client}"
+        yield Target(text, expiring / plain, 0.8, "x", at_least=True)
 
 
 def peers(options: Options, work: Path) -> Iterator[Target]:
@@ -145,6 +170,7 @@ def idle(options: Options, work: Path) -> Iterator[Target]:
 
 PARTS = {
     "clients": clients,
+    "ttl": puts_with_ttl,
     "peers": peers,
     "groups": groups,
     "failover": stopped_leader,

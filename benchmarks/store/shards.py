@@ -114,6 +114,7 @@ async def load(
     until: Awaitable[object],
     clients: int = CLIENTS,
     rate: float = 0.0,
+    ttl: float | None = None,
 ) -> Latencies:
     """Let clients send puts one after the other; `rate` limits all of them together."""
     latencies: Latencies = []
@@ -128,7 +129,7 @@ async def load(
             if end.done():
                 return
             begin, key = time.perf_counter(), keys[n * 7919 % len(keys)]
-            await store.put(key, "x" * VALUE_BYTES)
+            await store.put(key, "x" * VALUE_BYTES, ttl=ttl)
             latencies.append((time.perf_counter() - begin, key))
 
     await asyncio.gather(end, *map(run_client, range(clients)))
@@ -142,15 +143,19 @@ async def write_keys(folder: str, keys: Sequence[str], value: str) -> None:
 
 
 def measure_async_rate(
-    keys: Sequence[str], clients: int, folder: str, seconds: float = LOAD_SECONDS
+    keys: Sequence[str],
+    clients: int,
+    folder: str,
+    seconds: float = LOAD_SECONDS,
+    ttl: float | None = None,
 ) -> float:
     """Return the puts per second of the tasks of one `AsyncStore`, once they have sessions."""
 
     async def measure() -> float:
         async with AsyncStore(folder) as store:
-            await load(store, keys, asyncio.sleep(0.5), clients)
+            await load(store, keys, asyncio.sleep(0.5), clients, ttl=ttl)
             begin = time.perf_counter()
-            done = await load(store, keys, asyncio.sleep(seconds), clients)
+            done = await load(store, keys, asyncio.sleep(seconds), clients, ttl=ttl)
             return len(done) / (time.perf_counter() - begin)
 
     return asyncio.run(measure())

@@ -20,8 +20,8 @@ any number from 1 on.
 
 An empty answer frame means that the request frame was malformed: none of its requests was carried
 out, and its sender does not follow the protocol. Everything else is an answer. A frame with a write
-above the group's format level (`engine.kv.format_level`) is dropped too, and the leader answers that
-write with REFUSED, and the others with [TOO_LARGE, "answer"], after which they are sent alone.
+above the group's format level (`engine.kv.format_level`) is dropped too, and the leader answers
+that write with REFUSED, and the others with [TOO_LARGE, "answer"], after which they are sent alone.
 
 `OPERATIONS` has the arguments of each op, and the fields of its successful answer, which begins
 with OK and the revision. A row of RANGE is [key, value, create, mod, version, lease], and one of

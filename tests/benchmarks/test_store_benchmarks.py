@@ -50,9 +50,9 @@ def test_engine_and_redis_are_measured_with_the_generator_of_the_package(results
 
 def test_one_command_prints_the_targets_of_requests(results_of):
     require_program("redis-server")
-    flags = "--parts", "clients,groups,failover,idle", "--release", sys.executable
+    flags = "--parts", "clients,ttl,groups,failover,idle", "--release", sys.executable
     goals = results_of("requests", *SHORT, *flags)["goals"]
-    assert len(goals) == 9
+    assert len(goals) == 12
     assert all(goal["value"] is not None for goal in goals)
     assert goals[-1]["met"], "the disk space of an idle store"
 

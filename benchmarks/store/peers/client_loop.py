@@ -24,6 +24,7 @@ else:
 
 OPERATIONS = {
     "put": (lambda: put("key", VALUE), 1),
+    "put_ttl": (lambda: put("expiring", VALUE, ttl=86_400), 1),
     "get": (lambda: client.get("key"), 1),
     "put_many": (lambda: client.put_many(PAIRS), len(PAIRS)),
 }

@@ -12,8 +12,9 @@ from shards.memory_groups import RAFT_GROUP, MemoryNetwork, keys_of, run_reads, 
 from engine.errors import DamagedData
 from engine.kv import commands as c
 from engine.kv.containers import SET, pack_rows
-from engine.kv.format_level import EFFECTS_LEVEL, QUEUES_LEVEL, encode_level
+from engine.kv.format_level import EFFECTS_LEVEL, EXPIRY_LEVEL, QUEUES_LEVEL, encode_level
 from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.store_state import EXPIRE_KEYS_MAX
 from engine.sansio import SECOND
 from engine.shards.group.group_snapshot import encode_group, read_snapshot
 from engine.shards.group.group_state import GroupState, split_store
@@ -139,3 +140,35 @@ def test_group_of_a_lower_level_does_not_load_the_shard(network: MemoryNetwork) 
     arriving = ArrivingShard(network.groups[2].state.new_machine(0), 2)
     with pytest.raises(DamagedData, match="higher level"):
         arriving.load((SNAPSHOT_CHUNK, (head,)))
+
+
+def test_shard_that_hides_expired_keys_waits_for_its_new_owner(network: MemoryNetwork) -> None:
+    """A group of level 4 would show them again."""
+    source, target = network.groups[1].state, network.groups[2].state
+    raise_level(source, EXPIRY_LEVEL)
+    raise_level(target, QUEUES_LEVEL)
+    keys = keys_of(0, 2, 3 * EXPIRE_KEYS_MAX)
+    puts = [c.put(key, b"", 99) for key in keys[1:]]
+    run_writes(source, 0, c.lease_grant(HOUR_MS, 99), *puts, time=network.now)
+    machine = source.serving[0].machine
+    assert machine.format_level == EFFECTS_LEVEL
+    run_writes(source, 0, c.lease_revoke(99), time=network.now)
+    assert (machine.format_level, machine.leases.key_count(99) > 0) == (EXPIRY_LEVEL, True)
+    assert run_reads(source, 0, c.get(max(keys[1:])))[0][0] == c.NOT_FOUND
+    network.join(2)
+    later = network.now + 2 * SECOND
+    network.run_until(lambda: network.now > later)
+    assert (0 in source.serving, 0 in target.arriving) == (True, True)
+    raise_level(target, EXPIRY_LEVEL)
+    network.settle()
+    assert run_reads(target, 0, c.get(max(keys[1:])))[0][0] == c.NOT_FOUND
+
+
+def test_split_store_keeps_expired_keys_missing() -> None:
+    store, keys = KvStateMachine(RAFT_GROUP), keys_of(0, 2, 2 * EXPIRE_KEYS_MAX)
+    store.apply(encode_level(EXPIRY_LEVEL))
+    apply(store, effects(*[(key, 0, b"v", HOUR_MS, 77, (), ()) for key in keys]))
+    apply(store, (c.EXPIRE, 77))
+    state = split_store(store, EnableSharding(0, 1, 2, (), True))
+    assert state.info().keys == EXPIRE_KEYS_MAX
+    assert run_reads(state, 0, c.key_range(b"", b""))[0][3] == 0
