@@ -153,7 +153,7 @@ class Admission:
             self.credit = min(safe_size - size, credit)
         return False
 
-    def guard(self, batch: Frames, *, drops_history: bool) -> tuple[Frames, int]:
+    def guard(self, batch: Frames) -> tuple[Frames, int]:
         """Return the frames of a guarded entry, and how many frames of the batch are among them.
         No earlier entry that changes limits may be waiting to be applied."""
         budget, served = self.budget(), self._handler.served_machines()
@@ -166,14 +166,14 @@ class Admission:
                 break
             sizes[shard_of_frame(frame)] += len(frame)
             count, size = count + 1, size + len(frame)
-        before = self._full_compactions() if drops_history else self._compactions(budget)
+        before = self._compactions(budget)
         after = []
         for shard in sorted(sizes.keys() & served.keys()):
             limits = served[shard].limits
             lowered = _limits_for(served[shard], budget, sizes[shard] / (size or 1))
-            before.append(_frame(shard, commands.configure(by_position(lowered))))
+            before.append(leader_frame(shard, commands.configure(by_position(lowered))))
             restored = {name: getattr(limits, name) for name in lowered}
-            after.append(_frame(shard, commands.configure(by_position(restored))))
+            after.append(leader_frame(shard, commands.configure(by_position(restored))))
         link, count, self._leading_frames = batch[0][0], max(1, count), len(before)
         frames = [(link, frame) for frame in before] + batch[:count]
         return frames + [(link, frame) for frame in after], count
@@ -189,17 +189,8 @@ class Admission:
             if 2 * history_bytes(machine) * len(served) >= total:
                 if len(history):
                     revision = history.events[history.head + (len(history) - 1) // 2][0]
-                frames.append(_frame(shard, commands.compact(revision)))
+                frames.append(leader_frame(shard, commands.compact(revision)))
         return frames
-
-    def _full_compactions(self) -> list[bytes]:
-        """Return frames that drop all event histories."""
-        served = sorted(self._handler.served_machines().items())
-        return [
-            _frame(shard, commands.compact(machine.revision))
-            for shard, machine in served
-            if len(machine.history)
-        ]
 
     def client_answers(self, answers: list[bytes], count: int) -> list[bytes]:
         """Return the answers to the `count` frames of clients in the last guarded entry."""
@@ -304,7 +295,8 @@ def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[s
     }
 
 
-def _frame(shard: int, command: commands.Command) -> bytes:
+def leader_frame(shard: int, command: commands.Command) -> bytes:
+    """Return the frame of a write that the leader itself makes."""
     number = 0 if shard == UNSHARDED else number_for(0, shard)
     return commands.pack_frame(number, commands.request(b"", 1, command))
 

@@ -2,17 +2,21 @@
 
 A member whose disk is full keeps a reserve in its log for terms and votes. When a deletion is
 refused for lack of space, the leader asks all members to open most of that reserve for a few
-seconds, and the client repeats its request. Meanwhile only deletions are admitted, and the event
-history is dropped. The next snapshot is then small, and replaces the files that filled the disk.
+seconds, and the client repeats its request. Meanwhile only deletions are admitted. The leader then
+drops the event history if need be, so that a small snapshot replaces the large files.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
-from typing import Protocol
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
 
 from engine.kv import commands
-from engine.kv.server.admission import DISK_QUOTA_MIN, Admission, Frames
+from engine.kv.server.admission import DISK_QUOTA_MIN, Admission, Frames, leader_frame
+from engine.kv.state.state_machine import KvStateMachine
+from engine.kv.state.usage import saved_history_bytes
 from engine.kv.validation import write_requests
-from engine.raft.messages import DISKS_FULL
+from engine.raft.leader import Leader
+from engine.raft.messages import DISKS_FULL, Propose
 from engine.record import Record
 from engine.replica.request_handler import Replica
 from engine.sansio import SECOND, Link, Nanos
@@ -37,6 +41,11 @@ class ReserveHolder(Protocol):
     replica: Replica
     admission: Admission
 
+    def served_machines(self) -> Mapping[int, KvStateMachine]: ...
+    def replicated_time(self, now: Nanos) -> Nanos: ...
+    def make_proposal(
+        self, body: bytes, callback: Callable[..., None], argument: Any
+    ) -> Propose: ...
     def send(self, link: Link, message: object) -> None: ...
     def reply_rejected(
         self, requests: Frames, reason: str, leader: int, *, unknown: bool
@@ -44,40 +53,72 @@ class ReserveHolder(Protocol):
 
 
 class DeletionReserve:
-    """Reserve of a replica. While it `is_open`, the replica calls `check` from time to time, and
+    """Reserve of a replica, which calls `step` from time to time. While it `is_open`, the leader
     passes each batch through `admit`."""
 
     def __init__(self, handler: ReserveHolder) -> None:
         self._handler = handler
         self.is_open = False
         self._opened_at: Nanos = 0
+        self._has_had_data = False
+        """Set once the data was large enough to matter. Before that, only other files can have
+        filled the disk, and no deletion would free it."""
 
     def on_refused(self, requests: Frames, now: Nanos) -> Frames:
         """Let the clients repeat the deletions among writes that found no space, if the reserve may
         take them. Return the other writes."""
-        handler, raft = self._handler, self._handler.replica.raft
+        if not self._has_had_data:
+            return requests
         deletions, others = _split(requests)
-        if not deletions or not handler.admission.disk.is_active:
+        if not deletions:
             return requests
-        # With less data, other files have filled the disk, and no deletion would free it.
-        if not self.is_open and handler.admission.budget().usage.size > DISK_QUOTA_MIN:
-            self.open(now)
-            for member in raft.membership.peers:
-                handler.send(raft.membership.links[member], OpenReserve())
-        if not self.is_open or now > self._opened_at + OPENING_TIMEOUT:
+        self._open_in_group(now)
+        if now > self._opened_at + OPENING_TIMEOUT:
             return requests
-        handler.reply_rejected(deletions, OPENING, raft.leader, unknown=False)
+        self._handler.reply_rejected(
+            deletions, OPENING, self._handler.replica.raft.leader, unknown=False
+        )
         return others
+
+    def _open_in_group(self, now: Nanos) -> None:
+        if not self.is_open:
+            self.open(now)
+            membership = self._handler.replica.raft.membership
+            for member in membership.peers:
+                self._handler.send(membership.links[member], OpenReserve())
 
     def open(self, now: Nanos) -> None:
         self.is_open, self._opened_at = True, now
         self._handler.replica.space.open_reserve()
 
-    def check(self, now: Nanos) -> None:
-        """Close the reserve when its time is over."""
-        if now >= self._opened_at + OPEN_DURATION:
-            self._handler.replica.space.close_reserve()
+    def step(self, now: Nanos) -> list[Propose]:
+        """Close the reserve when its time is over. Return an entry that drops the event history if
+        only that keeps a snapshot from fitting."""
+        handler, replica = self._handler, self._handler.replica
+        if self.is_open and now >= self._opened_at + OPEN_DURATION:
+            replica.space.close_reserve()
             self.is_open = now < self._opened_at + OPEN_DURATION + CLOSING_DURATION
+        if not handler.admission.disk.is_active:
+            return []
+        served, size = handler.served_machines(), replica.taker.state_bytes or 0
+        data = size - sum(map(saved_history_bytes, served.values()))
+        self._has_had_data = self._has_had_data or data > DISK_QUOTA_MIN
+        role = replica.raft.role
+        if not (self._has_had_data and isinstance(role, Leader)) or replica.has_backlog:
+            return []
+        is_mostly_history = size > 2 * data and replica.taker.chunks is None
+        if not (is_mostly_history and data < replica.log.free_disk_bytes() < size):
+            return []
+        if role.lacks_disk_space():
+            self._open_in_group(now)
+            return []
+        frames = [
+            (0, leader_frame(shard, commands.compact(machine.revision)))
+            for shard, machine in sorted(served.items())
+            if len(machine.history)
+        ]
+        body = commands.pack_entry(replica.group, handler.replicated_time(now), frames)
+        return [handler.make_proposal(body, lambda *_: None, None)]
 
     def admit(self, batch: Frames) -> Frames:
         """Return the deletions of a batch, and refuse the other writes."""

@@ -250,9 +250,7 @@ class KvRequestHandler(RequestHandler):
         if self.replica.environment.now() >= self.deadlines.passes_at and self._is_leader:
             yield from self.deadlines.step(self.replica.environment.now())
         if self.reserve.is_open and self._is_leader:
-            if deletions := self.reserve.admit(batch):
-                yield from self._propose_guarded(deletions)
-            return
+            batch = self.reserve.admit(batch)
         admission, position = self.admission, 0
         while position < len(batch):
             time = self.replicated_time(self.replica.environment.now())
@@ -262,19 +260,18 @@ class KvRequestHandler(RequestHandler):
                 size = len(body) if frames is batch else sum([len(frame) for _, frame in batch])
                 admission.credit -= size
                 if admission.credit < 0 and self._is_leader and admission.needs_guard(size):
-                    yield from self._propose_guarded(batch)
+                    yield from self._propose_guarded(batch, time)
                     return
             yield self.make_proposal(body, self.on_batch_appended, frames)
             position = end
 
-    def _propose_guarded(self, batch: Frames) -> Iterator[Propose]:
+    def _propose_guarded(self, batch: Frames, time: Nanos) -> Iterator[Propose]:
         """Propose an entry within the quota, and queue the requests that are not in it again."""
         raft = self.replica.raft
         if raft.log.term(self.replica.applied_index) != raft.term:
             self.reply_rejected(batch, NEW_LEADER, raft.node_id, unknown=False)
             return
-        frames, count = self.admission.guard(batch, drops_history=self.reserve.is_open)
-        time = self.replicated_time(self.replica.environment.now())
+        frames, count = self.admission.guard(batch)
         body, _ = encode_entry(self.replica.group, time, frames, 0, 2 * FRAME_BYTES_MAX)
         self._queued_requests += batch[count:]
         yield self.make_proposal(body, self.on_batch_appended, batch[:count])
@@ -325,8 +322,7 @@ class KvRequestHandler(RequestHandler):
         raft_events: list[RaftEvent] = []
         if now >= self.admission.check_at:
             self.admission.check(now)
-            if self.reserve.is_open:
-                self.reserve.check(now)
+            raft_events += self.reserve.step(now)
         if not self.maintenance.is_idle:
             for link, answer in self.maintenance.pop_answers():
                 self.send(link, answer)

@@ -44,10 +44,14 @@ def history_bytes(state: StoreState) -> int:
     return history.bytes + replaced.bytes + EVENT_OVERHEAD * (len(history) + len(replaced))
 
 
+def saved_history_bytes(state: StoreState) -> int:
+    """Return about the size of the event history in a snapshot, which has no replaced records."""
+    return state.history.bytes + EVENT_OVERHEAD * len(state.history) // DISK_OVERHEAD_SHARE
+
+
 def snapshot_bytes(state: StoreState) -> int:
-    """Return about the size of a snapshot, which has the events but not the replaced records."""
-    overhead = _overhead(state) + EVENT_OVERHEAD * len(state.history)
-    return state.size + state.history.bytes + overhead // DISK_OVERHEAD_SHARE
+    """Return about the size of a snapshot."""
+    return state.size + saved_history_bytes(state) + _overhead(state) // DISK_OVERHEAD_SHARE
 
 
 def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usage:

@@ -175,8 +175,8 @@ def test_store_that_has_filled_its_disk_is_emptied(
             return False
 
         eventually(is_emptied)
+        eventually(lambda: shutil.disk_usage(disk).free > 25 * MIB)
         eventually(lambda: accepts_write(store))
-        eventually(lambda: accepts_write(store) and shutil.disk_usage(disk).free > 25 * MIB)
         assert [entry.key for entry in store.prefix("")] == [b"after", b"config"]
 
 
