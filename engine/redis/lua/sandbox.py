@@ -82,6 +82,10 @@ class Sandbox:
         )
         self._compiled: dict[bytes, tuple[Any, set[bytes] | None, bool]] = {}
 
+    def forget_scripts(self) -> None:
+        """Drop the compiled scripts."""
+        self._compiled.clear()
+
     def run(self, call: LuaCall, may_assume: bool) -> bytes:
         """Return the encoded reply to EVAL, one of its variants, or SCRIPT LOAD.
 

@@ -38,6 +38,7 @@ def _run_script(sandbox: Sandbox, texts: dict[bytes, bytes], message: bytes) -> 
     name, digest, text, resp3, words, forgets, may_assume = msgpack.unpackb(message[1:])
     if forgets:
         texts.clear()
+        sandbox.forget_scripts()
     if text is not None:
         texts[digest] = text
     try:
