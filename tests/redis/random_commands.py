@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import product
 from random import Random
 
 from engine.redis.commands.scripts import script_digest
@@ -293,6 +294,27 @@ class RandomCommands:
         step = self._step()
         if "group" in self._kinds:  # in Redis, WATCH does not notice that a group has changed
             return [words for words in step if words[0].upper() != b"WATCH"]
+        return step
+
+    def every_command(self) -> Step:
+        """Return commands of all templates, with each of their names, except for flushes. Each
+        finds its keys missing or of its own kind."""
+        self._keys, step = KEYS[:2], []
+        for kind in self._kinds:
+            step += [[b"DEL", *KEYS], *self._with_each_name([KINDS[kind][0], *KINDS[kind]])]
+        step += self._with_each_name([*ANY_KIND, *WHOLE_DATABASE[:-1], *CONNECTION])
+        for name in SCRIPT_COMMANDS:
+            script = script_digest(SCRIPTS[0]).encode() if b"SHA" in name else SCRIPTS[0]
+            step.append([name, script, b"1", KEYS[0], b"EXISTS", KEYS[0]])
+        return step
+
+    def _with_each_name(self, templates: Sequence[str]) -> Step:
+        step = []
+        for template in templates:
+            for names in product(*[one.split()[0].split("|") for one in template.split(" ; ")]):
+                commands = self._expand(template, may_wait=True)
+                for name, (_, *arguments) in zip(names, commands, strict=True):
+                    step.append([name.lstrip("!").encode(), *arguments])
         return step
 
     def _step(self) -> Step:

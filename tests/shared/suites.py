@@ -252,6 +252,12 @@ SUITES = {
         "bench jobs labs redis simulations",
         soak_slices=0,
     ),
+    "ageing": Suite(
+        "memory, descriptors and disk of stores after many operations and restarts",
+        "kv/ageing/",
+        "redis",
+        soak_slices=2,
+    ),
     "clients": Suite("the clients of the store, plain and sharded", "kv/client_suite/", ""),
 }
 
