@@ -62,6 +62,7 @@ nav:
       - internals/labs.md
       - internals/raft.md
       - internals/formats.md
+      - internals/resources.md
       - CONTRIBUTING.md
   - Look-up:
       - commands.md
