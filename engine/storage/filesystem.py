@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
+from engine.runtime.system import allocate_file
 from engine.storage import files
 
 IOV_MAX = 1024
@@ -101,14 +102,12 @@ class LocalFile(files.OpenFile):
             files.write_at(self._fd, b"".join(buffers)[written:], offset + written)
 
     def allocate(self, size: int) -> None:
-        if hasattr(os, "posix_fallocate"):  # not on macOS
-            try:
-                os.posix_fallocate(self._fd, 0, size)
-                return
-            except OSError as error:
-                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
-                    raise
-        write_zeros(self, 0, size)
+        try:
+            allocate_file(self._fd, size)
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+                raise
+            write_zeros(self, 0, size)
 
     def sync(self) -> None:
         files.sync_file(self._fd)
