@@ -23,8 +23,7 @@ Time stands still for a shard while it is frozen, so leases can only last longer
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import TypeVar
+from collections.abc import Iterator
 
 from engine.errors import DamagedData
 from engine.kernels.checksum import crc32c
@@ -72,8 +71,6 @@ DEFAULT_LIMITS = Limits()
 HISTORY_BYTES_MIN = 1 << 20
 HISTORY_EVENTS_MIN = 1 << 10
 """Limits of a shard's event history that many shards do not reduce any further."""
-
-T = TypeVar("T")
 
 
 class GroupState:
@@ -371,16 +368,15 @@ class GroupState:
         served = self.serving.get(shard_of_frame(frame))
         if served is None:
             return REFUSED
-        return self._with_clocks(served, served.machine.read, frame)
+        self._set_clocks(served)
+        answer = served.machine.read(frame)
+        served.machine.read_clock = None
+        return answer
 
-    def _with_clocks(self, served: ServedShard, read: Callable[..., T], *arguments: bytes) -> T:
-        """Call a method that reads a shard, at the time of the group."""
-        machine = served.machine
-        machine.time = self.time + served.offset  # it may be behind without requests
-        machine.read_clock = self.read_clock
-        result = read(*arguments)
-        machine.read_clock = None
-        return result
+    def _set_clocks(self, served: ServedShard) -> None:
+        """Give a shard the clocks of the group for a read; the caller resets its `read_clock`."""
+        served.machine.time = self.time + served.offset  # it may be behind without requests
+        served.machine.read_clock = self.read_clock
 
     def read_frames(self, frames: list[tuple[Link, bytes]], bytes_max: int) -> list[bytes]:
         """Return what `read` answers to frames, until the answers have `bytes_max` bytes. A kernel
@@ -392,8 +388,12 @@ class GroupState:
         if (served := self.serving.get(shard)) is None:
             return None
         machine = served.machine
-        if machine.leases.rows and self._with_clocks(served, machine.may_have_expired_keys):
-            return None
+        if machine.leases.rows:
+            self._set_clocks(served)
+            may_hide_keys = machine.may_have_expired_keys()
+            machine.read_clock = None
+            if may_hide_keys:
+                return None
         return machine.key_table.records, machine.revision
 
     def time_of(self, shard: int) -> Nanos | None:
