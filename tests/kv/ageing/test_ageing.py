@@ -31,6 +31,7 @@ from support import (
 )
 
 from engine.kv.cluster_config import load_cluster
+from engine.storage.snapshots import TAKING
 
 DOSE_NAME = ci_or_full("ci", "full")
 DOSE = DOSES[DOSE_NAME]
@@ -114,6 +115,8 @@ class AgeingStore:
                 group.restart()
 
     def usage(self) -> Usage:
+        """Measure between two snapshots, since only some samples would see one being written."""
+        eventually(lambda: not any(self._folder.rglob(f"*{TAKING}")), "the snapshots to end")
         processes = {name: one for group in self._groups for name, one in group.processes()}
         processes |= {
             "up": psutil.Process(self._up.pid),

@@ -69,7 +69,6 @@ class Workload:
         self._dose, self._folder, self._gateways = dose, folder, gateways
         self.sent: Counter[int | str] = Counter()
         """Number of requests by op code, and of Redis commands by name."""
-        self._count_requests()
         self._store = Store(folder, timeout=WATCHDOG)
         self._async_store = AsyncStore(folder, timeout=WATCHDOG)
         self._first_revision = self._store.info().revision
@@ -84,6 +83,14 @@ class Workload:
         self._bulk_keys = list(keys_of_all_shards(dose.shards))
         groups = len(self._store.configuration.groups) if self._store.is_sharded else 1
         self._value = bytes(1 + groups * dose.log_bytes // (STRETCHES * dose.rounds * BULK_KEYS))
+        self._grow_log()
+        self._count_requests()
+
+    def _grow_log(self) -> None:
+        """Write until the log's segments have their full size, which takes several snapshots."""
+        self._store.run(operations.configure(self._dose.limits))
+        for _ in range(3 * self._dose.rounds):
+            self._store.put_many((key, self._value) for key in self._bulk_keys)
 
     def _count_requests(self) -> None:
         submit = RoutingCore.submit
