@@ -4,6 +4,7 @@
 rows. Tests compare the resulting state with that of the Python state machine.
 """
 
+cimport cython
 from cpython.bytes cimport (
     PyBytes_AS_STRING, PyBytes_AsString, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 )
@@ -12,7 +13,7 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.ref cimport PyObject
 from key_table_api cimport (
     OrderedHashTable, key_table, table_entry, table_find, table_get, table_hashed,
-    table_prefetch, table_prefetch_all, table_put, table_record, table_slot_entry
+    table_prefetch, table_prefetch_all, table_put, table_record, table_remove, table_slot_entry
 )
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
@@ -34,7 +35,6 @@ cdef enum:
     ROW = 16      # bytes of a session row's header: last sequence, time of last use
     SESSION = 16
     LEASE = 8     # further bytes of a record that has a lease
-    LEASE_ROW = 9         # bytes of the row that marks a key's own lease
     LEASE_OVERHEAD = 400  # bytes that the first one of a key counts for
     PUT = 2
     PUT_TTL = 17
@@ -307,6 +307,8 @@ def execute_puts(
         responses.append(PyBytes_FromStringAndSize(<char *> answers, length))
     else:
         position = len(frames)
+    if leases is not None:
+        leases.flush()
     return position, revision, event_bytes, rows_grown
 
 

@@ -4,42 +4,51 @@
 cdef enum:
     TTL_BITS = 40
     MILLISECOND = 1_000_000
+    PLACE = 16     # bytes of a key in the order of the deadlines: deadline, lease
+    LEASE_ROW = 9  # bytes of the row that marks a key's own lease: "L", lease
 
 cdef uint64_t ALL_SHARDS_LEASE = <uint64_t> 1 << 52
 
 
-cdef bytes _big_endian(bytes prefix, uint64_t number):
-    """Return a prefix and the 8 bytes of a number."""
-    cdef Py_ssize_t n, size = PyBytes_GET_SIZE(prefix)
-    cdef bytes joined = PyBytes_FromStringAndSize(NULL, size + 8)
-    cdef uint8_t *out = <uint8_t *> PyBytes_AS_STRING(joined)
-    memcpy(out, PyBytes_AS_STRING(prefix), size)
+cdef inline void _put_big(uint8_t *out, uint64_t number) noexcept:
+    cdef int n
     for n in range(8):
-        out[size + n] = <uint8_t> (number >> (56 - 8 * n))
-    return joined
+        out[n] = <uint8_t> (number >> (56 - 8 * n))
 
 
-cdef inline bint _may_be_in_database(bytes key) noexcept:
-    """Return whether a key may begin with `DATABASE_MARK`; the leases of those are counted."""
-    return <uint8_t> PyBytes_AS_STRING(key)[0] == 0xFF
+cdef int _add_empty(OrderedHashTable table, const uint8_t *key, size_t size) except -1:
+    """Add a key with an empty record."""
+    cdef uint64_t hash = table_hashed(&table.impl, key, size)
+    cdef uint64_t *slot = table_find(&table.impl.places, hash, key, size)
+    if table_put(&table.impl, hash, slot, key, size, key, 0):
+        raise MemoryError
+    return 0
 
 
+cdef inline bint _is_rare(bytes key, uint64_t lease) noexcept:
+    """Return whether `LeaseTable` may count a lease apart: as one for all shards, or because its
+    key begins with `DATABASE_MARK`."""
+    return lease >= ALL_SHARDS_LEASE or <uint8_t> PyBytes_AS_STRING(key)[0] == 0xFF
+
+
+@cython.final
 cdef class OwnLeases:
+    """Leases of a `StoreState`. Call `prepare` before the first change, and `flush` after the
+    last."""
+
     cdef object state, leases, row_table
     cdef dict rows, keys, released
     cdef OrderedHashTable order, marks
     cdef bint has_expired_keys, has_snapshots
-    cdef uint64_t time, id_step, id_residue
-    # The last ttl, with the row and the encoded deadline of its leases.
-    cdef uint64_t ttl
+    cdef uint64_t time, id_step, id_residue, greatest_id
+    cdef int64_t added_keys
+    cdef uint64_t ttl  # the last one; `row` is that of its leases
     cdef object row
-    cdef bytes deadline
 
     def __cinit__(self, state):
         self.state = state
 
     cdef int prepare(self) except -1:
-        """Look up the tables, when the first put needs them."""
         if self.leases is None:
             leases, self.row_table = self.state.leases, self.state.row_table
             self.rows, self.keys, self.released = leases.rows, leases._keys, leases.released
@@ -47,7 +56,15 @@ cdef class OwnLeases:
             self.id_step, self.id_residue = leases.id_step, leases.id_residue
             self.time, self.has_snapshots = self.state.time, bool(self.row_table.snapshots)
             self.has_expired_keys = self.state.may_have_expired_keys()
-            self.leases = leases
+            self.leases, self.greatest_id = leases, leases.greatest_id
+        return 0
+
+    cdef int flush(self) except -1:
+        """Update the attributes that are derived from the tables."""
+        if self.leases is not None:
+            self.leases.greatest_id, self.leases._first = self.greatest_id, None
+            self.leases._key_count += self.added_keys
+            self.added_keys = 0
         return 0
 
     cdef bint is_expired(self, uint64_t lease) except -1:
@@ -56,47 +73,50 @@ cdef class OwnLeases:
 
     cdef int leave(self, bytes key, uint64_t number) except -1:
         """Do the same as `StoreState.leave_lease`, for a lease that has not ended."""
-        cdef object lease = number
-        cdef bytes mark = _big_endian(b"L", number)
-        cdef table_entry *marked = table_get(
-            &self.marks.impl, <const uint8_t *> PyBytes_AS_STRING(mark), PyBytes_GET_SIZE(mark)
-        )
+        cdef uint8_t mark[LEASE_ROW]
+        cdef uint8_t place[PLACE]
+        cdef object row, lease = number, shift = TTL_BITS
+        mark[0] = c"L"
+        _put_big(mark + 1, number)
+        cdef table_entry *marked = table_get(&self.marks.impl, mark, LEASE_ROW)
         cdef bint is_own_and_relative = marked != NULL and not marked.record_size
-        if not is_own_and_relative or type(self.keys[lease]) is not bytes \
-                or _may_be_in_database(key) or number >= ALL_SHARDS_LEASE:
+        if not is_own_and_relative or _is_rare(key, number) or type(self.keys[lease]) is not bytes:
             self.state.leave_lease(key, lease)
             return 0
         del self.keys[lease]
         row = self.released[lease] = self.rows.pop(lease)
-        del self.order[_big_endian(_big_endian(b"", row >> <object> <int> TTL_BITS), number)]
+        _put_big(place, row >> shift)
+        _put_big(place + 8, number)
+        table_remove(&self.order.impl, place, PLACE)
         if self.has_snapshots:
-            self.row_table.preserve(mark, b"")
-        del self.marks[mark]
-        self.leases._key_count -= 1
-        self.leases._first = None
+            self.row_table.preserve(mark[:LEASE_ROW], b"")
+        table_remove(&self.marks.impl, mark, LEASE_ROW)
+        self.added_keys -= 1
         return 0
 
     cdef uint64_t grant(self, bytes key, uint64_t ttl) except 0:
         """Do the same as `StoreState.grant_own_lease`, and attach the key."""
-        cdef uint64_t deadline, number = <uint64_t> self.leases.greatest_id + 1
-        cdef object lease
-        cdef bytes mark
+        cdef uint8_t mark[LEASE_ROW]
+        cdef uint8_t place[PLACE]
+        cdef uint64_t deadline = self.time + ttl * MILLISECOND, number = self.greatest_id + 1
+        cdef object lease, shift = TTL_BITS
         number += (self.id_step + self.id_residue - number % self.id_step) % self.id_step
-        if _may_be_in_database(key) or number >= ALL_SHARDS_LEASE:
-            lease = self.state.grant_own_lease(ttl, 0)
-            self.leases.attach(lease, key)
-            return lease
+        if _is_rare(key, number):
+            self.flush()
+            self.greatest_id = self.state.grant_own_lease(ttl, 0)
+            self.leases.attach(self.greatest_id, key)
+            return self.greatest_id
         if ttl != self.ttl:
-            deadline = self.time + ttl * MILLISECOND
-            self.ttl, self.deadline = ttl, _big_endian(b"", deadline)
-            self.row = <object> deadline << <object> <int> TTL_BITS | <object> ttl
-        lease, mark = number, _big_endian(b"L", number)
+            self.ttl, self.row = ttl, <object> deadline << shift | <object> ttl
+        lease = number
         self.rows[lease], self.keys[lease] = self.row, key
-        self.order[_big_endian(self.deadline, number)] = b""
+        _put_big(place, deadline)
+        _put_big(place + 8, number)
+        _add_empty(self.order, place, PLACE)
+        mark[0] = c"L"
+        _put_big(mark + 1, number)
         if self.has_snapshots:
-            self.row_table.preserve(mark, None)
-        self.marks[mark] = b""
-        self.leases.greatest_id = lease
-        self.leases._key_count += 1
-        self.leases._first = None
+            self.row_table.preserve(mark[:LEASE_ROW], None)
+        _add_empty(self.marks, mark, LEASE_ROW)
+        self.greatest_id, self.added_keys = number, self.added_keys + 1
         return number
