@@ -73,8 +73,8 @@ class Budget(Record):
     usage: Usage
     stored: int
     """Quota in the replicated state."""
-    wanted: int
-    """Quota that was set, in the state or with `--quota`; 0 if there is none."""
+    wanted: int | None
+    """Quota that was set, in the state or with `--quota`; None if there is none."""
     smallest: MemoryReport
     capacity: int
     """Memory that the data may take."""
@@ -90,7 +90,8 @@ class Budget(Record):
 
     @property
     def quota(self) -> int:
-        return min(self.wanted or min(DEFAULT_QUOTA, self.disk_quota), self.memory_quota)
+        wanted = min(DEFAULT_QUOTA, self.disk_quota) if self.wanted is None else self.wanted
+        return min(wanted, self.memory_quota)
 
     @property
     def room(self) -> int:
@@ -131,7 +132,7 @@ class Admission:
         smallest = self.memory.smallest(now)
         limits = {machine.limits.state_bytes for machine in served} - {DEFAULT_QUOTA}
         stored = min(limits, default=DEFAULT_QUOTA)
-        wanted = stored if limits else smallest.quota
+        wanted = stored if limits else smallest.quota or None
         usage = usage_of(served, handler.moving_machines())
         capacity = int(DATA_SHARE * smallest.memory)
         disk = self.disk.smallest(usage.size, now)
@@ -222,7 +223,7 @@ class Admission:
             if has_more_room or 100 * used < WARNING_PERCENT * quota:
                 self._refused_room = None
         is_full = budget.room <= 0 or self._refused_room is not None
-        is_lowered = quota < (budget.wanted or DEFAULT_QUOTA)
+        is_lowered = quota < (DEFAULT_QUOTA if budget.wanted is None else budget.wanted)
         by_memory = is_lowered and quota == budget.memory_quota
         by_disk = is_lowered and not by_memory
         return QuotaFigures(quota, used, int(by_memory), int(is_full), int(by_disk))
@@ -260,7 +261,8 @@ class Admission:
         if flag and budget.stored not in (flag, DEFAULT_QUOTA) and not self._has_logged_flag:
             self._has_logged_flag = True
             log_info(f"--quota is ignored: `engine kv quota` has set {format_size(budget.stored)}")
-        if budget.usage.size > budget.disk_quota and budget.wanted not in (0, self._warned_quota):
+        is_too_large = budget.usage.size > budget.disk_quota
+        if is_too_large and budget.wanted and budget.wanted != self._warned_quota:
             self._warned_quota = budget.wanted
             log_warning(
                 f"the data may fill the disk, which has space for {format_size(budget.disk_quota)}:"

@@ -74,6 +74,11 @@ def in_order(answers: list[Any]) -> list[Any]:
     return sorted(answers, key=lambda answer: type(answer).__name__)
 
 
+def frame_count(answer: Any) -> int:
+    """Return the number of frames that a message answers; those of one iteration share one."""
+    return len(answer.frames if isinstance(answer, ClientResponse) else answer.numbers)
+
+
 # --- requests -------------------------------------------------------------------------------------
 
 
@@ -90,8 +95,10 @@ def test_frames_are_answered_or_refused_by_their_shard(combined: bool) -> None:
         requests = [ClientRequest(mode, make(number)) for number in numbers]
         if combined:
             requests = [ClientRequests(mode, tuple(request.frame for request in requests))]
-        answers = in_order(Probe(store).ask(store.leader_address(1), *requests, count=3))
-        (response, *rejected, wrong_shard) = answers
+        probe = Probe(store)
+        probe.send(store.leader_address(1), *requests)
+        store.wait_until(lambda probe=probe: sum(map(frame_count, probe.answers)) == len(numbers))
+        (response, *rejected, wrong_shard) = in_order(probe.answers)
         assert isinstance(response, ClientResponse)
         ((number, _),) = map(c.unpack_answers, response.frames)
         assert number == numbers[0]
