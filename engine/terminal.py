@@ -99,17 +99,23 @@ def print_notice(text: str) -> None:
 
 
 def can_ask() -> bool:
-    """Return whether a user can see a question and answer it: stdin and stderr are terminals."""
-    return os.isatty(0) and os.isatty(2)
+    """Return whether a user can answer a question: stdin is a terminal, and this process does not
+    run in its background."""
+    try:
+        return os.isatty(0) and os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:  # the terminal belongs to another session
+        return False
 
 
 def confirm(question: str) -> bool:
-    """Print a question on stderr, and return whether the next line of stdin is "y" or "yes"."""
-    text = message_text([f"{question} [y/N]"], sys.stderr).removesuffix("\n")
-    _write(sys.stderr, f"{text} ", True)
-    answer = sys.stdin.buffer.readline()
-    if not answer.endswith(b"\n"):  # Ctrl-D
-        _write(sys.stderr, "\n", True)
+    """Ask on the terminal, even if the output is redirected, and return whether the next line of
+    stdin is "y" or "yes"."""
+    with open("/dev/tty", "w", encoding="utf-8") as terminal:
+        text = message_text([f"{question} [y/N]"], terminal).removesuffix("\n")
+        _write(terminal, f"{text} ", True)
+        answer = sys.stdin.buffer.readline()
+        if not answer.endswith(b"\n"):  # Ctrl-D
+            _write(terminal, "\n", True)
     return answer.strip().lower() in (b"y", b"yes")
 
 

@@ -270,7 +270,7 @@ OPERATIONS = {row.code: row for row in (
     Operation(COMPACT, "compact", "revision", "compacted", 1),
     Operation(END_SESSION, "end session", "", "", 1),
     Operation(EFFECTS, "effects", "guards counts writes answers messages growth", "", 3),
-    Operation(PUT_TTL, "put", "key value ttl", "version", 5),
+    Operation(PUT_TTL, "put", "key value ttl", "version lease", 5),
     Operation(EXPIRE, "expire", "at", "", 5),
     Operation(GET, "get", "key", "value create mod version lease", 1, in_txn=True),
     Operation(RANGE, "range", "start end limit flags", "more total rows", 1, in_txn=True),

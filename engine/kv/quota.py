@@ -11,6 +11,8 @@ MOVE_PERCENT = 90
 """Use of the quota up to which shards are copied to a group; the rest is left for writes."""
 BY_DISK = "disk"
 """Last field of a refusal if the disk has lowered the quota."""
+DISK_QUOTA_MIN = 1 << 20
+"""Size below which the disk does not lower the quota: the log's reserve is as large."""
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 

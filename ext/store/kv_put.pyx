@@ -97,10 +97,14 @@ cdef bytes _record(
     return record
 
 
-cdef int _answer(uint8_t *at, uint64_t revision, uint64_t version) noexcept:
-    """Write the response [OK, revision, version] and return its size."""
+cdef int _answer(uint8_t *at, uint64_t revision, uint64_t version, uint64_t lease) noexcept:
+    """Write the response [OK, revision, version], with the lease if there is one, and return its
+    size."""
+    cdef uint8_t *end = put_integer(put_integer(at + 2, revision), version)
     at[0], at[1] = 0x93, 0
-    return <int> (put_integer(put_integer(at + 2, revision), version) - at)
+    if lease:
+        at[0], end = 0x94, put_integer(end, lease)
+    return <int> (end - at)
 
 
 cdef bytes _row(uint64_t sequence, uint64_t used, const uint8_t *answer, int size):
@@ -263,7 +267,7 @@ def execute_puts(
     cdef list sessions = []
     cdef tuple event
     cdef uint8_t packed[ANSWER]
-    cdef uint64_t version = 0, used, number = 0
+    cdef uint64_t version = 0, lease, used, number = 0
     cdef int64_t bytes_max = table.impl.bytes + bytes_left, event_bytes = 0, rows_grown = 0
     cdef int size, count, n, length
     cdef size_t key_max = limits[0], value_max = limits[1]
@@ -292,13 +296,14 @@ def execute_puts(
             record = _put(
                 &table.impl, request, key, revision, &version, on_change, replaced, leases
             )
+            lease = 0
             if request.ttl:
-                bytes_max -= LEASE_ROW
+                lease, bytes_max = leases.greatest_id, bytes_max - LEASE_ROW
             event = revision, PUT_EVENT, key, record
             PyObject_GC_UnTrack(<void *> event)  # the collector would find that it has no cycle
             events.append(event)
             event_bytes += <int64_t> request.key_size + PyBytes_GET_SIZE(record)
-            size = _answer(packed, revision, version)
+            size = _answer(packed, revision, version, lease)
             new_row = _row(request.sequence, used if used > time else time, packed, size)
             rows_grown += PyBytes_GET_SIZE(new_row) - PyBytes_GET_SIZE(row)
             session_rows[session] = new_row

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from engine.kv.class_data import HALTED, NO_SNAPSHOTS
-from engine.kv.quota import format_size, is_near, quota_of
+from engine.kv.quota import DISK_QUOTA_MIN, format_size, is_near, quota_of
 from engine.kv.sharding import UNSHARDED
 from engine.kv.store_parts import part_name
 from engine.record import Record
@@ -72,6 +72,9 @@ def _disk(figures: Figures) -> Problem | None:
         return Problem("The disk is full", "new entries are refused", advice)
     free, snapshot = figures["disk_free_bytes"], figures["next_snapshot_bytes"]
     if free >= figures["disk_needed_bytes"]:
+        if figures.get("quota_by_disk") and figures["quota_bytes"] <= DISK_QUOTA_MIN:
+            advice = "give each replica at least 16 MiB"
+            return Problem("The disk is too small", "the log alone can fill it", advice)
         return None
     what = "The disk has no room for a snapshot" if free < snapshot else "The disk is nearly full"
     details = f"{format_size(free)} free, and a snapshot needs about {format_size(snapshot)}"
@@ -108,12 +111,12 @@ def _quota(figures: Figures) -> Problem | None:
 
 
 def _leases(figures: Figures) -> Problem | None:
-    advice = "revoke unused leases, grant them a shorter ttl, or raise the limit `leases`"
+    advice = "revoke unused leases, or raise the limit `leases` with `operations.configure`"
     return _table_problem(figures, "leases", advice)
 
 
 def _sessions(figures: Figures) -> Problem | None:
-    advice = "reuse clients, lower `session_timeout`, or raise the limit `sessions`"
+    advice = "reuse clients, or change `session_timeout` or `sessions` with `operations.configure`"
     return _table_problem(figures, "sessions", advice)
 
 

@@ -18,7 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.kernels.request_frames import shard_of_frame
 from engine.kv import commands
-from engine.kv.quota import MOVE_PERCENT, WARNING_PERCENT, QuotaFigures, format_size
+from engine.kv.quota import DISK_QUOTA_MIN, MOVE_PERCENT, WARNING_PERCENT, QuotaFigures, format_size
 from engine.kv.server.disk_watch import DiskReport, DiskWatch
 from engine.kv.server.memory_watch import DATA_SHARE, MemoryReport, MemoryWatch
 from engine.kv.sharding import UNSHARDED, number_for
@@ -39,8 +39,6 @@ HISTORY_DISK_SHARE = 1 / 8
 """Size of the event history relative to the capacity of the disk. It also has half of the capacity
 that the data does not use."""
 HISTORY_DISK_MIN = 2 << 20
-DISK_QUOTA_MIN = 1 << 20
-"""Size below which the disk does not lower the quota: the log's reserve is as large."""
 GROWTH_MAX = 64
 """Bound of the memory that a byte of a request adds to the data."""
 CREDIT_BYTES = 1 << 14

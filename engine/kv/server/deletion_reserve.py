@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from engine.kv import commands
-from engine.kv.server.admission import DISK_QUOTA_MIN, Admission, Frames, leader_frame
+from engine.kv.server.admission import Admission, Frames, leader_frame
 from engine.kv.state.state_machine import KvStateMachine
 from engine.kv.state.usage import saved_history_bytes
 from engine.kv.validation import write_requests
@@ -23,6 +23,8 @@ from engine.sansio import SECOND, Link, Nanos
 from engine.wire.codec import register_message
 
 OPENING = "the disks are full, and their reserve is being opened for deletions"
+DATA_MIN = 1 << 18
+"""Size of the data from which deletions may use the reserve; the smallest quota allows more."""
 OPENING_TIMEOUT: Nanos = 2 * SECOND
 """Time after which a deletion is refused because too few members have a reserve left."""
 OPEN_DURATION: Nanos = 3 * SECOND
@@ -102,7 +104,7 @@ class DeletionReserve:
             return []
         served, size = handler.served_machines(), replica.taker.state_bytes or 0
         data = size - sum(map(saved_history_bytes, served.values()))
-        self._has_had_data = self._has_had_data or data > DISK_QUOTA_MIN
+        self._has_had_data = self._has_had_data or data > DATA_MIN
         role = replica.raft.role
         if not (self._has_had_data and isinstance(role, Leader)) or replica.has_backlog:
             return []

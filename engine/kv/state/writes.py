@@ -110,7 +110,8 @@ def put_with_ttl(state: StoreState, arguments: Arguments) -> Answer:
         if growth > 0 and state.size + growth > state.limits.state_bytes:
             return commands.TOO_LARGE, "space"
     state.adopt_group_level()
-    return apply_put(state, state.revision + 1, (key, value, state.grant_own_lease(ttl, 0)))
+    lease = state.grant_own_lease(ttl, 0)
+    return *apply_put(state, state.revision + 1, (key, value, lease)), lease
 
 
 def append(state: StoreState, arguments: Arguments) -> Answer:

@@ -31,7 +31,7 @@ def start(shell: Terminal, arguments: str) -> None:
 
 def test_keys_are_deleted_only_after_a_yes(shell: Terminal, blocking_store: Store) -> None:
     for answer, code, left in (("\n", "6", 3), ("\x04", "6", 3), ("no\n", "6", 3), ("y\n", "0", 0)):
-        start(shell, '"$UNSET" --prefix')
+        start(shell, '"$UNSET" --prefix 2>/dev/null')
         shell.await_text(r"3 keys\? \[y/N\] $")
         shell.type(answer)
         assert shell.await_text(r"exit=(\d+)")[1] == code
@@ -42,8 +42,8 @@ def test_keys_are_deleted_only_after_a_yes(shell: Terminal, blocking_store: Stor
 
 @pytest.mark.parametrize(
     ("arguments", "left"),
-    [('"" --yes', 0), ('"" </dev/null', 0), ('"" 2>/dev/null', 0), ("a", 2)],
-    ids=["flag", "no stdin", "no stderr", "other prefix"],
+    [('"" --yes', 0), ('"" </dev/null', 0), ("a", 2)],
+    ids=["flag", "no stdin", "other prefix"],
 )
 def test_there_is_no_question(
     shell: Terminal, blocking_store: Store, arguments: str, left: int

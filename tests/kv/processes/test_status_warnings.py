@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from fixed_leader import FIXED_TIMING
 from kv.processes.test_full_disk import disk as disk
-from kv.processes.test_full_disk import take_free_space
+from kv.processes.test_full_disk import small_disk, take_free_space
 from raw_redis_client import RawRedisClient, gateway_addresses
 from shards.running_store import sharded_store
 from store_checks import statuses_of, stopped_and_checked
@@ -104,7 +104,7 @@ def test_leases_near_their_limit_are_shown_everywhere(tmp_path: Path) -> None:
     folder = tmp_path / "store"
     sentence = (
         "The limit of leases is nearly reached on replicas 1, 2 and 3 (8 of 10): revoke unused "
-        "leases, grant them a shorter ttl, or raise the limit `leases`."
+        "leases, or raise the limit `leases` with `operations.configure`."
     )
     with started(folder, *FIXED_TIMING), Store(folder, timeout=WATCHDOG) as store:
         store.run(operations.configure({"leases": 10}))
@@ -234,6 +234,17 @@ def test_disk_that_fills_up_warns_of_space_and_then_of_snapshots(disk: Path) -> 
         assert metric(folder, "snapshot_failures") > 2
         (disk / "other").unlink()
         eventually(lambda: warnings_of(folder) == {})
+
+
+@pytest.fixture
+def tiny_disk(tmp_path: Path) -> Iterator[Path]:
+    yield from small_disk(tmp_path, 12)
+
+
+def test_disk_that_the_log_alone_can_fill_is_named(tiny_disk: Path) -> None:
+    with started(tiny_disk / "store", "--replicas", 1):
+        warning = eventually(lambda: warnings_of(tiny_disk / "store").get("disk"))
+        assert warning["message"].startswith("The disk is too small on replica 1")
 
 
 def test_snapshots_that_lag_behind_fast_writes_are_no_warning(tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ def test_lease_goes_with_its_key(change):
     machine = new_machine()
     limit(machine, leases=0, history_events=10)
     for _ in range(100):
-        assert apply(machine, put_with_ttl(b"a", DAY))[0][0] == c.OK
+        assert apply(machine, put_with_ttl(b"a", DAY))[0][3] == lease_of(machine, b"a")
         assert (machine.info().leases, machine.limited_leases) == (1, 0)
     apply(machine, change)
     assert read(machine, c.leases(10))[0][3] == ()
@@ -242,7 +242,9 @@ def run_random_requests(seed):
             writes = [model.random_write() for _ in range(rng.choice((0, 1, 3, 30)))]
             requests = [(c.EXPIRE, model.unix_time), *[write for write, _ in writes]]
             answers = apply(machine, *requests, time=model.time * MILLISECOND)[1:]
-            assert [(one[0], *one[2:]) for one in answers] == [answer for _, answer in writes]
+            for (write, expected), answer in zip(writes, answers, strict=True):
+                fields = answer[2:-1] if write[0] == c.PUT_TTL else answer[2:]  # without the lease
+                assert (answer[0], *fields) == expected
             if rng.random() < 0.1:
                 machine = restored(machine, list(machine.snapshot_chunks()))
             model.check_reads(machine)

@@ -29,6 +29,10 @@ class Lease:
     """Description of the fault that has let it expire."""
 
 
+def _lock_name(key: bytes) -> bytes:
+    return key.rpartition(b"/")[0] or key
+
+
 class Leases:
     """Leases that were granted and not released; those of one lock in the order of its queue."""
 
@@ -54,13 +58,13 @@ class Leases:
             lease.ttl = request.ttl or lease.ttl
             lease.expires_at, lease.cause = request.sent_at + lease.ttl, ""
         elif lease.lock is None:
-            lease.lock = request.key.rpartition(b"/")[0] or request.key
+            lease.lock = _lock_name(request.key)
             self.by_id[request.lease] = self.by_id.pop(request.lease)
         return None
 
     def _on_grant(self, client: Client, request: Request, now: float) -> Lease | None:
         former = self.by_id.pop(request.lease, None)
-        lock = request.key if client.is_redis else None
+        lock = request.key if client.is_redis else (_lock_name(request.key) or None)
         self.by_id[request.lease] = Lease(client, request.ttl, request.sent_at + request.ttl, lock)
         if len(self.by_id) > LEASES_MAX:
             del self.by_id[next(iter(self.by_id))]

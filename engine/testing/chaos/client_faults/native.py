@@ -60,7 +60,7 @@ class Calls:
             return rejected
         request.session, request.sequence = session, int(sequence)
         request.is_settled = last is not None and request.sequence < last.sequence
-        if command[0] in _IN_ALL_SHARDS or (request.lease_use == GRANT and command[2]):
+        if command[0] in _IN_ALL_SHARDS or (command[0] == commands.LEASE_GRANT and command[2]):
             self._join_parts(request, command, shard_in(number))
         return request
 
@@ -127,6 +127,8 @@ def _request(command: commands.Command) -> Request:
     request = Request(operation.name, keys[0] if keys else b"", operation.is_write, keys=keys)
     if operation.code == commands.LEASE_GRANT:
         request.lease_use = GRANT
+    elif operation.code == commands.PUT_TTL:
+        request.lease_use, request.ttl = GRANT, command[3] / 1000
     elif operation.code in _LEASE_USES:
         request.lease_use, request.lease = _LEASE_USES[operation.code], int(command[1])
     for part in parts:
@@ -137,7 +139,9 @@ def _request(command: commands.Command) -> Request:
 
 def _reply(request: Request, answer: commands.Answer) -> Reply:
     succeeded = answer[0] == commands.OK and (request.name != "txn" or answer[2])
-    if succeeded and request.lease_use == GRANT:
+    if succeeded and request.lease_use == GRANT and request.name == "put":
+        request.lease = answer[3]
+    elif succeeded and request.lease_use == GRANT:
         request.lease, request.ttl = answer[2], answer[3] / 1000
     return Reply(request, succeeded, answer[0] == commands.NOT_FOUND)
 
