@@ -15,12 +15,12 @@ _SHARED = {code for code, row in commands.OPERATIONS.items() if row.level == FIR
 _SHARED -= {commands.RANGE, commands.LEASES, commands.TXN}
 _SHARED_READS = {code for code in _SHARED if not commands.OPERATIONS[code].is_write}
 SHARED_FRAME_OPS = {
-    WRITE: _SHARED - _SHARED_READS | {commands.CLASS_CALL},
+    WRITE: _SHARED - _SHARED_READS | {commands.CLASS_CALL, commands.PUT_TTL},
     READ: _SHARED_READS,
     LOCAL: _SHARED_READS,
 }
 """Operations that may share a frame, by mode. The others have large responses, or a replica may not
-know them, and then drops the whole frame."""
+know them, and then drops the whole frame. A put with a ttl is sent only to a group that knows it."""
 NOTHING_DONE = ": nothing was done."
 
 

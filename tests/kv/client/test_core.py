@@ -141,6 +141,12 @@ def test_requests_of_one_iteration_share_a_frame(client: ClientHarness) -> None:
     assert not any(write.done for write in reads)
 
 
+def test_puts_with_a_ttl_share_a_frame_with_other_writes(client: ClientHarness) -> None:
+    client.submit(put(b"a"), (c.PUT_TTL, b"b", b"v", 1), (c.PUT_TTL, b"c", b"v", 1))
+    client.step()
+    assert len(client.frames()) == 1
+
+
 def test_frame_size_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Both the number of requests and their size are limited; a longer request has its own
     frame."""
