@@ -20,7 +20,7 @@ SHARED_FRAME_OPS = {
     LOCAL: _SHARED_READS,
 }
 """Operations that may share a frame, by mode. The others have large responses, or a replica may not
-know them, and then drops the whole frame. A put with a ttl is sent only to a group that knows it."""
+know them, and then drops the whole frame. A client checks the level before a put with a ttl."""
 NOTHING_DONE = ": nothing was done."
 
 
