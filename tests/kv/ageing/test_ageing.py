@@ -2,7 +2,8 @@
 
 A stretch of load is the warm-up, and nine more follow. Memory, descriptors and disk rise and fall
 with snapshots and connections, so each stretch counts with its peak. No process ends during the
-load, which would hide a leak of memory. Then one replica of each group is restarted many times.
+load, which would hide a leak of memory. Then one replica of each group is restarted many times,
+while the clients only read.
 """
 
 from __future__ import annotations
@@ -102,10 +103,7 @@ class AgeingStore:
             if number % (DOSE.rounds // 2) == 0:
                 for group in self._groups:
                     group.change_leader()
-            os.write(self._client.stdin.fileno(), b"\n")
-            line = self._client.stdout.readline()
-            assert line, "the client has failed"
-            self.operations = int(line)
+            self._run_client(b"round\n")
             peaks |= {key: max(now, peaks.get(key, 0)) for key, now in self.usage().items()}
         return peaks
 
@@ -113,6 +111,14 @@ class AgeingStore:
         for _ in range(count):
             for group in self._groups:
                 group.restart()
+            if self.operations:
+                self._run_client(b"read\n")
+
+    def _run_client(self, request: bytes) -> None:
+        os.write(self._client.stdin.fileno(), request)
+        line = self._client.stdout.readline()
+        assert line, "the client has failed"
+        self.operations = int(line)
 
     def usage(self) -> Usage:
         """Measure between two snapshots, since only some samples would see one being written."""

@@ -112,6 +112,10 @@ class Workload:
         self._use_new_connection()
         asyncio.run(self._use_asyncio())
 
+    def read(self) -> None:
+        """Use both long-lived clients, without a change of the store."""
+        assert self._store.get("cached") == asyncio.run(self._async_store.get("cached"))
+
     def check_coverage(self) -> None:
         missing = {*commands.OPERATIONS, *COMMANDS} - NOT_SENT - self.sent.keys()
         assert not missing, f"the workload lacks {missing}"
@@ -226,8 +230,11 @@ def run() -> None:
     dose, folder, *addresses = sys.argv[1:]
     gateways = [(host, int(port)) for host, port in (one.split(":") for one in addresses)]
     workload = None
-    for number, _ in enumerate(sys.stdin):
+    for number, line in enumerate(sys.stdin):
         workload = workload or Workload(DOSES[dose], folder, gateways)  # after the first restarts
-        workload.run_round(number)
+        if line == "read\n":
+            workload.read()
+        else:
+            workload.run_round(number)
         workload.check_coverage()
         print(workload.sent.total(), flush=True)
