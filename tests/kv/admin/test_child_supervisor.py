@@ -20,7 +20,7 @@ class DeafChildren(supervisor.ChildSupervisor):
 
 
 def test_removed_replica_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would keep a share of the connections to the Redis port of its successor."""
+    """A removed replica that ran on would take connections at its successor's Redis port."""
     monkeypatch.setattr(supervisor, "SHUTDOWN_SECONDS", 0)
     children = DeafChildren([1])
     children.check()

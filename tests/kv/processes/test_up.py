@@ -46,7 +46,7 @@ lifecycle.monotonic = lambda: sum(sum(one.cpu_times()[:2]) for one in psutil.Pro
 lifecycle.PROGRESS_CHECK_SECONDS, startup_progress.STUCK_SECONDS = 0, 1.1
 from engine_cmd.main import main; main()
 """
-"""Lets `up` measure time as the processor time of its replica, whatever the machine's load."""
+"""Code that makes the replica's processor time the clock of `up`, so that load has no effect."""
 SLOW_REPLAY = """
 import os, time
 from engine.replicated import command

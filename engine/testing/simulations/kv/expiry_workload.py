@@ -14,7 +14,7 @@ from engine.testing.simulator.runner import InvariantViolation
 
 KEYS = 12
 PERIOD: Nanos = 200 * MILLISECOND
-"""All keys expire at multiples of this time, so that the log falls behind with deleting them."""
+"""Interval between deadlines. Many keys share each one, so that their deletion lags behind."""
 _RANGE = EXPIRING_PREFIX, commands.prefix_end(EXPIRING_PREFIX)
 _MISSING = commands.MOD, commands.EQUAL, 0
 
