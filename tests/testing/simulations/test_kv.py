@@ -24,7 +24,7 @@ from engine.testing.simulations.kv.simulation import SIMULATION, KvCluster
 from engine.testing.simulator.runner import InvariantViolation
 from engine.verify.history import Operation
 
-FIXED_SEEDS = (0, 1, 2, 3, 4, 6, 7, 50340)
+FIXED_SEEDS = (0, 1, 2, 3, 4, 5, 6, 7, 50340)
 """Seeds that reach all frequent events; one of them has no faults."""
 SEEDS = ci_or_full(ci=80, full=10_000)
 MUTANT_SEEDS = range(800)
