@@ -108,7 +108,7 @@ SUITES = {
         shards/deployments/test_hosts shards/deployments/test_wrong_parts web/processes/
         shards/group/test_target_down kv/processes/test_cluster_file_replicas
         kv/processes/test_full_disk kv/processes/test_rights kv/processes/test_status_warnings
-        kv/processes/test_disk_quota
+        kv/processes/test_descriptors kv/processes/test_disk_quota
         kv/processes/test_memory kv/processes/test_upgrade kv/client_suite/test_keys
         testing/test_pytest_plugin testing/test_temporary_store kv/processes/test_replaced_members
         """,
