@@ -12,6 +12,7 @@ from typing import Any, cast
 import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import ConnectionFailed
+from engine.kv import commands
 from engine.kv.client.core import ClientCore
 from engine.kv.client.pending_requests import PendingRequest
 from engine.kv.client.watches.watch import Event, WatchState
@@ -128,16 +129,15 @@ def probe_without_quorum(original: Any, self: ReadProbes) -> Any:
 
 @MUTANTS.patch(RequestHandler, "on_batch_appended")
 def response_before_commit(original: Any, self: KvRequestHandler, result: Any, batch: Any) -> None:
-    """Respond to a write once it is in the leader's log."""
+    """Respond to a put or an append once it is in the leader's log."""
+    original(self, result, batch)
     if not isinstance(result, Appended):
-        original(self, result, batch)
         return
-    responses = []
-    for _, frame in batch:
+    for link, frame in batch:
         number, *requests = msgpack.unpackb(frame, use_list=False)
-        response = (0, self.state_machine.revision + 1, 1, ())
-        responses.append(msgpack.packb((number, *([response] * len(requests)))))
-    self._answer("write_requests", batch, responses)
+        if all(request[2] in (commands.PUT, commands.APPEND) for request in requests):
+            answers = [(commands.OK, self.state_machine.revision + 1, 1)] * len(requests)
+            self._answer("write_requests", [(link, frame)], [commands.pack_frame(number, *answers)])
 
 
 @MUTANTS.patch(KvRequestHandler, "reply_rejected")
