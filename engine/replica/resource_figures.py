@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 from collections.abc import Iterable, Mapping
 
 from engine.runtime.environment import ClientListener
 from engine.storage.filesystem import LocalDirectory
-from engine.wire.listening_socket import RESERVE
+from engine.wire.listening_socket import client_descriptor_limit
 
 DISK_MARGIN_SHARE, DISK_MARGIN_MAX = 10, 1 << 30
 """Besides room for a snapshot, a tenth of a disk should be free, but of a large one only 1 GiB."""
@@ -49,11 +48,9 @@ class DiskUse:
 def descriptor_figures(usage: Mapping[str, int]) -> dict[str, int]:
     """Return the open descriptors according to `own_usage`, and the number from which clients are
     refused."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if "process_open_fds" not in usage or limit == resource.RLIM_INFINITY:
+    limit = client_descriptor_limit()
+    if "process_open_fds" not in usage or limit is None:
         return {}
-    divisor, reserve_max = RESERVE
-    limit -= min(limit // divisor, reserve_max)
     return {"descriptors_used": usage["process_open_fds"], "descriptors_limit": limit}
 
 

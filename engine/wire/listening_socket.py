@@ -37,12 +37,20 @@ WAITING_ROLES = frozenset({"replica", "client", "admin"})
 """Roles of the listeners of services, which wait for a host name that does not resolve yet."""
 
 
+def client_descriptor_limit() -> int | None:
+    """Return the number of open descriptors from which clients are refused; None without one."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        return None
+    divisor, reserve_max = RESERVE
+    return limit - min(limit // divisor, reserve_max)
+
+
 def leaves_reserve(fd: int) -> bool:
     """Return whether a client's new connection leaves the `RESERVE` free. A new descriptor has the
     lowest free number, so at least that many are in use."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    divisor, reserve_max = RESERVE
-    return limit == resource.RLIM_INFINITY or fd < limit - min(limit // divisor, reserve_max)
+    limit = client_descriptor_limit()
+    return limit is None or fd < limit
 
 
 class ListeningSocket:

@@ -6,6 +6,5 @@ startup, and `cluster_control.py` stops a running cluster. `endpoints.py` connec
 of any cluster. `members.py` and `host_members.py`, `backup.py` and
 `force_new_cluster.py` (both with `revision_bump.py`), `upgrade.py` (with `restart_methods.py`) and
 `metrics.py` implement the other admin verbs, and `status_warnings.py` finds the warnings of
-`status`.
-`log_rotation.py` limits the size of log files.
+`status`. `log_rotation.py` limits the size of log files.
 """
