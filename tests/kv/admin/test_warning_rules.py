@@ -10,6 +10,7 @@ import pytest
 from web.sample_statuses import status
 
 from engine.kv.admin.status_warnings import check_replica, find_warnings
+from engine.kv.quota import DISK_QUOTA_MIN
 from engine.kv.server.limit_use import limit_use_figures
 from engine.kv.state.state_machine import KvStateMachine
 from engine.replica.resource_figures import DiskUse
@@ -61,6 +62,16 @@ def test_disk_needs_room_for_a_snapshot_and_a_bounded_margin(
     monkeypatch.setattr(os, "statvfs", lambda path: stats)
     figures = DiskUse(LocalDirectory("folder")).figures(snapshot * GIB)
     assert bool(find_warnings({1: with_figures(1, **figures)})) == is_warning
+
+
+@pytest.mark.parametrize(
+    ("quota", "by_disk", "is_warning"),
+    [(DISK_QUOTA_MIN, 1, True), (DISK_QUOTA_MIN + 1, 1, False), (DISK_QUOTA_MIN, 0, False)],
+)
+def test_disk_that_allows_only_the_smallest_quota_is_too_small(quota, by_disk, is_warning) -> None:
+    disk = {"disk_free_bytes": 9 << 20, "disk_needed_bytes": 1 << 20, "next_snapshot_bytes": 0}
+    found = find_warnings({1: with_figures(1, quota_bytes=quota, quota_by_disk=by_disk, **disk)})
+    assert any(one.message.startswith("The disk is too small") for one in found) == is_warning
 
 
 def test_expired_sessions_that_an_idle_shard_keeps_do_not_count() -> None:

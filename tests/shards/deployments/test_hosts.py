@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 import psutil
 import pytest
@@ -30,6 +31,10 @@ from support import WATCHDOG, ci_or_full, engine, eventually, is_running
 from engine.errors import RefusedError
 from engine.kv.admin.upgrade import GroupUpgrade, has_restarted
 from engine.kv.aio import AsyncStore
+from engine.kv.hosts.folders import DATA
+from engine.kv.server.disk_watch import measure_share
+from engine.shards.deployments.host_replica import host_neighbours
+from engine.storage.filesystem import LocalDirectory
 
 pytestmark = pytest.mark.processes
 
@@ -107,6 +112,15 @@ def test_each_group_serves_redis_clients_and_each_replica_probes(hosts: ShardedH
                     for key in (KEYS[0], KEYS[-1]):
                         connection.sendall(encode_command("STRLEN", key.decode()))
                         assert connection.recv(100) == b":5\r\n"
+
+
+def test_replicas_of_both_groups_share_the_disk_of_their_host(hosts: ShardedHosts) -> None:
+    for replica in 2, 5:
+        folder = str(hosts.host(2) / DATA / str(replica))
+        neighbours = host_neighbours(lambda: hosts.file, folder)
+        with patch.object(LocalDirectory, "free_bytes", return_value=1 << 40):
+            share = measure_share(folder, neighbours)
+        assert (share.replicas, share.space >> 30) == (2, 512)
 
 
 def test_operator_sees_all_parts(hosts: ShardedHosts) -> None:
