@@ -8,20 +8,17 @@ are durable only after `Directory.sync`. The simulator has its own implementatio
 
 from __future__ import annotations
 
-import errno
 import os
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from engine.runtime.system import allocate_file
 from engine.storage import files
 
 IOV_MAX = 1024
 """Maximum number of buffers in one system call."""
 UNLIMITED = 1 << 62
 """Free space of a disk whose size is unknown."""
-ZEROS = bytes(1 << 18)
 
 
 class File(Protocol):
@@ -35,10 +32,6 @@ class File(Protocol):
 
     def write(self, offset: int, buffers: Sequence[bytes | bytearray | memoryview]) -> None:
         """Write all buffers, one after another; the file grows as needed. Raises OSError."""
-
-    def allocate(self, size: int) -> None:
-        """Extend an empty file with zeros and reserve their disk space, if possible without writing
-        them. Raises OSError."""
 
     def sync(self) -> None:
         """Return when written data survives power loss. After an OSError its state is unknown."""
@@ -72,14 +65,6 @@ class Directory(Protocol):
         """Return the free space of its disk, which other programs may share. Raises OSError."""
 
 
-def write_zeros(file: File, begin: int, end: int) -> None:
-    """Write zeros from `begin` to `end`. Raises OSError."""
-    while begin < end:
-        size = min(end - begin, len(ZEROS))
-        file.write(begin, [memoryview(ZEROS)[:size]])
-        begin += size
-
-
 class LocalFile(files.OpenFile):
     """A `File` with a file descriptor."""
 
@@ -100,14 +85,6 @@ class LocalFile(files.OpenFile):
         written = os.pwritev(self._fd, buffers, offset)
         if written < size:
             files.write_at(self._fd, b"".join(buffers)[written:], offset + written)
-
-    def allocate(self, size: int) -> None:
-        try:
-            allocate_file(self._fd, size)
-        except OSError as error:
-            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
-                raise
-            write_zeros(self, 0, size)
 
     def sync(self) -> None:
         files.sync_file(self._fd)

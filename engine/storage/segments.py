@@ -6,8 +6,7 @@ delay every other sync for a tenth of a second. Segments that are no longer need
 
 A log begins with small segments, and each is twice as large as the last one, up to a limit. So a
 store with few writes takes little space. On a disk with little free space they stay small. If
-writes outrun the filling, an *emergency* segment is created while they wait. These double in size
-as well, and the larger ones are allocated without writing zeros.
+writes outrun the filling, a small *emergency* segment is filled while they wait.
 
 A file is open only while it is written or synced, so descriptors do not depend on the log's size.
 
@@ -22,7 +21,7 @@ from contextlib import closing
 from engine.errors import EngineError
 from engine.record import Record
 from engine.storage.files import is_disk_full
-from engine.storage.filesystem import ZEROS, Directory, File, write_zeros
+from engine.storage.filesystem import Directory, File
 from engine.storage.log_format import (
     HEADER_BYTES,
     SegmentHeader,
@@ -36,6 +35,7 @@ from engine.storage.log_format import (
 
 SPARE = "spare-"
 OPENING = "opening"
+ZEROS = bytes(1 << 18)
 
 
 class WalConfig(Record):
@@ -116,7 +116,7 @@ def find_segments(directory: Directory) -> list[Segment]:
 
 
 SMALL_SEGMENT: int = 1 << 20
-"""Size of the segment that an open begins, and of the first emergency segment."""
+"""Size of the segment that an open begins, and of an emergency segment."""
 FIRST_SPARE: int = 4 << 20
 SPARE_MIN: int = 2 << 20
 FREE_SPACE_SHARE = 16
@@ -146,10 +146,7 @@ def create_filled_file(directory: Directory, name: str, size: int) -> File:
     """Create a file full of zeros. Raises OSError, and then there is no file."""
     file = directory.create(name)
     try:
-        if size > SMALL_SEGMENT:
-            file.allocate(size)
-        else:
-            write_zeros(file, 0, size)
+        write_zeros(file, 0, size)
     except OSError:
         file.close()
         directory.remove(name)
@@ -173,8 +170,6 @@ class SegmentPool:
         self.ready: list[tuple[str, int]] = []
         """(name, size), in order of use."""
         self._filling: tuple[str, File, int] | None = None
-        self._emergency_size = SMALL_SEGMENT
-        """Size of the next emergency segment; it doubles until a spare is ready again."""
         self._next = 0
         for name in directory.names():
             if name.startswith(SPARE):
@@ -228,30 +223,17 @@ class SegmentPool:
             raise full_disk_error(error, f"for {size} bytes of log") from None
         self.ready.append((name, size))
 
-    def _create_emergency(self, needed: int) -> None:
-        """Create a spare of at least this size for an append that waits. Raises DiskFull,
-        OSError."""
-        size, size_min = self._emergency_size, max(needed, min(self.size, SMALL_SEGMENT))
-        self._emergency_size = min(2 * size, self._size_max)
-        if size_min < size <= self._size_max and self._leaves_space(size):
-            try:
-                self.create_ready(size)
-                return
-            except DiskFull:
-                pass  # the free space does not show a user's quota
-        self.create_ready(size_min)
-
     def ensure_space(self, head: int, size: int, rest: int, reserve: int) -> None:
         """Create the segments that are missing for records of `size` bytes and for a reserve. The
         active segment has `rest` bytes left, less than 0 if the records do not fit. Segments begin
         with `head` bytes. Raises DiskFull, OSError."""
-        needed = 2 * HEADER_BYTES + head + size
+        size_min, needed = min(self.size, SMALL_SEGMENT), 2 * HEADER_BYTES + head + size
         if reserve and rest < reserve:
             free = self.free_bytes(head) + (rest if rest >= 0 else -size)
             if free < reserve:
-                self._create_emergency(needed + reserve)
+                self.create_ready(max(size_min, needed + reserve))
         if rest < 0 and not self.has_room_for(head + size):
-            self._create_emergency(needed)
+            self.create_ready(max(size_min, needed))
 
     def take(self, size: int) -> tuple[str, File, int] | None:
         """Remove the first spare that holds `size` bytes of records, and return its name, its open
@@ -266,10 +248,8 @@ class SegmentPool:
 
     def _may_take(self, size: int) -> bool:
         """Return whether a spare of this size leaves enough of the disk to other files."""
-        return size <= SPARE_MIN or self._leaves_space(size)
-
-    def _leaves_space(self, size: int) -> bool:
-        return FREE_SPACE_SHARE * self.disk_sharers * size <= self.directory.free_bytes()
+        needed = FREE_SPACE_SHARE * self.disk_sharers * size
+        return size <= SPARE_MIN or needed <= self.directory.free_bytes()
 
     def has_room_for(self, size: int) -> bool:
         """Return whether `take` would find a spare."""
@@ -300,7 +280,7 @@ class SegmentPool:
         if self._filling is not None:
             removed.append(self._filling[0])
         self.close()
-        self.ready, self._emergency_size = kept, SMALL_SEGMENT
+        self.ready = kept
         for name in removed:
             self.directory.remove(name)
         if not kept:
@@ -329,7 +309,6 @@ class SegmentPool:
         else:
             self.close()
             self.ready.append((name, done))
-            self._emergency_size = SMALL_SEGMENT
 
     def recycle(self, segment: Segment) -> bool:
         """Take a segment that is no longer needed, if it is useful as a spare. Raises OSError."""
@@ -345,3 +324,11 @@ class SegmentPool:
         if self._filling is not None:
             self._filling[1].close()
             self._filling = None
+
+
+def write_zeros(file: File, begin: int, end: int) -> None:
+    """Write zeros from `begin` to `end`. Raises OSError."""
+    while begin < end:
+        size = min(end - begin, len(ZEROS))
+        file.write(begin, [memoryview(ZEROS)[:size]])
+        begin += size

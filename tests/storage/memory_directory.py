@@ -149,9 +149,6 @@ class MemoryFile:
         self.inode.data[offset : offset + len(data)] = data
         self.inode.pending.append((offset, data))
 
-    def allocate(self, size: int) -> None:
-        self.write(0, [bytes(size)])
-
     def sync(self) -> None:
         self.folder._record_operation("fdatasync", self.name)
         self.inode.durable, self.inode.pending = bytes(self.inode.data), []

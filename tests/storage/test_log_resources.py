@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import errno
 import itertools
-import os
 import random
-from pathlib import Path
 
 import pytest
 from storage.memory_directory import Crash, MemoryDirectory, crash_states, fail_at
@@ -17,7 +14,6 @@ from support import ci_or_full
 
 from engine.storage import wal
 from engine.storage.entries import NOOP, Append, HardState, LogEnd, SnapshotMarker
-from engine.storage.filesystem import LocalDirectory
 from engine.storage.segments import SMALL_SEGMENT, WalConfig
 
 OPEN_FILES_MAX = 4
@@ -75,42 +71,13 @@ def test_long_log_is_written_read_recovered_and_removed_with_few_open_files() ->
     assert folder.open_files_max <= OPEN_FILES_MAX
 
 
-def outrun_spares(folder: MemoryDirectory) -> list[int]:
-    """Append 20 MB without any maintenance, and return the sizes of the segments in MiB."""
-    log = opened(folder, WalConfig(segment_bytes=8 << 20, cache_bytes=0))
-    for index in range(1, 101):
-        log.append([Append(1, index, (entry(1, bytes(200_000)),))])
-    return [size >> 20 for size in segment_sizes(folder)]
-
-
-def test_emergency_segments_double_up_to_the_limit() -> None:
-    assert outrun_spares(MemoryDirectory()) == [1, 1, 2, 4, 8, 8]
-
-
-def test_emergency_segments_stay_small_on_a_small_disk() -> None:
+def test_writes_that_outrun_the_spares_keep_few_files_open() -> None:
     folder = MemoryDirectory()
-    folder.capacity = 30 << 20
-    assert set(outrun_spares(folder)) == {1}
-
-
-def test_emergency_segments_are_small_if_larger_ones_exceed_a_quota(monkeypatch) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError(errno.EDQUOT, "quota")
-
-    monkeypatch.setattr("storage.memory_directory.MemoryFile.allocate", refuse)
-    assert set(outrun_spares(MemoryDirectory())) == {1}
-
-
-@pytest.mark.parametrize("is_supported", [True, False])
-def test_allocated_file_has_zeros_and_disk_space(tmp_path: Path, monkeypatch, is_supported) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError(errno.EOPNOTSUPP, "not supported")
-
-    if not is_supported:
-        monkeypatch.setattr(os, "posix_fallocate", refuse, raising=False)
-    with LocalDirectory(str(tmp_path)).create("spare") as file:
-        file.allocate(300_000)
-        assert file.read(0, 1 << 20) == bytes(300_000)
+    writer = LogWriter(opened(folder, WalConfig(segment_bytes=8 << 20, cache_bytes=0)))
+    for index in range(1, 101):
+        writer.append_and_sync(Append(1, index, (entry(1, bytes(200_000)),)))
+    assert set(segment_sizes(folder)) == {SMALL_SEGMENT}
+    assert folder.open_files_max <= OPEN_FILES_MAX
 
 
 def test_starts_add_no_disk_space() -> None:

@@ -85,10 +85,6 @@ class SimulatedFile:
         if failed is not None:
             raise failed
 
-    def allocate(self, size: int) -> None:
-        """Extend an empty file with zeros. Raises OSError."""
-        self.write(0, [bytes(size)])
-
     def sync(self) -> None:
         """Request that all earlier writes become durable. Raises OSError."""
         self._check_open()
