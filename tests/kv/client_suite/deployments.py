@@ -69,7 +69,8 @@ def plain_file(root: Path) -> Iterator[Deployment]:
     with Cluster(root) as hosts:
         assert engine("kv", "init", hosts.folder, "--hosts", free_address()).code == 0
         hosts.start_from_new_copy(1)
-        hosts.kv("put", "ready", "")
+        with Store(f"{hosts.folder}/client", timeout=WATCHDOG) as store:
+            store.info()  # waits for a leader
         yield Deployment(f"{hosts.folder}/client", False, root)
 
 
