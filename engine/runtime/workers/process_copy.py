@@ -13,6 +13,7 @@ from typing import Any
 from engine.runtime.workers.child_streams import is_file
 from engine.runtime.workers.descriptors import list_descriptors, reopen
 from engine.runtime.workers.zygote import Fork
+from engine.waiting import wait_until
 
 _USER_SIGNALS = (signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF, signal.SIGUSR1, signal.SIGUSR2)
 """Signals whose handlers a job may rely on, as for a time limit."""
@@ -70,10 +71,21 @@ def _history_paused() -> Iterator[None]:
     """Keep IPython from saving a cell, since its thread holds the locks of SQLite meanwhile."""
     history = getattr(_ipython_shell(), "history_manager", None)
     with ExitStack() as stack:
-        for name in ("db_input_cache_lock", "db_output_cache_lock"):
-            if hasattr(history, name):
-                stack.enter_context(getattr(history, name))
+        if hasattr(history, "_stop_thread"):
+            # From 9.10 on, IPython ends the thread before each fork and waits for it. The thread
+            # would never end if we held its locks.
+            _wait_for_wakeup(history.save_thread)
+        else:
+            for name in ("db_input_cache_lock", "db_output_cache_lock"):
+                if hasattr(history, name):
+                    stack.enter_context(getattr(history, name))
         yield
+
+
+def _wait_for_wakeup(thread: Any) -> None:
+    """Wait until IPython's thread has cleared its flag, which would also erase a request to end."""
+    if thread is not None:
+        wait_until(lambda: not (thread.save_flag.is_set() and thread.is_alive()), None, poll=0.001)
 
 
 def _ipython_shell() -> Any:

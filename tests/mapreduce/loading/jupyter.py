@@ -32,7 +32,7 @@ def cell(request, tmp_path, monkeypatch):
         client.wait_for_ready(WATCHDOG)
         yield run_cell
     finally:
+        client.stop_channels()  # also if the kernel has died, or ZeroMQ would wait for them forever
         family = psutil.Process(manager.provisioner.pid).children(recursive=True)
-        client.stop_channels()
         manager.shutdown_kernel(now=True)
     eventually(lambda: not any(map(is_running, family)))

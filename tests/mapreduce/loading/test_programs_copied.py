@@ -307,6 +307,26 @@ def test_notebook_shows_what_its_copies_print_and_log(cell):
     assert NOT_COPIES not in cell("run(Work, 'in');")
 
 
+@pytest.mark.parametrize("step", ["threading.Event.clear", "HistoryManager.writeout_cache"])
+def test_notebook_is_copied_while_it_saves_its_history(cell, step):
+    """IPython's thread stalls before a step until it is asked to end, or for a second."""
+    stall = f"""
+        import threading
+        from IPython.core.history import HistoryManager, HistorySavingThread
+        original, stalled = {step}, threading.Event()
+        def stalling(*arguments):
+            if isinstance(thread := threading.current_thread(), HistorySavingThread):
+                stalled.set()
+                wait_until(lambda: thread._stop_now, 1, 0.001)
+            return original(*arguments)
+        {step} = stalling
+    """
+    # The first job ends the thread, and the next cell starts a new one.
+    cell(HEAD + dedent(SHOW.format(1)) + "run(Work, 'in')" + dedent(stall))
+    shown = cell("stalled.wait(); print(list(run(Work, 'in')))")
+    assert shown == "[('a', '1'), ('b', '1')]\n"
+
+
 # --- limits --------------------------------------------------------------------------------------
 
 
