@@ -3,7 +3,8 @@ exits, since the leader would put unconfirmed elements back.
 
 A confirmation needs a majority, also if all replicas stop together. So a voter stays while its log
 has a pop that is not confirmed. Then the majority that has committed a pop outlasts its
-confirmation, in whichever order the signals arrive.
+confirmation, in whichever order the signals arrive. A voter also stays while a shard enters or
+leaves its group, since no group takes confirmations for a frozen shard.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ if TYPE_CHECKING:
 COMMANDS_TIME: Nanos = 3 * SECOND // 2
 """Time after which connections are closed although their commands are not answered."""
 NEW_POPS_TIME: Nanos = 2 * SECOND
-"""Time after which a voter no longer waits for new pops: their gateways are not stopping."""
+"""Time after the signal, or after a move, from which on a voter no longer waits for new pops: their
+gateways are not stopping."""
 STOP_TIME: Nanos = 5 * SECOND
 """Limit of the whole stop. Supervisors and containers kill a process after 10 s."""
 
@@ -31,7 +33,7 @@ class OrderlyStop:
 
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway, self._replica = gateway, gateway.replica
-        self._began_at = gateway.store.clock()
+        self._began_at = self._moved_at = gateway.store.clock()
         self._awaited_index = 0
         self._awaited_pops: set[tuple[bytes, int]] = set()
 
@@ -85,9 +87,13 @@ class OrderlyStop:
         raft = self._replica.raft
         if not (raft.membership.is_voter and self._has_majority()):
             return False
-        machines = self._gateway.request_handler.served_machines().values()
+        handler, now = self._gateway.request_handler, self._gateway.store.clock()
+        if handler.moving_machines():
+            self._moved_at = now
+            return True
+        machines = handler.served_machines().values()
         pops = {answer for machine in machines for answer in answers_with_pops(machine)}
-        if self._elapsed() < NEW_POPS_TIME:
+        if now - self._moved_at < NEW_POPS_TIME:
             self._awaited_index, self._awaited_pops = raft.log.last, pops
         if pops & self._awaited_pops:
             return True

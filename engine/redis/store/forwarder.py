@@ -216,7 +216,9 @@ class Forwarder:
         state, route = self._connections.state, frame.route
         if state is None or route.is_fixed or frame.group != route.group:
             return  # the last: another frame has failed first
-        others = [group for group in state.owner_history[route.shard] if group != state.group]
+        is_current = self._replica.raft.leader != NO_NODE  # only a leader learns of new owners
+        groups = state.owner_history[route.shard] if is_current else state.endpoints
+        others = [group for group in groups if group != state.group]
         route.attempts += 1
         if route.shard in state.serving or not others:
             route.group = _holder(state, route.shard)

@@ -20,12 +20,12 @@ from fixed_leader import FIXED_TIMING
 from kv.running_cluster import cluster, make_leader
 from raw_redis_client import RawRedisClient, encode_command
 from service_manager import free_ports
-from shards.running_store import move_shard, sharded_store, start
+from shards.running_store import connect_controller, move_shard, sharded_store, start
 from store_checks import statuses_of
 from support import WATCHDOG, ci_or_full, engine, eventually, needs_linux
 
 from engine.errors import EngineError
-from engine.kv.admin.cluster_control import stop_cluster
+from engine.kv.admin.cluster_control import stop_cluster, supervisor_pid
 from engine.kv.admin.endpoints import resolve_cluster
 from engine.kv.admin.members import set_members
 from engine.kv.cluster_config import client_endpoints, load_cluster
@@ -198,6 +198,66 @@ def test_planned_work_on_a_sharded_store_delivers_each_element_once(tmp_path: Pa
         assert re.search(r"The store is up already.* `engine shards down --cluster ", again.err)
         stop_stores(folder)
         start(Path(folder), "--redis", str(port))
+
+
+def begin_move(folder: str, shard: int, group: int) -> None:
+    with connect_controller(folder) as controller:
+        controller.move(shard, group)
+
+
+def has_logged(folder: str, text: str) -> bool:
+    return any(text in path.read_text() for path in Path(folder).glob("*.log"))
+
+
+def test_stop_during_moves_delivers_each_element_once(tmp_path: Path) -> None:
+    port = free_ports(203)
+    flags = "--groups", "3", "--replicas", "3", "--shards", str(SHARDS), "--redis", str(port)
+    with (
+        sharded_store(tmp_path / "s", *flags) as folder,
+        exactly_once(folder, [port, port + 100, port + 200], range(SHARDS)) as wait_until_served,
+    ):
+        for turn in range(ci_or_full(1, 30)):
+            for shard in range(SHARDS):
+                begin_move(folder, shard, (turn + shard + 2) % 3 + 1)
+            stop_stores(folder)
+            start(Path(folder), "--redis", str(port))
+            wait_until_served()
+
+
+def test_stopping_group_takes_over_an_arriving_shard(tmp_path: Path) -> None:
+    port = free_ports(101)
+    flags = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS), "--redis", str(port)
+    with sharded_store(tmp_path / "s", *flags) as folder:
+        source, target = pid_at(port), group_folder(folder, 2)
+        assert not has_logged(target, "shard 1 ")
+        os.kill(source, signal.SIGSTOP)
+        try:
+            begin_move(folder, 1, 2)
+            eventually(lambda: has_logged(target, "shard 1 starts to move from group 1"))
+            os.kill(supervisor_pid(target), signal.SIGTERM)
+            eventually(lambda: not call(port + 100, "ping"), "the port to close")
+        finally:
+            os.kill(source, signal.SIGCONT)
+        eventually(lambda: not supervisor_pid(target), "group 2 to stop")
+        assert has_logged(target, "shard 1 taken over from group 1")
+
+
+def test_gateway_without_a_leader_finds_a_shard_whose_last_owner_has_stopped(
+    tmp_path: Path,
+) -> None:
+    port = free_ports(202)
+    flags = "--groups", "3", "--replicas", "2", "--shards", str(SHARDS), "--redis", str(port)
+    with sharded_store(tmp_path / "s", *flags) as folder:
+        ask(port + 200, "set", TAGS[1], "x")
+        assert not has_logged(group_folder(folder, 2), "shard 1 ")
+        other = pid_at(port + 201)
+        os.kill(other, signal.SIGSTOP)
+        try:
+            move_shard(folder, 1, 2)
+            stop_cluster(group_folder(folder, 1))
+            assert ask(port + 200, "get", TAGS[1]) == b"$1\r\nx\r\n"
+        finally:
+            os.kill(other, signal.SIGCONT)
 
 
 @contextmanager
