@@ -69,7 +69,7 @@ def _collection_paused() -> Iterator[None]:
 @contextmanager
 def _history_paused() -> Iterator[None]:
     """Keep IPython from saving a cell, since its thread holds the locks of SQLite meanwhile."""
-    history = getattr(_ipython_shell(), "history_manager", None)
+    history: Any = getattr(_ipython_shell(), "history_manager", None)
     with ExitStack() as stack:
         if hasattr(history, "_stop_thread"):
             # From 9.10 on, IPython ends the thread before each fork and waits for it. The thread
