@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 COMMANDS_TIME: Nanos = 3 * SECOND // 2
 """Time after which connections are closed although their commands are not answered."""
 NEW_POPS_TIME: Nanos = 2 * SECOND
-"""Time after the signal, or after a move, from which on a voter no longer waits for new pops: their
-gateways are not stopping."""
+"""Time after which a voter no longer waits for new pops: their gateways are not stopping. It counts
+from the signal, or from the end of the last move."""
 STOP_TIME: Nanos = 5 * SECOND
 """Limit of the whole stop. Supervisors and containers kill a process after 10 s."""
 

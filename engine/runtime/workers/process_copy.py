@@ -83,7 +83,10 @@ def _history_paused() -> Iterator[None]:
 
 
 def _wait_for_wakeup(thread: Any) -> None:
-    """Wait until IPython's thread has cleared its flag, which would also erase a request to end."""
+    """Wait until IPython's thread has cleared the flag that wakes it.
+
+    IPython sets the same flag to end the thread, which misses that if it clears the flag later.
+    """
     if thread is not None:
         wait_until(lambda: not (thread.save_flag.is_set() and thread.is_alive()), None, poll=0.001)
 

@@ -35,6 +35,7 @@ from engine.kv.sharding import number_for, shard_of
 from engine.redis.datatypes.keyspace import ANY_SLOT
 from engine.redis.executor.requests import CONFIRMS, WRITES, pack_request
 from engine.shards.deployments.local_store import group_folder, stop_stores
+from engine.waiting import wait_until
 from engine.wire.endpoint import Dialer
 
 pytestmark = pytest.mark.processes
@@ -200,13 +201,18 @@ def test_planned_work_on_a_sharded_store_delivers_each_element_once(tmp_path: Pa
         start(Path(folder), "--redis", str(port))
 
 
-def begin_move(folder: str, shard: int, group: int) -> None:
+def times_logged(folder: str, text: str) -> int:
+    return sum(path.read_text().count(text) for path in Path(folder).rglob("*.log"))
+
+
+def stop_during_handover(folder: str) -> None:
+    """Give each shard to the next of three groups, and stop the store when the first is frozen."""
+    before = times_logged(folder, "handed over")
     with connect_controller(folder) as controller:
-        controller.move(shard, group)
-
-
-def has_logged(folder: str, text: str) -> bool:
-    return any(text in path.read_text() for path in Path(folder).glob("*.log"))
+        for shard, owner in enumerate(controller.query().owners):
+            controller.move(shard, owner % 3 + 1)
+    assert wait_until(lambda: times_logged(folder, "handed over") > before, WATCHDOG, poll=0.001)
+    stop_stores(folder)
 
 
 def test_stop_during_moves_delivers_each_element_once(tmp_path: Path) -> None:
@@ -216,10 +222,8 @@ def test_stop_during_moves_delivers_each_element_once(tmp_path: Path) -> None:
         sharded_store(tmp_path / "s", *flags) as folder,
         exactly_once(folder, [port, port + 100, port + 200], range(SHARDS)) as wait_until_served,
     ):
-        for turn in range(ci_or_full(1, 30)):
-            for shard in range(SHARDS):
-                begin_move(folder, shard, (turn + shard + 2) % 3 + 1)
-            stop_stores(folder)
+        for _ in range(ci_or_full(3, 30)):
+            stop_during_handover(folder)
             start(Path(folder), "--redis", str(port))
             wait_until_served()
 
@@ -229,17 +233,18 @@ def test_stopping_group_takes_over_an_arriving_shard(tmp_path: Path) -> None:
     flags = "--groups", "2", "--replicas", "1", "--shards", str(SHARDS), "--redis", str(port)
     with sharded_store(tmp_path / "s", *flags) as folder:
         source, target = pid_at(port), group_folder(folder, 2)
-        assert not has_logged(target, "shard 1 ")
+        assert not times_logged(target, "shard 1 ")
         os.kill(source, signal.SIGSTOP)
         try:
-            begin_move(folder, 1, 2)
-            eventually(lambda: has_logged(target, "shard 1 starts to move from group 1"))
+            with connect_controller(folder) as controller:
+                controller.move(1, 2)
+            eventually(lambda: times_logged(target, "shard 1 starts to move from group 1"))
             os.kill(supervisor_pid(target), signal.SIGTERM)
             eventually(lambda: not call(port + 100, "ping"), "the port to close")
         finally:
             os.kill(source, signal.SIGCONT)
         eventually(lambda: not supervisor_pid(target), "group 2 to stop")
-        assert has_logged(target, "shard 1 taken over from group 1")
+        assert times_logged(target, "shard 1 taken over from group 1")
 
 
 def test_gateway_without_a_leader_finds_a_shard_whose_last_owner_has_stopped(
@@ -249,7 +254,7 @@ def test_gateway_without_a_leader_finds_a_shard_whose_last_owner_has_stopped(
     flags = "--groups", "3", "--replicas", "2", "--shards", str(SHARDS), "--redis", str(port)
     with sharded_store(tmp_path / "s", *flags) as folder:
         ask(port + 200, "set", TAGS[1], "x")
-        assert not has_logged(group_folder(folder, 2), "shard 1 ")
+        assert not times_logged(group_folder(folder, 2), "shard 1 ")
         other = pid_at(port + 201)
         os.kill(other, signal.SIGSTOP)
         try:
