@@ -24,6 +24,8 @@ GETS_AT_ONCE = 256
 """Number of gets that are sent together, which is one frame."""
 OLD_GETS_AT_ONCE = 32
 """The same for gets at a revision, each of which may search the event history."""
+PASSES_MAX = 4
+"""Number of times that `get_many` reads its keys while more of them vanish."""
 
 
 class RangeOptions(TypedDict, total=False):
@@ -164,20 +166,29 @@ def _get_current(
 ) -> Steps[list[KeyValue | None]]:
     """Read the current keys. A key that has expired is still part of a revision until it is
     deleted, so a read that may have found one there is repeated, and leaves it out."""
-    rows, vanished = yield from _get_at_earliest(names, shard_count, local=local)
-    if not vanished:
-        return rows
-    rows, _ = yield from _get_at_earliest(names, shard_count, local=local)
-    return [None if row and (row.key, row.modified) in vanished else row for row in rows]
+    missing_before: dict[bytes, int] = {}
+    for _ in range(PASSES_MAX):
+        rows, missing = yield from _get_at_earliest(names, shard_count, local=local)
+        if missing_before:
+            rows = [None if _has_vanished(row, missing_before) else row for row in rows]
+        if not missing or not any(_has_vanished(row, missing) for row in rows):
+            break
+        missing_before |= missing
+    return rows
+
+
+def _has_vanished(row: KeyValue | None, missing: dict[bytes, int]) -> bool:
+    """Return whether a row has a lease, and its key was missing after the row was written."""
+    return row is not None and row.lease != 0 and row.modified <= missing.get(row.key, -1)
 
 
 def _get_at_earliest(
     names: list[bytes], shard_count: Callable[[], int], *, local: bool
-) -> Steps[tuple[list[KeyValue | None], set[tuple[bytes, int]]]]:
+) -> Steps[tuple[list[KeyValue | None], dict[bytes, int]]]:
     """Read keys at the earliest revision that a response has. One frame is answered at one
     revision; a key of a later frame is read again if it may have changed in between.
 
-    Also return key and revision of the rows with a lease that were missing in their frame.
+    Also return the keys that were missing in their frame, each with the frame's revision.
     """
     requests = [_get_with_revision(name, local=local) for name in names]
     results = yield from _in_batches(requests, GETS_AT_ONCE)
@@ -193,12 +204,12 @@ def _get_at_earliest(
     }
     answers = yield from _in_batches(list(repeats.values()), OLD_GETS_AT_ONCE)
     repeated = dict(zip(repeats, answers, strict=True))
-    vanished = {
-        (row.key, row.modified)
-        for index, row in repeated.items()
-        if row is not None and row.lease and results[index][1] is None
+    missing = {
+        name: revision
+        for name, (revision, found) in zip(names, results, strict=True)
+        if found is None
     }
-    return [repeated.get(index, found) for index, (_, found) in enumerate(results)], vanished
+    return [repeated.get(index, found) for index, (_, found) in enumerate(results)], missing
 
 
 def _get_with_revision(key: bytes, *, local: bool) -> PreparedRequest:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from engine.kv.client.shard_operations import (
     merge,
     pack_revisions,
 )
+from engine.kv.format_level import EXPIRY_LEVEL
 from engine.kv.state import old_revisions
 from engine.kv.state.event_history import Compacted
 from engine.kv.state.leases import ALL_SHARDS_LEASE
@@ -140,6 +142,22 @@ def test_get_many_reads_one_moment_while_keys_change() -> None:
         write(machine, rng.choice([c.put(key, b"later"), c.delete(key)]))
 
     assert get_many(machine, keys, change) == expected
+
+
+def test_get_many_leaves_out_expired_keys_that_any_pass_has_missed() -> None:
+    """The revision rises after the second key in the first pass, and after the first key later."""
+    machine, keys = KvStateMachine(), [b"x", b"y", b"z"]
+    machine.format_level = EXPIRY_LEVEL
+    earlier = [b"%d" % number for number in range(3000)]  # these are deleted first
+    write(machine, c.lease_grant(9000, 7), *[c.put(key, b"", 7) for key in earlier + keys])
+    write(machine, c.lease_revoke(7))
+    responses = count(1)
+
+    def change() -> None:
+        if next(responses) in (2, 5):
+            write(machine, c.put(b"other", b""))
+
+    assert get_many(machine, keys, change) == [None] * 3
 
 
 def test_value_older_than_history_is_readable_until_a_snapshot_is_loaded() -> None:
