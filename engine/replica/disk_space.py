@@ -153,6 +153,8 @@ class SpaceKeeper:
     def on_maintained(self, has_more: bool) -> None:
         """Handle the end of a `Maintain` job."""
         self.check_due, self._maintaining = True, False
-        self.more_maintenance, self._maintenance_exhausted = has_more, not has_more
-        low_space = self._log.free_bytes() <= LOW_SPACE_FACTOR * self._reserve
-        self._step_at = self._environment.now() + (0 if low_space else MAINTENANCE_STEP_INTERVAL)
+        self._maintenance_exhausted = not has_more
+        # Old segments stay until the marker of a snapshot is synced, which may be after the job.
+        self.more_maintenance = has_more or self._log.awaits_removal()
+        is_urgent = has_more and self._log.free_bytes() <= LOW_SPACE_FACTOR * self._reserve
+        self._step_at = self._environment.now() + (0 if is_urgent else MAINTENANCE_STEP_INTERVAL)

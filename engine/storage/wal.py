@@ -534,7 +534,7 @@ class WriteAheadLog:
                 return True
             if not self._settings.spare_segments and len(self._pool.ready) > 1:
                 return True
-        return self._awaits_removal()
+        return self.awaits_removal()
 
     def maintain(self) -> bool:
         """Do one small step of background work: fill spares, retire segments. Return whether there
@@ -562,7 +562,7 @@ class WriteAheadLog:
             self._sync_files([], names=True)
             return True
         if filling is None:
-            return not self._settings.spare_segments and self._awaits_removal()
+            return not self._settings.spare_segments and self.awaits_removal()
         if not (filled := self._pool.fill_step(*filling)):
             self.release()  # the last free bytes are for other files
             return False
@@ -589,7 +589,7 @@ class WriteAheadLog:
             return None
         return self._segments.pop(oldest)
 
-    def _awaits_removal(self) -> bool:
+    def awaits_removal(self) -> bool:
         """Return whether the oldest segment can be removed as soon as all writes are durable."""
         with self._lock:
             oldest = min(self._segments)
