@@ -13,12 +13,12 @@ from engine.runtime.system import IS_LINUX, raise_descriptor_limit
 from engine.terminal import Verbatim, print_lines, print_progress, quote, quote_path
 from engine_cmd.flags import (
     Parser,
-    float_between,
     int_between,
     non_negative_int,
     print_json,
 )
 from engine_cmd.instruments import chaos_command
+from engine_cmd.instruments.reporting import patience_flag
 from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
 
 if TYPE_CHECKING:
@@ -137,11 +137,6 @@ def _parser() -> Parser:
     parser.flag("--list", "print all faults and unsafe switches")
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
-
-
-def patience_flag(parser: Parser) -> None:
-    help_text = "multiply all timeouts by X, from 1 to 100"
-    parser.option("--patience", "X", help_text, type=float_between(1, 100), default=1.0)
 
 
 def _config(flags: Namespace) -> RunConfig:

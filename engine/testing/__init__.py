@@ -5,6 +5,8 @@ For users, who import `TemporaryStore` from here and reach the rest through comm
 * `kill_tests`: a real store with faults, and kill tests of a program, a class and a job.
 * `crash`: kills and power losses after each change that any program makes to its files.
 
+The module `fault_report` has the result that all of their commands print.
+
 For engine itself:
 
 * `simulator`: virtual time, a simulated network and simulated disks, all drawn from a seed.

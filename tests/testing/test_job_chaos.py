@@ -2,7 +2,9 @@
 
 import gzip
 import json
+import os
 import re
+import shutil
 import signal
 from itertools import product
 from pathlib import Path
@@ -70,6 +72,9 @@ def chaos(app, *arguments, code=0, plant="", as_json=True):
         "mr", "chaos", app, *defaults, *arguments, *["--json"] * as_json, code=plant + MAIN
     )
     assert done.code == code, done.out + done.err
+    if code == 1 and "--dir" not in arguments:
+        (evidence,) = Path(os.environ["TMPDIR"]).glob("job.chaos-*")
+        shutil.rmtree(evidence)
     return json.loads(done.out) if as_json else done.out
 
 
@@ -439,7 +444,7 @@ def test_bug_of_socket_pairs_is_found_and_its_seed_repeats_it(texts):
     out = chaos("wordcount", texts, "--seed", 1, code=1, plant=SOCKET_PAIR_BUG, as_json=False)
     assert "seed-1-2, over socket pairs:" in out
     assert "seed-1-2 used socket pairs" in out
-    flags = out.rpartition(", add ")[2].split()
+    flags = out.split()[-1:]
     report = chaos("wordcount", texts, *flags, code=1, plant=SOCKET_PAIR_BUG)
     results = [(one["transport"], one["equal"]) for one in report["runs"]]
     assert results == [("ZeroMQ", True), ("socket pairs", False)]
@@ -494,7 +499,7 @@ def test_input_that_changes_gives_no_verdict(texts, name):
         (("wordcount", "texts", "--out", "kv://store/counts/"), 2, "leave out --out"),
         (("wordcount", "texts", "--dir", "texts"), 6, "name a new folder"),
         (("wordcount", "texts", "--dir", "texts/run"), 2, "inside the input"),
-        (("wordcount", "texts", "--dir", "texts/a.txt/run"), 2, "--dir"),
+        (("wordcount", "texts", "--dir", "texts/a.txt/run"), 2, "--evidence"),
         (("wordcount", "texts", "--format", "xml", "--dir", "run"), 2, "--format xml"),
         (("wordcount", "absent", "--dir", "run"), 3, "absent"),
         (("Fragile", "texts"), 70, "ValueError: that is the question"),

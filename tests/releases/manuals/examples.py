@@ -55,6 +55,9 @@ MORE_COUNTERS = Edit(
     "joins have further counters since 0.3",
     {"left records: 2\n": "left records: 2\n…\n", "right records: 3\n": "right records: 3\n…\n"},
 )
+VERDICT_FIRST = Edit(
+    "the last line of every fault test begins with its verdict", {"all runs": "ok: all runs"}
+)
 OWN_SOCKETS = Edit("the folder does not exist", {"/run/me": "$PWD"})
 DETACHED = Edit("it would run until Ctrl-C", {" up ": " up --detach "})
 FEW_SEEDS = Edit(
@@ -195,7 +198,9 @@ EXAMPLES: dict[str, tuple[int, list[Step | Command]]] = {
         Program(5, "[(…)]\nb'done' None b'report/03' [b'report/02', b'report/03']\nb'done'"),
         Program(7, "b'30'"), Program(11, "b'host-a'"),
     ]),
-    "0.4 docs/tutorial": (22, [*map(Session, range(9))]),
+    "0.4 docs/tutorial": (22, [
+        *map(Session, range(3)), Session(3, edit=VERDICT_FIRST), *map(Session, range(4, 9)),
+    ]),
 }  # fmt: skip
 """For each page, the number of outputs that are compared, and the steps."""
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from engine.errors import JobFailed, RefusedError, UsageError
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.inputs.input_files import check_unchanged, public_name
 from engine.mapreduce.outputs.output_committer import read_manifest
@@ -48,12 +48,12 @@ UNEXPLAINED: dict[str, Any] = {
 }
 
 
-def check_request(request: Request, folder: str | None) -> None:
-    """Raise UsageError or RefusedError if a job cannot be tested, or not in this new folder."""
+def check_request(request: Request, folder: str) -> None:
+    """Raise UsageError if a job cannot be tested, or not with this folder of evidence."""
     if request.out:
         raise UsageError(
             "A kill test writes only into a folder of its own, never to an output, a URL or a "
-            "store: leave out --out, or keep that folder with --dir."
+            "store: leave out --out, or keep that folder with --evidence."
         )
     for name in request.inputs:
         is_pipe = os.path.exists(name) and not os.path.isfile(name) and not os.path.isdir(name)
@@ -64,15 +64,11 @@ def check_request(request: Request, folder: str | None) -> None:
             )
     if request.scratch is not None and not os.path.isdir(request.scratch):
         raise UsageError(f"--scratch {request.scratch}: no such directory; make it first.")
-    if folder is None:
-        return
     if not folder:
-        raise UsageError("--dir is empty: perhaps a variable of the shell is not set.")
-    if os.path.lexists(folder):
-        raise RefusedError(f"--dir {folder} exists: name a new folder.")
+        return
     for name in filter(os.path.isdir, request.inputs):
         if os.path.realpath(folder).startswith(os.path.join(os.path.realpath(name), "")):
-            raise UsageError(f"--dir {folder} is inside the input {name}: name another folder.")
+            raise UsageError(f"{folder} is inside the input {name}: name another --evidence.")
 
 
 class JobChaos:

@@ -1,0 +1,64 @@
+"""The command line's side of `engine.testing.fault_report`, whose docstring has an example."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from itertools import takewhile
+
+from engine.terminal import command_line, print_lines
+from engine.testing.fault_report import FaultReport
+from engine_cmd.flags import Old, Parser, float_between, print_json
+from engine_cmd.instruments.verdicts import EXIT_CODES
+
+
+def evidence_flag(parser: Parser, old: Old, contents: str) -> None:
+    """Add `--evidence`, and its earlier spelling."""
+    help_text = f"a new folder for {contents} (default: only a failure leaves one)"
+    parser.add_argument("--evidence", old, metavar="DIR", help=help_text, default="")
+
+
+def patience_flag(parser: Parser) -> None:
+    help_text = "multiply all timeouts by X, from 1 to 100"
+    parser.option("--patience", "X", help_text, type=float_between(1, 100), default=1.0)
+
+
+def repeat_command(parser: Parser, argv: list[str], **changes: object) -> str:
+    """Return the line for a shell that runs a test again, with all that follows `--` in `argv`.
+
+    The keywords name options that have a value. They replace it, or with None remove the option.
+    `--evidence` is always removed, since that folder is in use now.
+    """
+    verbs = takewhile(lambda word: word.isalpha() and word.islower(), parser.prog.split()[1:])
+    end = argv.index("--") if "--" in argv else len(argv)
+    words, given = [*_program(), *verbs], iter(argv[:end])
+    for word in given:
+        name, has_value, _ = word.partition("=")
+        action = parser._option_string_actions.get(name)
+        if action is None or action.dest not in ("evidence", *changes):
+            words.append(word)
+        elif not has_value:
+            next(given)
+    for name, value in changes.items():
+        if value is not None:
+            words.append(f"--{name.replace('_', '-')}={value}")
+    return command_line([*words, *argv[end:]])
+
+
+def _program() -> list[str]:
+    """Return the words that start this installation of engine, which need not be in PATH."""
+    script = sys.argv[0]
+    if os.path.basename(script) != "engine":
+        return [sys.executable, "-m", "engine"]
+    found = shutil.which("engine")
+    return ["engine" if found and os.path.realpath(found) == os.path.realpath(script) else script]
+
+
+def print_report(report: FaultReport, *, as_json: bool) -> int:
+    """Print a report, and return the exit code of its verdict."""
+    if as_json:
+        print_json(report.to_json())
+    else:
+        print_lines(*report.lines())
+    return EXIT_CODES[report.verdict]

@@ -1,0 +1,128 @@
+"""The result of a fault test and its folder of evidence, which are alike for all six tests.
+
+A command uses them with three functions of `engine_cmd.instruments.reporting`:
+
+    evidence_flag(parser, Old("--dir"), "the history and the logs")
+    ...
+    with EvidenceFolder(flags.evidence, "server.chaos") as evidence:
+        verdict = run()  # or run(evidence.create()), if the test writes there all the time
+        if folder := evidence.keep(verdict == "failed"):
+            save_logs(folder)
+    repeat = repeat_command(parser, argv, seed=seed)
+    report = FaultReport(verdict, reason, seed, details, folder, repeat, {"faults": faults})
+    return print_report(report, as_json=flags.json)
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Self
+
+from engine.errors import RefusedError, UsageError
+from engine.record import Record
+from engine.terminal import Verbatim, quote_path
+
+FILES_SHOWN_MAX = 6
+
+
+class FaultReport(Record):
+    """The result of a fault test."""
+
+    verdict: str
+    """`ok`, `failed` or `undecided`."""
+    reason: str
+    """One sentence that explains the verdict, without that word."""
+    seed: int
+    details: Sequence[str]
+    """The lines before the verdict, such as figures and findings."""
+    evidence: str
+    """The folder of evidence, or "" if none is kept."""
+    repeat: str
+    """The line for a shell that repeats the run, or "" if there is none, as in a fixture."""
+    own_keys: Mapping[str, object]
+    """The JSON keys of this kind of test. They may have a more exact `error` than the reason."""
+
+    def lines(self) -> list[str]:
+        """Return the details, and the last lines that all tests have in common."""
+        lines = [*self.details, f"{self.verdict}: {self.reason}"]
+        if self.evidence:
+            names = sorted(os.listdir(self.evidence))
+            if len(names) > FILES_SHOWN_MAX:
+                names[FILES_SHOWN_MAX:] = ["…"]
+            listing = ", ".join(names) or "no files"
+            lines.append(Verbatim(f"evidence in {quote_path(self.evidence)}: {listing}"))
+        if self.repeat and self.verdict == "failed":
+            lines.append(Verbatim(f"repeat it: {self.repeat}"))
+        return lines
+
+    def to_json(self) -> dict[str, object]:
+        common = {
+            "verdict": self.verdict,
+            "reason": self.reason,
+            "seed": self.seed,
+            "evidence": os.path.abspath(self.evidence) if self.evidence else None,
+            "repeat": self.repeat or None,
+            "error": None if self.verdict == "ok" else self.reason,
+        }
+        return {**common, **self.own_keys}
+
+
+class EvidenceFolder:
+    """The folder in which a fault test leaves histories, logs and files.
+
+    The folder that the user has `given` is created at once, and stays. It must be empty, unless
+    `may_have_files`. Without one, a folder `NAME-…` is created in `parent` when it is needed, and
+    is removed at the end of the `with` block unless it is kept. If `parent` is None or cannot be
+    written, that folder is among the temporary files: choose that if the working directory is
+    under test. Raises EngineError.
+    """
+
+    def __init__(
+        self, given: str, name: str, parent: str | None = ".", *, may_have_files: bool = False
+    ) -> None:
+        self._path, self._name, self._parent = given, name, parent
+        self._is_kept, self._is_new = bool(given), not os.path.lexists(given)
+        if not given:
+            return
+        try:
+            os.makedirs(given, exist_ok=True)
+            if not may_have_files and os.listdir(given):
+                raise RefusedError(f"{given} is not empty: name a new folder.")
+        except OSError as error:
+            raise _cannot_create(given, error) from None
+
+    def create(self) -> str:
+        """Return the path of the folder, which exists from now on."""
+        if not self._path:
+            parent = self._parent if self._parent and os.access(self._parent, os.W_OK) else None
+            try:
+                path = tempfile.mkdtemp(prefix=f"{self._name}-", dir=parent)
+            except OSError as error:
+                raise _cannot_create(error.filename or "A temporary folder", error) from None
+            self._path = os.path.basename(path) if parent == "." else os.path.abspath(path)
+        return self._path
+
+    def keep(self, is_needed: bool) -> str:
+        """Keep the folder if it is needed or was given, and return its path; otherwise ""."""
+        self._is_kept |= is_needed
+        return self.create() if self._is_kept else ""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        if self._path and not self._is_kept:
+            shutil.rmtree(self._path, ignore_errors=True)
+        elif error_type and self._is_new:
+            with suppress(OSError):  # it has files: only a run that could not start leaves nothing
+                os.rmdir(self._path)
+
+
+def _cannot_create(path: str, error: OSError) -> UsageError:
+    return UsageError(
+        f"{path} cannot be created ({error.strerror}): name another folder with --evidence."
+    )
