@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from engine.errors import RefusedError
-from engine.storage.files import write_all
-from engine.testing.crash.tree import BYTES_MAX, Attributes, State, Tree
+from engine.testing.crash.contents import Contents
+from engine.testing.crash.tree import BYTES_MAX, NO_CONTENTS, Attributes, State, Tree
 
 NAMES_MAX = 100_000
 
@@ -26,12 +26,15 @@ def is_within(path: str, folder: str) -> bool:
     return path == folder or path.startswith(f"{folder}/")
 
 
-def contents_of(path: str, mode: int) -> bytes:
-    """Return the data of a file or the target of a link. Sockets and pipes have none."""
-    if stat.S_ISREG(mode):
+def contents_of(path: str, stats: os.stat_result, limit: int) -> Contents:
+    """Return the data of a file, or the target of a link. Sockets and pipes have none. A file is
+    read only until it takes more than `limit` bytes of memory."""
+    if stat.S_ISREG(stats.st_mode):
         with open(path, "rb", buffering=0) as file:
-            return file.read()
-    return os.readlink(os.fsencode(path)) if stat.S_ISLNK(mode) else b""
+            return Contents.read(file.fileno(), 0, stats.st_size, limit)
+    if stat.S_ISLNK(stats.st_mode):
+        return Contents.of(os.readlink(os.fsencode(path)))
+    return NO_CONTENTS
 
 
 def _scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
@@ -46,21 +49,19 @@ def _scan(folder: str) -> Iterator[tuple[str, os.stat_result]]:
 
 def read_tree(folder: str, limit: int = BYTES_MAX) -> Tree:
     """Read a folder, given by its real path. Raises OSError, and RefusedError above the limits."""
-    found, size = [], 0
-    for path, stats in _scan(folder):
-        found.append((path, stats))
-        size += stats.st_size
-        if size > limit or len(found) > NAMES_MAX:
-            what = f"{limit >> 30} GiB" if size > limit else f"{NAMES_MAX:,} files"
-            raise RefusedError(f"{folder} has more than {what}: test with a smaller folder.")
     tree, nodes, folders = Tree(), dict[tuple[int, int], int](), dict[str, dict[str, int]]()
-    for path, stats in found:
+    size = 0
+    for count, (path, stats) in enumerate(_scan(folder), 1):
         node = nodes.setdefault(inode_of(stats), len(nodes) + 1)
         tree.attributes[node] = attributes_of(stats)
         if stat.S_ISDIR(stats.st_mode):
             folders[path] = tree.entries[node] = {}
-        else:
-            tree.contents[node] = contents_of(path, stats.st_mode)
+        elif node not in tree.contents:
+            tree.contents[node] = contents_of(path, stats, limit - size)
+            size += tree.contents[node].stored_bytes
+        if size > limit or count > NAMES_MAX:
+            what = f"{limit >> 30} GiB" if size > limit else f"{NAMES_MAX:,} files"
+            raise RefusedError(f"{folder} has more than {what}: test with a smaller folder.")
         if path != folder:
             parent, _, name = path.rpartition("/")
             folders[parent][name] = node
@@ -125,13 +126,13 @@ class FolderWriter:
         return kept
 
 
-def _create(path: str, mode: int, data: bytes) -> None:
+def _create(path: str, mode: int, data: Contents) -> None:
     if stat.S_ISLNK(mode):
-        os.symlink(data, path)
+        os.symlink(bytes(data), path)
     elif stat.S_ISREG(mode):
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
-            write_all(fd, data)
+            data.save(fd)
         finally:
             os.close(fd)
     else:

@@ -12,10 +12,9 @@ import signal
 import stat
 from collections import Counter
 
-from engine.storage.files import read_at
 from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
-from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
 from engine.testing.crash.consumed_files import ConsumedFiles
+from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import attributes_of, contents_of, inode_of, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, real_name
 from engine.testing.crash.sources import PrintedOutput, Stacks
@@ -93,6 +92,14 @@ class Recorder(MountBorder):
             raise self._mismatch(f"{path or '.'} {phrase}")
         return self.operations
 
+    def sync_all(self) -> None:
+        """Record that everything written so far has reached the disk, as after `syncfs`. It may be
+        called between runs, in `idle`, and before an observation."""
+        self._compare_mappings()
+        self._unsynced.clear()
+        self._add((SYNC, 0, None))
+        self._commit("sync all of", ROOT, self._printed())
+
     def idle(self) -> None:
         self._printed()
 
@@ -164,8 +171,7 @@ class Recorder(MountBorder):
             elif verb != "write":
                 self._resize(node, os.fstat(fd).st_size)
             elif result > 0:
-                self._count_bytes(result + max(0, offset - stats.st_size))
-                self._add((WRITE, node, (offset, read_at(fd, result, offset))))
+                self._write(node, offset, Contents.read(fd, offset, offset + result, BYTES_MAX))
             if self._steps:
                 self._add((ATTRIBUTES, node, attributes_of(os.fstat(fd))))
         finally:
@@ -175,9 +181,12 @@ class Recorder(MountBorder):
             self._add((SYNC, node, (offset, result)))
             self._commit("sync", node, self._printed())
 
+    def _write(self, node: int, offset: int, data: Contents) -> None:
+        self._count_bytes(data.stored_bytes)
+        self._add((WRITE, node, (offset, data)))
+
     def _resize(self, node: int, size: int) -> None:
-        if growth := size - len(self._tree.contents[node]):
-            self._count_bytes(max(0, growth))
+        if size != len(self._tree.contents[node]):
             self._add((CUT, node, size))
 
     def _compare(self, node: int, fd: int) -> None:
@@ -185,14 +194,9 @@ class Recorder(MountBorder):
         size = os.fstat(fd).st_size
         if size < len(self._tree.contents[node]):
             self._resize(node, size)
-        for start in range(0, size, 1 << 18):
-            chunk = os.pread(fd, 1 << 18, start)
-            if not self._tree.contents[node].startswith(chunk, start):
-                for offset in range(0, len(chunk), PAGE_BYTES):
-                    page = chunk[offset : offset + PAGE_BYTES]
-                    if not self._tree.contents[node].startswith(page, start + offset):
-                        self._count_bytes(len(page))
-                        self._add((WRITE, node, (start + offset, page)))
+        for offset, page in self._tree.contents[node].changed_pages(fd, size):
+            self._write(node, offset, page)
+        self._resize(node, size)
 
     def _compare_mappings(self) -> None:
         """Record all that was stored into mappings since the last call as one operation."""
@@ -221,13 +225,12 @@ class Recorder(MountBorder):
         if (yield EXECUTE) != 0:
             return
         if inode is None:
-            self._unsynced.clear()
-        elif inode not in self._nodes:
+            self.sync_all()
+        elif node := self._nodes.get(inode):
+            self._add((SYNC, node, part))
+            self._commit("sync", node, self._printed())
+        else:
             self._unsynced.pop(inode, None)
-            return
-        node = self._nodes[inode] if inode else 0
-        self._add((SYNC, node, part))
-        self._commit("sync" if node else "sync all of", node or ROOT, self._printed())
 
     # --- names -----------------------------------------------------------------------------------
 
@@ -292,13 +295,14 @@ class Recorder(MountBorder):
                 self._links.update(entries.values())
                 self._add((NEW, node, entries))
             else:
-                self._count_bytes(stats.st_size)
-                data = contents_of(path, stats.st_mode)
+                data = contents_of(path, stats, BYTES_MAX)
+                self._count_bytes(data.stored_bytes)
                 synced = self._unsynced.pop(inode, len(data))
                 synced = synced if self._tree.is_file(node) else len(data)
                 self._add((NEW, node, data[:synced]))
-                if synced < len(data):
-                    self._add((WRITE, node, (synced, data[synced:])))
+                for offset, run in data[synced:].runs():
+                    self._add((WRITE, node, (synced + offset, Contents.of(run))))
+                self._resize(node, len(data))
         self._names[self._nodes[inode]] = name
         return self._nodes[inode]
 

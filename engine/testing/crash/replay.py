@@ -14,17 +14,17 @@ from engine.testing.chaos.power_loss.sectors import (
     RestoreTotals,
     restore,
 )
+from engine.testing.crash.contents import Contents
 from engine.testing.crash.tree import (
     ATTRIBUTES,
     NEW,
+    NO_CONTENTS,
     Binding,
     FileOperation,
     State,
     Step,
     Tree,
     bind,
-    resize,
-    write_into,
 )
 
 ALL_LOST = LossPlan(0, None)
@@ -41,7 +41,8 @@ class Replay:
         self.unsynced_data: dict[int, list[FileChange]] = {}
         self.unsynced_names: list[int] = []
         """The numbers of the operations whose changes of names are not durable."""
-        self._model, self._old_data = Durability(), bytearray()
+        self._model = Durability()
+        self._old_data: dict[FileChange, Contents] = {}
         self._bindings: dict[int, Sequence[Binding]] = {}
 
     def advance(self, point: int) -> None:
@@ -51,6 +52,8 @@ class Replay:
             for step in operation.steps:
                 if step[0] == SYNC and step[2]:
                     self._sync_part(step[1], *step[2])
+                elif step[0] in (WRITE, CUT):
+                    self._add_change(step)
                 elif step[0] not in (NEW, ATTRIBUTES):
                     self._model.add(self._journal_entry(step))
                 self.tree.apply(step)
@@ -82,26 +85,28 @@ class Replay:
             durable = self.after_loss(node, LossPlan(0, None, range(0)))
             for start in sorted(dirty, key=dirty.__getitem__):
                 old = durable[start : start + PAGE_BYTES]
-                change = FileChange(
-                    dirty[start], start, len(old), size, (len(self._old_data), len(old))
-                )
+                change = FileChange(dirty[start], start, len(old), size)
                 self._model.changes[inode].append(change)
-                self._old_data += old
+                self._old_data[change] = old
+
+    def _add_change(self, step: Step) -> None:
+        kind, node, detail = step
+        contents = self.tree.contents[node]
+        offset = detail if kind == CUT else detail[0]
+        length = max(0, len(contents) - offset) if kind == CUT else len(detail[1])
+        change = FileChange(self.point, offset, length, len(contents))
+        change.truncates = kind == CUT
+        self._model.changes[self._model.node(node)].append(change)
+        if (old := contents[offset : offset + length]).pages:
+            self._old_data[change] = old
 
     def _journal_entry(self, step: Step) -> JournalEntry:
         kind, node, detail = step
         entry = partial(JournalEntry, self.point, kind, DONE, node)
         if kind == SYNC:
             return entry(old_size=node in self.tree.entries)
-        if kind not in (WRITE, CUT):
-            self._bindings[self.point] = detail
-            return entry(detail[0][0], detail[-1][0])
-        contents, start = self.tree.contents[node], len(self._old_data)
-        offset = detail if kind == CUT else detail[0]
-        length = max(0, len(contents) - offset) if kind == CUT else len(detail[1])
-        self._old_data += contents[offset : offset + length]
-        old_data = start, len(self._old_data) - start
-        return entry(0, 0, offset, length, len(contents), old_data, "", "", "")
+        self._bindings[self.point] = detail
+        return entry(detail[0][0], detail[-1][0])
 
     def state(
         self, lost_names: int = 0, plan_of: Callable[[int], LossPlan | None] = lambda _: None
@@ -114,7 +119,7 @@ class Replay:
                 if folder not in older:
                     older[folder] = dict(tree.entries[folder])
                 bind(older[folder], name, old)
-        state, contents = State(), dict[int, bytes]()
+        state, contents = State(), dict[int, Contents]()
         for path, node in tree.walk(older):
             if node not in contents:
                 plan = plan_of(node) if node in self.unsynced_data else None
@@ -132,9 +137,13 @@ class Replay:
         seed = rng.getrandbits(32)  # the order of random names must not matter
         return self.state(lost_names, lambda node: LossPlan(0, Random(seed + node)))
 
-    def after_loss(self, node: int, plan: LossPlan) -> bytes:
-        data, changes = bytearray(self.tree.contents[node]), self.unsynced_data[node]
-        with memoryview(self._old_data) as journal:
-            write = partial(write_into, data)
-            resize(data, restore(write, len(data), changes, plan, journal, RestoreTotals()))
-        return bytes(data)
+    def after_loss(self, node: int, plan: LossPlan) -> Contents:
+        data = self.tree.contents[node].copy()
+
+        def undo(change: FileChange, start: int, end: int) -> None:
+            old = self._old_data.get(change, NO_CONTENTS)
+            data.clear(start, end)
+            data.write(old[start - change.offset : end - change.offset], start)
+
+        data.resize(restore(undo, len(data), self.unsynced_data[node], plan, RestoreTotals()))
+        return data

@@ -27,6 +27,7 @@ from engine.runtime.packets import (
 from engine.runtime.system import adopt_orphans
 from engine.testing.chaos.keeper_process import exit_after, kill_descendants
 from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
+from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
 from engine.testing.crash.python_site import sitecustomize
@@ -46,20 +47,29 @@ GRACE_SECONDS = 10.0
 """Time for which the program's other processes may go on after its first one."""
 OUTPUT_BYTES = 4096
 CONSUMED = "/consumed"
+ERRORS = "surrogateescape"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
 def send_message(channel: socket.socket, message: Sequence[object]) -> None:
     """Send a request or a reply. If the other process has ended, the next read shows that."""
     with suppress(ConnectionError):
-        send_packet(channel, msgpack.packb(message, unicode_errors="surrogateescape"))
+        send_packet(channel, msgpack.packb(message, default=_pack, unicode_errors=ERRORS))
 
 
 def receive_message(channel: socket.socket) -> Any:
     """Return the next message, or None at the end. Records and lists arrive as tuples."""
     if packet := receive_packet(channel):
-        return msgpack.unpackb(packet, use_list=False, unicode_errors="surrogateescape")
+        return msgpack.unpackb(packet, use_list=False, ext_hook=_unpack, unicode_errors=ERRORS)
     return None
+
+
+def _pack(contents: Contents) -> Any:
+    return msgpack.ExtType(0, msgpack.packb((contents.size, contents.pages)))
+
+
+def _unpack(_: int, packed: bytes) -> Contents:
+    return Contents(*msgpack.unpackb(packed, strict_map_key=False))
 
 
 class CheckOutcome(Record):

@@ -9,17 +9,20 @@ from typing import Any
 from engine.errors import OutcomeUnknown
 from engine.record import Record
 from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
+from engine.testing.crash.contents import Contents
 
 ROOT = 1
 BYTES_MAX = 1 << 30
-"""Limit for the folder at the start, and for the data that the program writes."""
+"""Limit for the folder at the start, and for the data that the program writes. Pages of
+zeros do not count."""
 NEW, ATTRIBUTES = -1, -2
+NO_CONTENTS = Contents()
 
 Step = tuple[int, int, Any]
 """A kind, a node (a file or a folder, whatever its names are), and for each kind:
 
-* NEW: the durable contents of a node that has no name yet: bytes, or nodes by name;
-* ATTRIBUTES: `Attributes`; WRITE: (offset, data); CUT: the size;
+* NEW: the durable contents of a node that has no name yet: `Contents`, or nodes by name;
+* ATTRIBUTES: `Attributes`; WRITE: (offset, `Contents`); CUT: the size;
 * SYNC: (offset, length), or None for the whole node; node 0 stands for all;
 * the journal's other kinds: `Binding`s, which change together.
 """
@@ -27,7 +30,7 @@ Attributes = tuple[int, int, int, int]
 """Mode, user, group, and the time of modification in nanoseconds."""
 Binding = tuple[int, str, int, int]
 """A folder, a name in it, and the node of that name before and afterwards; 0 is none."""
-State = dict[str, tuple[int, Attributes, bytes]]
+State = dict[str, tuple[int, Attributes, Contents]]
 """Node, attributes and contents by relative path. A folder precedes its entries; "" is the root."""
 
 
@@ -73,16 +76,6 @@ def counted(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' * (number != 1)}"
 
 
-def write_into(contents: bytearray, data: bytes, offset: int) -> None:
-    if offset > len(contents):
-        resize(contents, offset)
-    contents[offset : offset + len(data)] = data
-
-
-def resize(contents: bytearray, size: int) -> None:
-    contents[size:] = bytes(max(0, size - len(contents)))
-
-
 def bind(entries: dict[str, int], name: str, node: int) -> None:
     if node:
         entries[name] = node
@@ -95,8 +88,10 @@ class Tree:
 
     def __init__(self) -> None:
         self.attributes: dict[int, Attributes] = {}
-        self.contents: dict[int, bytes | bytearray] = {}
+        self.contents: dict[int, Contents] = {}
         self.entries: dict[int, dict[str, int]] = {}
+        self._unshared: set[int] = set()
+        """The nodes whose contents may be changed in place."""
 
     def copy(self) -> Tree:
         tree = Tree()
@@ -114,22 +109,21 @@ class Tree:
         elif kind == NEW:
             self.contents[node] = detail
         elif kind in (WRITE, CUT):
-            if not isinstance(contents := self.contents[node], bytearray):
-                contents = self.contents[node] = bytearray(contents)
+            if node not in self._unshared:
+                self._unshared.add(node)
+                self.contents[node] = self.contents[node].copy()
             if kind == CUT:
-                resize(contents, detail)
+                self.contents[node].resize(detail)
             else:
-                write_into(contents, detail[1], detail[0])
+                self.contents[node].write(detail[1], detail[0])
         elif kind != SYNC:
             for folder, name, _, new in detail:
                 bind(self.entries[folder], name, new)
 
-    def frozen(self, node: int) -> bytes:
+    def frozen(self, node: int) -> Contents:
         """Return a node's contents: the same object, which keeps its hash, until they change."""
-        if node in self.entries:
-            return b""
-        contents = self.contents[node] = bytes(self.contents[node])
-        return contents
+        self._unshared.discard(node)
+        return self.contents.get(node, NO_CONTENTS)
 
     def is_file(self, node: int) -> bool:
         return stat.S_ISREG(self.attributes[node][0])

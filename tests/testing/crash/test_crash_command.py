@@ -257,14 +257,6 @@ def test_folder_that_a_killed_keeper_has_left_aside_is_named():
     assert f"moved your folder to {os.getcwd()}/.data.engine-crash" in ran.err
 
 
-def test_input_above_the_limit_is_refused_at_once():
-    assert "more than 1 GiB" in reason(crash("truncate -s 1T data/f"))
-    os.truncate("data/f", 1 << 40)
-    ran = engine("crash", "--dir", "data", "--", "true")
-    os.remove("data/f")
-    assert (ran.code, "more than 1 GiB" in ran.err) == (6, True)
-
-
 def test_names_and_output_cannot_control_the_terminal():
     os.rename("data/f", "data/\x1b[2J")
     check = "echo data/*; test -s data/*"

@@ -33,10 +33,11 @@ from engine.testing.chaos.power_loss.journal import (
     NameChange,
     read_journal,
 )
-from engine.testing.chaos.power_loss.sectors import LossPlan, RestoreTotals, restore
+from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan, RestoreTotals, restore
 
 ALL, PREFIX, TORN = "all", "prefix", "torn"
 LOSS_MODES = (ALL, PREFIX, TORN)
+ZEROS = bytes(1 << 16)
 
 
 class Loss(Record):
@@ -151,11 +152,21 @@ class Rollback(Closeable):
             plan = LossPlan(bound, self._rng if mode == TORN else None)
             fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
             try:
-                write, size = partial(write_at, fd), os.fstat(fd).st_size
-                os.ftruncate(fd, restore(write, size, changes, plan, self._journal, total))
+                undo, size = partial(self._undo_change, fd), os.fstat(fd).st_size
+                os.ftruncate(fd, restore(undo, size, changes, plan, total))
             finally:
                 os.close(fd)
         return total
+
+    def _undo_change(self, fd: int, change: FileChange, start: int, end: int) -> None:
+        """Write back the data that these bytes had before the change."""
+        offset, length = change.old_data
+        known = min(end, change.offset + length)
+        if known > start:
+            from_ = offset + start - change.offset
+            write_at(fd, bytes(self._journal[from_ : from_ + known - start]), start)
+        for at in range(max(start, known), end, len(ZEROS)):
+            write_at(fd, ZEROS[: end - at], at)
 
     def _folder_fd(self, node: Inode) -> int | None:
         """Return the descriptor of a folder; None if the folder no longer exists."""

@@ -16,9 +16,6 @@ from random import Random
 from engine.testing.simulator.inode import SECTOR
 
 SECTOR_BYTES, PAGE_BYTES = SECTOR, 4096
-ZEROS = bytes(1 << 16)
-
-WriteAt = Callable[[bytes, int], None]
 
 
 class FileChange:
@@ -45,7 +42,7 @@ class FileChange:
         offset: int,
         length: int,
         old_size: int,
-        old_data: tuple[int, int],
+        old_data: tuple[int, int] = (0, 0),
     ) -> None:
         self.journal_offset, self.offset, self.length = journal_offset, offset, length
         self.old_size, self.old_data = old_size, old_data
@@ -97,6 +94,7 @@ class _SectorVersions:
         self.uniform = not self._tears and not self.sync_failed
         self._kept_pages: dict[int, int] = {}
         self._touched: defaultdict[int, list[int]] = defaultdict(list)
+        self._truncations: list[tuple[int, range]] = []
         self._chosen: dict[int, int] = {}
         if not self.uniform:
             self._index_changes()
@@ -106,6 +104,9 @@ class _SectorVersions:
             if change.kept and self.sync_failed:
                 for page in change.sectors(PAGE_BYTES):
                     self._kept_pages[page] = number
+            elif not change.kept and self._tears and change.truncates:
+                if change.length:  # it may span gigabytes of holes, so its sectors are not listed
+                    self._truncations.append((number, change.sectors()))
             elif not change.kept and self._tears:
                 for sector in change.sectors():
                     self._touched[sector].append(number)
@@ -122,14 +123,13 @@ class _SectorVersions:
             oldest = self._kept_pages.get(sector * SECTOR_BYTES // PAGE_BYTES, 0)
         if not self._tears:
             return max(oldest, self._bound)
-        touched = self._touched.get(sector, [])
-        for number in touched:
-            if self._changes[number - 1].truncates:
+        for number, sectors in self._truncations:
+            if sector in sectors:
                 if number <= self.size:
                     oldest = max(oldest, number)
                 else:
                     newest = min(newest, number - 1)
-        choices = [number for number in touched if oldest < number <= newest]
+        choices = [number for number in self._touched[sector] if oldest < number <= newest]
         if self._keep_probability == 1.0 or sector in (self._written or ()):
             return choices[-1] if choices else oldest
         if self._keep_probability == 0.0 or self._rng is None or not choices:
@@ -138,14 +138,14 @@ class _SectorVersions:
 
 
 def restore(
-    write: WriteAt,
+    undo: Callable[[FileChange, int, int], None],
     now: int,
     changes: Sequence[FileChange],
     plan: LossPlan,
-    journal: memoryview,
     total: RestoreTotals,
 ) -> int:
-    """Give a file of `now` bytes the contents that it has after the loss, and return its size."""
+    """Give a file of `now` bytes the contents that it has after the loss, and return its size.
+    `undo` writes back the data that a range had before a change."""
     versions = _SectorVersions(changes, plan)
     size = now if versions.size == len(changes) else changes[versions.size].old_size
     for number in range(len(changes), 0, -1):
@@ -155,7 +155,8 @@ def restore(
         restored_bytes = 0
         for start, end in _lost_ranges(change, number, versions):
             restored_bytes += end - start
-            _restore_bytes(write, change, start, min(end, size), journal)
+            if start < size:
+                undo(change, start, min(end, size))
         total.bytes_lost += restored_bytes
         if restored_bytes == change.length and (change.length or number > versions.size):
             total.lost += 1
@@ -172,7 +173,7 @@ def _lost_ranges(
 ) -> Iterator[tuple[int, int]]:
     """Yield (begin, end) of the bytes that the change touched and that are older after the loss."""
     last = change.offset + change.length
-    if versions.uniform:
+    if versions.uniform or change.truncates:  # a truncation is lost together with its size
         if change.length and number > versions.size:
             yield change.offset, last
         return
@@ -181,19 +182,3 @@ def _lost_ranges(
             sectors = list(group)
             end = (sectors[-1] + 1) * SECTOR_BYTES
             yield max(change.offset, sectors[0] * SECTOR_BYTES), min(last, end)
-
-
-def _restore_bytes(
-    write: WriteAt, change: FileChange, start: int, end: int, journal: memoryview
-) -> None:
-    """Write back the data that these bytes had before the change."""
-    offset, length = change.old_data
-    known = min(end, change.offset + length)
-    if known > start:
-        from_ = offset + start - change.offset
-        write(bytes(journal[from_ : from_ + known - start]), start)
-    at = max(start, known)
-    while at < end:
-        some = min(end - at, len(ZEROS))
-        write(ZEROS[:some], at)
-        at += some
