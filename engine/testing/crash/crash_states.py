@@ -38,6 +38,11 @@ class Crash(Record):
     lost_from: int = 0
     """The first unsynced operation on that file; or, if only names are lost, the first lost one."""
 
+    @property
+    def cuts_write(self) -> bool:
+        """Return whether it is a kill during operation `point`, instead of after it."""
+        return self.kind == KILL and bool(self.node)
+
 
 def site_of(operation: FileOperation) -> tuple[str, int]:
     """Return the call site of an operation: its source file and line. Without a known file, the

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Mapping
 
+from engine.testing.chaos.power_loss.journal import SYNC
 from engine.testing.crash.crash_states import Crash, CrashStates, pattern_of, site_of
 from engine.testing.crash.settings import KILL, TORN
 
@@ -71,6 +72,9 @@ CAUSES = {
     ),
 }
 """The explanation and the cure for each cause."""
+NAME_IS_USUALLY_KEPT = (
+    "in tests, ext4, XFS and btrfs did not show this: fsync of a new file also kept its name"
+)
 WRITES = ("write", "store into")
 
 
@@ -80,11 +84,13 @@ class FailureGroup:
     def __init__(self, cause: str, operation: int, path: str, crash: Crash) -> None:
         self.cause, self.operation, self.path, self.crash = cause, operation, path, crash
         self.states: list[int] = []
+        self.other_paths: list[str] = []
+        self.remark = ""
 
 
 class Diagnosis:
     """The `groups` of a test, in which `failed` has the result of each checked state. `repeats`
-    means that even a second run without a crash changes the folder."""
+    means that even a second run without a crash changes the folder. Kills come first."""
 
     def __init__(self, states: CrashStates, failed: Mapping[int, bool], repeats: bool) -> None:
         self._states, self._repeats = states, repeats
@@ -100,16 +106,22 @@ class Diagnosis:
         self._by_point: dict[int, FailureGroup] = {}
         self._by_lost_name: dict[int, FailureGroup] = {}
         self._failed_kills: set[int] = set()
+        self._blamed_nodes: defaultdict[FailureGroup, set[int]] = defaultdict(set)
+        crashes_of: defaultdict[FailureGroup, list[Crash]] = defaultdict(list)
         by_state: dict[int, FailureGroup] = {}
         for crash in sorted(filter(checked.get, checked), key=_simplicity):
             if (number := states.numbers[crash]) not in by_state:
                 by_state[number] = self._explain(crash)
                 by_state[number].states.append(number)
+            crashes_of[by_state[number]].append(crash)
             self._by_point.setdefault(crash.point, by_state[number])
             if crash.kind == KILL:
                 self._failed_kills.add(crash.point)
                 self._by_window.setdefault(bisect_right(self._good_kills, crash), by_state[number])
-        self.groups = sorted(dict.fromkeys(by_state.values()), key=lambda group: group.operation)
+        for group, crashes in crashes_of.items():
+            if group.cause == "folder-not-synced" and self._need_loss_of_synced_file(crashes):
+                group.remark = NAME_IS_USUALLY_KEPT
+        self.groups = sorted(crashes_of, key=_urgency)
 
     def _explain(self, crash: Crash) -> FailureGroup:
         if crash.kind == KILL:  # all kills between two harmless ones have one cause
@@ -166,6 +178,30 @@ class Diagnosis:
                 cause, culprit = f"{verb.removesuffix('e')}ed-before-sync", number
         return self._group(cause, culprit, crash, crash.node)
 
+    def _need_loss_of_synced_file(self, crashes: list[Crash]) -> bool:
+        """Return whether all these crashes lose the name of a new file after its fsync. A mixture
+        of losses counts as the simpler crash at its point."""
+        points = {crash.point for crash in crashes if crash.lost_from}
+        return all(
+            self._loses_synced_file(crash) if crash.lost_from else crash.point in points
+            for crash in crashes
+        )
+
+    def _loses_synced_file(self, crash: Crash) -> bool:
+        for number in self._by_lost_name:
+            operation = self._operations[number]
+            if operation.verb == "create" and crash.lost_from <= number <= crash.point:
+                [(folder, *_)] = operation.steps[-1][2]
+                is_lost = not self._is_synced(folder, number, crash.point)
+                if is_lost and self._is_synced(operation.node, number, crash.point):
+                    return True
+        return False
+
+    def _is_synced(self, node: int, after: int, until: int) -> bool:
+        """Return whether a whole file or folder is synced between two operations."""
+        numbers = (number for number in self._on_node[node] if after < number <= until)
+        return any((SYNC, node, None) in self._operations[number].steps for number in numbers)
+
     def _group(
         self, cause: str, number: int, crash: Crash, node: int = 0, path: str = ""
     ) -> FailureGroup:
@@ -179,10 +215,18 @@ class Diagnosis:
         keys += [] if operation.source.file else [(cause, operation.source.program)]
         group = next(filter(None, map(self._by_key.get, keys)), None)
         group = group or FailureGroup(cause, number, path, crash)
+        is_other_file = operation.node not in self._blamed_nodes[group]
+        if is_other_file and path != group.path and path not in group.other_paths:
+            group.other_paths.append(path)
+        self._blamed_nodes[group].add(operation.node)
         if cause == "removed-first":  # its cure covers the data of the replacement
             self._by_key.setdefault(("data", pattern_of(path)), group)
         self._by_key |= dict.fromkeys(keys, group)
         return group
+
+
+def _urgency(group: FailureGroup) -> tuple[bool, bool, int]:
+    return group.crash.kind != KILL, bool(group.remark), group.operation
 
 
 def _simplicity(crash: Crash) -> tuple[bool, bool, bool, int, int]:

@@ -100,6 +100,10 @@ class Recorder(MountBorder):
         self._add((SYNC, 0, None))
         self._commit("sync all of", ROOT, self._printed())
 
+    def before_program(self, pid: int) -> None:
+        if self._output:
+            self._output.set_buffering(pid, self.folder)
+
     def idle(self) -> None:
         self._printed()
 

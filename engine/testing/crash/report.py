@@ -7,12 +7,13 @@ from collections.abc import Sequence
 
 from engine.record import Record
 from engine.terminal import printable, quote
+from engine.testing.crash.check_output import LINE_LENGTH, reason_lines
 from engine.testing.crash.crash_states import Crash
 from engine.testing.crash.findings import CAUSES, FailureGroup
 from engine.testing.crash.settings import KILL, CrashSettings
 from engine.testing.crash.tree import FileOperation, Source
 
-LINES_SHOWN, LINE_LENGTH = 4, 300
+PATHS_SHOWN = 5
 
 
 class CrashFinding(Record):
@@ -33,6 +34,8 @@ class CrashFinding(Record):
 
 
 def crash_text(crash: Crash) -> str:
+    if crash.cuts_write:
+        return f"kill during operation {crash.point}: {crash.effect}"
     when = f"after operation {crash.point}" if crash.point else "before the first operation"
     return f"kill {when}" if crash.kind == KILL else f"power loss {when}: {crash.effect}"
 
@@ -41,16 +44,9 @@ def source_text(source: Source) -> str:
     return str(source).removeprefix(f"{os.getcwd()}/")
 
 
-def _last_lines(output: str) -> list[str]:
-    """Return the end of an output; of Python's traceback only the exception."""
-    _, is_traceback, rest = output.rpartition("Traceback (most recent call last):\n")
-    lines = [line[:LINE_LENGTH] for line in rest.splitlines() if line.strip()]
-    if not is_traceback:
-        return lines[-LINES_SHOWN:]
-    start = next((i for i, line in enumerate(lines) if not line.startswith(" ")), 0)
-    if lines[start:] == ["AssertionError"]:  # only its place says anything
-        return [line.strip() for line in lines if line.strip(" ^~")][-3:]
-    return lines[start : start + LINES_SHOWN]
+def _listed(paths: Sequence[str]) -> str:
+    text, more = ", ".join(paths[:PATHS_SHOWN]), len(paths) - PATHS_SHOWN
+    return f"{text} and {more:,} more" if more > 0 else text
 
 
 class CrashReport:
@@ -85,11 +81,13 @@ class CrashReport:
         return [
             ("at", source_text(operation.source)),
             ("", f"operation {group.operation}: {operation}"),
+            *([("also in", _listed(group.other_paths))] if group.other_paths else []),
             ("crash", crash_text(group.crash)),
             *([("printed", last_line[:LINE_LENGTH])] if last_line else []),
             ("result", finding.problem),
-            *(("", line) for line in _last_lines(finding.output)),
+            *(("", line) for line in reason_lines(finding.output)),
             ("cure", finding.cure),
+            *([("remark", group.remark)] if group.remark else []),
             (
                 "state",
                 finding.kept or f"add --replay {quote(group.states[0])} to get it in a folder",
@@ -104,7 +102,7 @@ class CrashReport:
         for finding in self.findings:
             lines += ["", finding.explanation] if lines else [finding.explanation]
             lines += [f"  {label:<8}{text}" for label, text in self.details(finding)]
-        lines += [f"  {line}" for line in _last_lines(self.output)]
+        lines += [f"  {line}" for line in reason_lines(self.output)]
         lines += [f"note: {note}" for note in self.notes]
         return [*lines, f"{self.verdict}: {self.summary}"]
 
@@ -134,7 +132,9 @@ class CrashReport:
             "cause": group.cause,
             "explanation": finding.explanation,
             "cure": finding.cure,
+            "remark": group.remark or None,
             "path": group.path,
+            "other_paths": group.other_paths,
             "operation": {"number": group.operation, "text": str(operation)},
             "source": operation.source._asdict(),
             "crash": {"kind": crash.kind, "after": crash.point, "effect": crash.effect},

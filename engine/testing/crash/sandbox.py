@@ -14,6 +14,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from io import BytesIO
 from typing import Any, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
@@ -26,6 +27,7 @@ from engine.runtime.packets import (
 )
 from engine.runtime.system import adopt_orphans
 from engine.testing.chaos.keeper_process import exit_after, kill_descendants
+from engine.testing.crash.check_output import read_ends
 from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
@@ -45,7 +47,6 @@ from engine.testing.crash.tree import BYTES_MAX, State, Tree, Undecided, differe
 
 GRACE_SECONDS = 10.0
 """Time for which the program's other processes may go on after its first one."""
-OUTPUT_BYTES = 4096
 CONSUMED = "/consumed"
 ERRORS = "surrogateescape"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
@@ -136,8 +137,8 @@ class Sandbox:
         self._own, self._folder, self._copy = own, settings.folder, ""
         self._writer = FolderWriter(own + "/copy")
         self._initial, self._expected = tree.state(), State()
-        # Output counts when it is printed, and Python's own cache is not under test.
-        self._variables = os.environ | {"PYTHONUNBUFFERED": "1", "PYTHONDONTWRITEBYTECODE": "1"}
+        # Python's own cache is not under test.
+        self._variables = os.environ | {"PYTHONDONTWRITEBYTECODE": "1"}
 
     def serve(self) -> None:
         """Answer the requests on stdin until it is closed."""
@@ -176,11 +177,12 @@ class Sandbox:
         consumed = ConsumedFiles(self._own + CONSUMED, self._folder)
         recorder = Recorder(self._folder, self._tree, self._copy, output, stacks, consumed)
         tracer, began = Tracer(recorder, timeout, GRACE_SECONDS), time.monotonic()
-        streams, variables = (self._stdin, *output.descriptors), self._variables | stacks.variables
+        streams = self._stdin, *output.descriptors
+        variables = self._variables | stacks.variables | output.variables
         code = tracer.run(partial(_become, self._settings.program, variables, streams))
         output.read()
         stdout, stderr = map(bytes, output.streams)
-        text = (stderr or stdout)[-OUTPUT_BYTES:].decode(errors="replace")
+        text = read_ends(BytesIO(stderr or stdout))
         outcome, notes = CheckOutcome(code, text, time.monotonic() - began), []
         if tracer.has_expired and code is not None:
             notes.append(f"processes that outlived the program by {GRACE_SECONDS:g} s were killed")
@@ -252,8 +254,7 @@ class Sandbox:
             else:
                 code = _wait(_spawn(runnable, variables, streams), timeout, grace)
             seconds = time.monotonic() - began
-            output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
-            return CheckOutcome(code, output.read().decode(errors="replace"), seconds)
+            return CheckOutcome(code, read_ends(output), seconds)
 
     def _enter(self, state: State) -> None:
         self._writer.write(state)

@@ -9,12 +9,17 @@ from collections.abc import Generator
 from contextlib import suppress
 from functools import lru_cache
 
+from engine.testing.crash.folders import is_within
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.python_site.sitecustomize import STACK_FD, STACK_SIGNAL, STACK_VARIABLE
 from engine.testing.crash.tracer import StoppedCall, read_proc
 from engine.testing.crash.tree import Source, Undecided
 
 OUTPUT_BYTES_MAX = 64 << 20
+BUFFERING_VARIABLE, BUFFERED, UNBUFFERED = "PYTHONUNBUFFERED", "00", "01"
+"""Python reads these values as numbers. Their spelling distinguishes them from the user's own."""
+ENVIRONMENT_FIELD = 47
+"""The index of `env_start` in /proc/PID/stat, after the program's name."""
 FRAME = r'(?m)^  File "(.*)", line (\d+) in (.*)$'
 STANDARD_LIBRARY = r"^<frozen |/lib(64)?/python3\.\d+t?/(?!\w+-packages/)"
 INSTALLED = r"/(site|dist)-packages/|/bin/[^/.]+$"
@@ -68,9 +73,28 @@ class PrintedOutput:
         self.streams = bytearray(), bytearray()
         self._ends, self.descriptors = zip(os.pipe(), os.pipe(), strict=True)
         self._whole_lines = [0, 0]
+        self.variables = {BUFFERING_VARIABLE: os.environ.get(BUFFERING_VARIABLE) or BUFFERED}
         for fd in self._ends:
             fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
             fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
+
+    def set_buffering(self, pid: int, folder: str) -> None:
+        """Let a starting Python print at once to these pipes, and buffer as usual if its output is
+        redirected. The variable is set in each process, since a child would inherit one value,
+        and `sitecustomize` is not loaded with -S or another PYTHONPATH."""
+        with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as environment:
+            ours = f"\0{BUFFERING_VARIABLE}=({BUFFERED}|{UNBUFFERED})\0".encode()
+            if not (found := re.search(ours, b"\0" + environment.read())):
+                return
+            stdout = os.stat(f"/proc/{pid}/fd/1")
+            is_ours = any(os.path.samestat(stdout, os.fstat(fd)) for fd in self._ends)
+            is_logged = is_within(os.readlink(f"/proc/{pid}/fd/2"), folder)
+            value = (UNBUFFERED if is_ours and not is_logged else BUFFERED).encode()
+            if value != found[1]:
+                fields = read_proc(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+                with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+                    memory.seek(int(fields[ENVIRONMENT_FIELD]) + found.start(1) - 1)
+                    memory.write(value)
 
     def read(self) -> tuple[int, int]:
         """Empty the pipes, and return the bytes of whole lines in each stream so far."""

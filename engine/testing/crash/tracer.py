@@ -128,6 +128,9 @@ class CallObserver:
         """Return whether a call may pass unobserved while another one is executed."""
         return False
 
+    def before_program(self, pid: int) -> None:
+        """Prepare a process that has loaded a program, and has not run any of it."""
+
     def idle(self) -> None:
         """Do other work; called before each wait."""
 
@@ -251,6 +254,7 @@ class Tracer:
             self._finish(thread)  # its signal handler has returned, or must wait
         if event == EVENT_EXEC:  # the thread has taken the ID of its process
             self.threads -= {_event_message(thread)} - {thread}
+            self._observer.before_program(thread)
         if event and event != EVENT_SECCOMP:
             is_paused = event == EVENT_STOP and number != signal.SIGTRAP
             call_libc("ptrace", LISTEN if is_paused else CONTINUE, thread, 0, 0)

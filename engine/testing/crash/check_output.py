@@ -1,0 +1,60 @@
+"""The output of a failed check: the part that is kept, and the lines that give its reason."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import BinaryIO
+
+END_BYTES = 4096
+"""Bytes that are kept of each end of an output."""
+LINES_SHOWN, LINE_LENGTH = 4, 300
+GAP = " ..."
+TRACEBACK = "Traceback (most recent call last):\n"
+IGNORED_EXCEPTION = rf"(?m)^Exception ignored .*\n{re.escape(TRACEBACK)}( .*\n)*.*\n?"
+"""Python prints this for an error in `__del__` or `atexit`, which does not fail the check."""
+STACK = (
+    r"\s+at .*(:\d+|\))( \{)?$"  # JavaScript, Java
+    r"|\s+from \S+:\d+:in "  # Ruby
+    r"|goroutine \d+ \["
+    r"|stack backtrace:|note: run with `RUST_BACKTRACE"
+)
+ERROR = r"[\w.$]*(Error|Exception)\b|panic: |thread .* panicked|\S+:\d+:in "
+
+
+def read_ends(output: BinaryIO) -> str:
+    """Return an output without its middle, if it is long. A reason may be at either end."""
+    size = output.seek(0, os.SEEK_END)
+    output.seek(0)
+    if size <= 2 * END_BYTES:
+        return output.read(size).decode(errors="replace")
+    head = output.read(END_BYTES)
+    output.seek(size - END_BYTES)
+    tail = output.read(END_BYTES)
+    tail = tail.partition(b"\n")[2] or tail
+    return f"{head.decode(errors='replace')}\n{GAP}\n{tail.decode(errors='replace')}"
+
+
+def reason_lines(output: str) -> list[str]:
+    """Return the error of a stack trace, or else the first and the last lines of an output."""
+    output = re.sub(IGNORED_EXCEPTION, "", output) or output
+    if TRACEBACK in output:
+        return _python_exception(_lines(output.rpartition(TRACEBACK)[2]))
+    lines = _lines(output)
+    if stack := next((i for i, line in enumerate(lines) if re.match(STACK, line)), 0):
+        errors = [i for i, line in enumerate(lines[:stack]) if re.match(ERROR, line)]
+        return lines[max(errors, default=max(0, stack - LINES_SHOWN)) : stack][:LINES_SHOWN]
+    if len(lines) > LINES_SHOWN + 3:
+        return [*lines[:2], GAP, *lines[-LINES_SHOWN:]]
+    return lines
+
+
+def _lines(text: str) -> list[str]:
+    return [line[:LINE_LENGTH] for line in text.splitlines() if line.strip()]
+
+
+def _python_exception(traceback: list[str]) -> list[str]:
+    start = next((i for i, line in enumerate(traceback) if not line.startswith(" ")), 0)
+    if traceback[start:] == ["AssertionError"]:  # only its place says anything
+        return [line.strip() for line in traceback if line.strip(" ^~")][-3:]
+    return traceback[start : start + LINES_SHOWN]
