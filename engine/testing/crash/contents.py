@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator
+from itertools import chain
 from math import inf
 
 from engine.storage.files import read_at, write_at
@@ -94,19 +95,19 @@ class Contents:
         if run:
             yield start, b"".join(run)
 
-    def changed_pages(self, fd: int, size: int) -> Iterator[tuple[int, Contents]]:
-        """Yield (offset, page) where a file of this size, which is no smaller, has other data."""
-        unseen = set(self.pages)
-        for start, chunk in _chunks(fd, 0, size):
-            for offset in range(start, start + len(chunk), PAGE_BYTES):
-                unseen.discard(offset)
+    def changed_pages(self, fd: int, start: int, end: int) -> Iterator[tuple[int, Contents]]:
+        """Yield (offset, page) where a file has other data, in a range of whole pages or up to
+        the file's end."""
+        for first, chunk in chain(_chunks(fd, start, end), [(end, b"")]):
+            for offset in sorted(self._offsets(start, first)):  # the file has zeros there
+                yield offset, Contents(min(PAGE_BYTES, end - offset))
+            start = first + len(chunk)
+            for offset in range(first, start, PAGE_BYTES):
                 known = self.pages.get(offset, ZERO_PAGE).ljust(PAGE_BYTES, b"\0")
-                if not chunk.startswith(known, offset - start):
-                    page = chunk[offset - start : offset - start + PAGE_BYTES]
-                    if not known.startswith(page):
+                if not chunk.startswith(known, offset - first):
+                    page = chunk[offset - first : offset - first + PAGE_BYTES]
+                    if not known.startswith(page):  # the last page may be short
                         yield offset, Contents.of(page)
-        for offset in sorted(unseen):
-            yield offset, Contents(min(PAGE_BYTES, size - offset))
 
     def copy(self) -> Contents:
         return Contents(self.size, dict(self.pages))
@@ -154,7 +155,8 @@ class Contents:
 
 def _chunks(fd: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
     """Yield (offset, data) for a range of a file, except for holes and whole chunks of zeros."""
-    for first, last in _extents(fd, start, end):
+    # Preallocated space counts as data once it is read ahead, so the extents are listed first.
+    for first, last in list(_extents(fd, start, end)):
         for offset in range(first, last, CHUNK_BYTES):
             chunk = read_at(fd, min(CHUNK_BYTES, last - offset), offset)
             if not ZERO_CHUNK.startswith(chunk):

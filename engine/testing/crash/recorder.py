@@ -6,19 +6,20 @@ made there, so failed calls, short writes and a thread that dies in a call need 
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 import stat
 from collections import Counter
 
 from engine.testing.chaos.power_loss.journal import CUT, LINK, MKDIR, RENAME, RMDIR, SYNC, WRITE
+from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
 from engine.testing.crash.consumed_files import ConsumedFiles
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.folders import attributes_of, contents_of, inode_of, is_within, read_tree
 from engine.testing.crash.isolation import MountBorder, real_name
+from engine.testing.crash.mappings import has_writers, mapped_files
 from engine.testing.crash.sources import PrintedOutput, Stacks
-from engine.testing.crash.system_calls import CALLS
+from engine.testing.crash.system_calls import CALLS, PROT_WRITE
 from engine.testing.crash.tracer import EXECUTE, EXECUTE_BESIDE_OTHERS, Observation, StoppedCall
 from engine.testing.crash.tree import (
     ATTRIBUTES,
@@ -33,6 +34,9 @@ from engine.testing.crash.tree import (
 )
 
 OPERATIONS_MAX = 200_000
+SMALL_MAPPINGS_BYTES = 1 << 18
+"""Mapped files up to this total size are compared at every call."""
+NAME_VERBS = ("rename", "link", "create", "mkdir", "remove")
 RWF_SYNCS, RWF_APPEND, MS_SYNC, FALLOC_KEEP_SIZE, RENAME_EXCHANGE = 6, 16, 4, 1, 2
 
 
@@ -48,6 +52,9 @@ class Recorder(MountBorder):
 
     It may serve several runs. It handles SIGIO for its process. All methods raise Undecided if the
     recording cannot be right.
+
+    Without `output`, the recording serves only for crashes at its end: stores into large mappings
+    are then not ordered among the operations on other files.
     """
 
     verbs = frozenset(call.verb for call in CALLS.values()) - {"look", "own"}
@@ -79,6 +86,8 @@ class Recorder(MountBorder):
         """The first unsynced offset of files outside, which may yet be moved into the folder."""
         self._mapped: dict[int, int] = {}
         """A descriptor for each node that may have a writable mapping."""
+        self._has_read_only_mappings = False
+        self._preallocated: set[int] = set()
         self._printed_when_compared = 0, 0
         self._steps: list[Step] = []
         self._bytes = 0
@@ -115,10 +124,13 @@ class Recorder(MountBorder):
         if call.verb in ("signal", "async"):
             self.uses_async_io |= call.verb == "async"
             return
+        if call.verb == "protect":
+            self._watch_unprotected(call)
+            return
         first = len(self.operations)
-        self._compare_mappings()
+        self._compare_mappings_before(call)
         before_call = len(self.operations)
-        if call.verb in ("rename", "link", "create", "mkdir", "remove"):
+        if call.verb in NAME_VERBS:
             yield from self._change_names(call, call.verb, call.path())
         elif call.verb == "sync":
             yield from self._sync(call)
@@ -162,14 +174,18 @@ class Recorder(MountBorder):
             return
         if stats.st_size != len(self._tree.contents[node]):
             raise self._mismatch(f"{self._path(node)} has another size")
+        if verb == "map":
+            if call.number("protection") & PROT_WRITE:
+                self._watch(node, path)
+            else:
+                self._has_read_only_mappings = True
+            return
         fd, printed = os.open(path, os.O_RDONLY), self._printed()
         try:
-            if verb == "map":
-                if node not in self._mapped:
-                    self._mapped[node], self._printed_when_compared = os.dup(fd), printed
-                return
             result = yield EXECUTE_BESIDE_OTHERS if call.name == "splice" else EXECUTE
             punches = verb == "allocate" and call.number("flags") & ~FALLOC_KEEP_SIZE
+            if verb == "allocate":
+                self._preallocated.add(node)
             if result is None or punches or verb == "clone":
                 self._compare(node, fd)
             elif verb != "write":
@@ -193,32 +209,23 @@ class Recorder(MountBorder):
         if size != len(self._tree.contents[node]):
             self._add((CUT, node, size))
 
-    def _compare(self, node: int, fd: int) -> None:
-        """Record the pages of a file that differ from the tree as written."""
+    def _compare(self, node: int, fd: int, part: tuple[int, int] | None = None) -> None:
+        """Record the pages of a file, or of (offset, length) in it, that differ from the tree."""
         size = os.fstat(fd).st_size
         if size < len(self._tree.contents[node]):
             self._resize(node, size)
-        for offset, page in self._tree.contents[node].changed_pages(fd, size):
+        start, length = part or (0, size)
+        end = min(size, start + length + -length % PAGE_BYTES)
+        for offset, page in self._tree.contents[node].changed_pages(fd, start, end):
             self._write(node, offset, page)
         self._resize(node, size)
-
-    def _compare_mappings(self) -> None:
-        """Record all that was stored into mappings since the last call as one operation."""
-        if not self._mapped:
-            return
-        printed = self._printed()
-        for node, fd in list(self._mapped.items()):
-            has_writers = _has_writers(fd)
-            self._compare(node, fd)
-            if not has_writers:
-                os.close(self._mapped.pop(node))
-        if self._steps:
-            self._commit("store into", self._steps[0][1], self._printed_when_compared)
-        self._printed_when_compared = printed
+        if node in self._preallocated:  # its unused end is a hole only while it is not cached
+            used = max(self._tree.contents[node].pages, default=0) + PAGE_BYTES
+            os.posix_fadvise(fd, used, 0, os.POSIX_FADV_DONTNEED)
 
     def _sync(self, call: StoppedCall) -> Observation:
         inode = None
-        path, part = _mapped_part(call) if call.name == "msync" else (call.path(), None)
+        path, part = _file_part(call)
         if call.name != "sync":
             if not (stats := _stat(path)):
                 return
@@ -236,6 +243,63 @@ class Recorder(MountBorder):
         else:
             self._unsynced.pop(inode, None)
 
+    # --- mappings --------------------------------------------------------------------------------
+
+    def _watch(self, node: int, path: str) -> None:
+        if not self._mapped:
+            self._printed_when_compared = self._printed()
+        if node not in self._mapped:
+            self._mapped[node] = os.open(path, os.O_RDONLY)
+
+    def _watch_unprotected(self, call: StoppedCall) -> None:
+        """Watch the files whose mappings `mprotect` makes writable."""
+        if self._has_read_only_mappings:
+            for path, _ in mapped_files(call):
+                if node := self._node_at(path):
+                    self._watch(node, path)
+
+    def _compare_mappings_before(self, call: StoppedCall) -> None:
+        """Record the stores into mappings; into large ones only if the call depends on them."""
+        if sum(len(self._tree.contents[node]) for node in self._mapped) <= SMALL_MAPPINGS_BYTES:
+            self._compare_mappings()
+        elif self._output:
+            if self._is_ordered_with_stores(call):
+                self._compare_mappings()
+        else:
+            path, part = _file_part(call)
+            if (node := self._node_at(path)) in self._mapped:
+                self._compare(node, self._mapped[node], part)
+            for one in [one for one, fd in self._mapped.items() if not has_writers(fd)]:
+                self._compare_mapping(one)
+            self._commit_stores()
+
+    def _is_ordered_with_stores(self, call: StoppedCall) -> bool:
+        """Return whether a call may change or sync the folder, may print, or follows output."""
+        if call.verb != "write" or self._printed() != self._printed_when_compared:
+            return True
+        stats = _stat(call.path())
+        return stats is None or stat.S_ISFIFO(stats.st_mode) or inode_of(stats) in self._nodes
+
+    def _compare_mappings(self) -> None:
+        """Record all that was stored into mappings since the last comparison as one operation."""
+        if not self._mapped:
+            return
+        printed = self._printed()
+        for node in list(self._mapped):
+            self._compare_mapping(node)
+        self._commit_stores()
+        self._printed_when_compared = printed
+
+    def _compare_mapping(self, node: int) -> None:
+        may_change = has_writers(self._mapped[node])
+        self._compare(node, self._mapped[node])
+        if not may_change:
+            os.close(self._mapped.pop(node))
+
+    def _commit_stores(self) -> None:
+        if self._steps:
+            self._commit("store into", self._steps[0][1], self._printed_when_compared)
+
     # --- names -----------------------------------------------------------------------------------
 
     def _change_names(self, call: StoppedCall, verb: str, path: str) -> Observation:
@@ -251,8 +315,7 @@ class Recorder(MountBorder):
         places = []
         for one in dict.fromkeys(paths):
             parent, name = os.path.split(one)
-            folder = self._nodes.get(inode_of(stats), 0) if (stats := _stat(parent)) else 0
-            if folder in self._tree.entries:
+            if (folder := self._node_at(parent)) in self._tree.entries:
                 old, stats = self._tree.entries[folder].get(name, 0), _stat(one, follow=False)
                 if old != (self._nodes.get(inode_of(stats)) if stats else 0):
                     raise self._mismatch(f"{self._relative(one)} was created or removed")
@@ -346,6 +409,9 @@ class Recorder(MountBorder):
     def _printed(self) -> tuple[int, int]:
         return self._output.read() if self._output else (0, 0)
 
+    def _node_at(self, path: str) -> int:
+        return self._nodes.get(inode_of(stats), 0) if (stats := _stat(path)) else 0
+
     def _path(self, node: int) -> str:
         """Return the latest name of a node."""
         names: dict[int, str] = {}
@@ -373,26 +439,12 @@ def _write_target(call: StoppedCall, size: int) -> tuple[int, bool]:
     return position if offset < 0 else offset, bool(open_flags & os.O_DSYNC or flags & RWF_SYNCS)
 
 
-def _mapped_part(call: StoppedCall) -> tuple[str, tuple[int, int] | None]:
-    """Return the file that `msync` waits for, or "", and the offset and length in it."""
+def _file_part(call: StoppedCall) -> tuple[str, tuple[int, int] | None]:
+    """Return the path of the call's file; for `msync` also the offset and length in it. The path
+    is "" for an `msync` that waits for no file."""
+    if call.name != "msync":
+        return call.path(), None
     if call.number("flags") & MS_SYNC:
-        with open(f"{call.proc}/maps", "rb") as lines:
-            for line in lines:
-                addresses, _, offset, *_, path = line[:-1].split(maxsplit=5)
-                start, end = (int(one, 16) for one in addresses.split(b"-"))
-                if start <= (address := call.number("address")) < end:
-                    return os.fsdecode(path), (
-                        int(offset, 16) + address - start,
-                        call.number("length"),
-                    )
+        for path, offset in mapped_files(call):
+            return path, (offset, call.number("length"))
     return "", None
-
-
-def _has_writers(fd: int) -> bool:
-    """Return whether a file may be open or mapped for writing, which rules out a read lease."""
-    try:
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except OSError:
-        return True
-    return False

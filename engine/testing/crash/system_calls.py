@@ -31,7 +31,9 @@ truncate          76  45  truncate  path
 ftruncate         77  46  truncate  fd
 fallocate        285  47  allocate  fd flags
 ioctl             16  29  clone     fd request
-mmap               9 222  map       _ _ _ flags fd
+mmap               9 222  map       _ _ protection flags fd
+mprotect          10 226  protect   address length protection
+pkey_mprotect    329 288  protect   address length protection
 msync             26 227  sync      address length flags
 fsync             74  82  sync      fd
 fdatasync         75  83  sync      fd
@@ -96,7 +98,7 @@ CALLS = {
 NUMBERS = {call.name: number for number, call in CALLS.items()}
 
 AT_FDCWD = -100
-MAP_SHARED = 1
+MAP_SHARED, PROT_WRITE = 1, 2
 CLONE_REQUESTS = (0x40049409, 0x4020940D)  # FICLONE, FICLONERANGE
 LOAD, EQUALS, HAS_BITS, RETURN = 0x20, 0x15, 0x45, 0x06
 ALLOW, STOP = (RETURN, 0, 0, 0x7FFF0000), (RETURN, 0, 0, 0x7FF00000)
@@ -127,6 +129,8 @@ def _decision(call: SystemCall, with_reads: bool) -> list[tuple[int, int, int, i
         ]
     if call.name == "mmap":
         return [load("flags"), (HAS_BITS, 0, 1, MAP_SHARED), STOP, ALLOW]
+    if call.verb == "protect":
+        return [load("protection"), (HAS_BITS, 0, 1, PROT_WRITE), STOP, ALLOW]
     if call.name == "write":
         return [load("fd"), (EQUALS, 1, 0, STACK_FD), STOP, ALLOW]
     if call.name == "ioctl":

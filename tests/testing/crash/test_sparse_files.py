@@ -43,7 +43,7 @@ def test_contents_behave_like_a_bytearray(tmp_path):
             end = min(end, len(model))
             assert Contents.read(file.fileno(), min(start, end), end) == contents[start:end]
             before.resize(len(model))
-            for offset, page in before.changed_pages(file.fileno(), len(model)):
+            for offset, page in before.changed_pages(file.fileno(), 0, len(model)):
                 assert page != before[offset : offset + len(page)]
                 before.write(page, offset)
             assert before == contents
