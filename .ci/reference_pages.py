@@ -18,7 +18,7 @@ from pathlib import Path
 from mkdocs.structure.pages import Page
 
 from engine_cmd import main as program
-from engine_cmd.command_tree import Command, CommandTree
+from engine_cmd.command_tree import Command, CommandTree, with_modes
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
 from public_api import generate as public_api
@@ -216,17 +216,24 @@ def command_blocks(command: Command = ()) -> Iterator[str]:
     if command:
         yield f"{'#' * (len(command) + 1)} engine {' '.join(command)}"
     if isinstance(subject, ArgumentParser):
-        subject.color = False  # from Python 3.14 on, the usage has colors on a terminal
-        yield from help_paragraphs(subject.description)
-        yield code_block(subject.format_usage())
-        shown = [one for one in subject._actions if one.help != SUPPRESS and one.dest != "help"]
-        yield table("argument", [flag_row(one) for one in shown if one.help or one.option_strings])
-        yield from help_paragraphs(subject.epilog)
+        yield from parser_blocks(subject)
+        for mode in with_modes(subject)[1:]:
+            yield f"{'#' * (len(command) + 2)} {mode.prog}"
+            yield from parser_blocks(mode)
         return
     prefix = "-".join(["engine", *command])
     yield table("command", [(f"[{v}](#{prefix}-{v})", prose(text)) for v, text in subject.items()])
     for verb in subject:
         yield from command_blocks((*command, verb))
+
+
+def parser_blocks(parser: ArgumentParser) -> Iterator[str]:
+    parser.color = False  # from Python 3.14 on, the usage has colors on a terminal
+    yield from help_paragraphs(parser.description)
+    yield code_block(parser.format_usage())
+    shown = [one for one in parser._actions if one.help != SUPPRESS and one.dest != "help"]
+    yield table("argument", [flag_row(one) for one in shown if one.help or one.option_strings])
+    yield from help_paragraphs(parser.epilog)
 
 
 def help_paragraphs(text: str | None) -> Iterator[str]:

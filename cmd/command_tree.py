@@ -17,6 +17,11 @@ Command = tuple[str, ...]
 """The verbs after `engine`, such as ("kv", "put")."""
 
 
+def with_modes(parser: ArgumentParser) -> list[ArgumentParser]:
+    """Return the parser of a command, and those of its other modes."""
+    return [parser, *parser.modes] if isinstance(parser, Parser) else [parser]
+
+
 class CommandTree:
     """The commands below the program's verbs; modules are imported when they are needed."""
 
@@ -31,7 +36,8 @@ class CommandTree:
             self._dispatch([*command, DESCRIBE])
         except Described as described:
             if isinstance(described.subject, Parser):
-                described.subject.hide_old_spellings()
+                for parser in (described.subject, *described.subject.modes):
+                    parser.hide_old_spellings()
             return described.subject
         raise AssertionError(f"engine {command_line(command)} has parsed no arguments")
 

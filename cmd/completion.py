@@ -12,7 +12,7 @@ from argparse import SUPPRESS, Action, ArgumentParser
 from typing import NamedTuple
 
 from engine.terminal import print_data
-from engine_cmd.command_tree import Command, CommandTree
+from engine_cmd.command_tree import Command, CommandTree, with_modes
 from engine_cmd.flags import PATH_METAVARS, Parser
 from engine_cmd.main import VERBS, dispatch
 
@@ -142,7 +142,10 @@ def _complete_argument(parser: ArgumentParser, words: list[str], prefix: str) ->
     """Return the candidates for an argument of a verb, after the arguments `words`."""
     if "--" in words:  # a command with arguments of its own
         return Candidates({}, files=True)
-    options = {name: action for action in parser._actions for name in action.option_strings}
+    options: dict[str, Action] = {}
+    for mode in with_modes(parser):
+        for option in mode._actions:
+            options |= {name: option for name in option.option_strings if name not in options}
     positionals = parser._get_positional_actions()
     pending: Action | None = None  # the option whose value comes next
     for word in words:

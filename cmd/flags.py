@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from io import BufferedReader
 from itertools import takewhile
 from typing import Any, NoReturn, TypedDict, cast
@@ -87,6 +87,9 @@ class Parser(argparse.ArgumentParser):
     A path may be `-` only if its help text says what that means, with the word stdin or stdout.
     """
 
+    modes: Sequence[Parser] = ()
+    """Parsers of the other forms of this command, for completion and the manual."""
+
     def __init__(self, **options: Any) -> None:
         kept = {"formatter_class": _HelpFormatter, "allow_abbrev": False}
         super().__init__(**{**kept, **options})
@@ -103,7 +106,12 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         message = re.sub(r"://.*@", "://…@", message)  # a URL may have a password
-        raise UsageError(f"{message} (see `{self.prog} --help`).")
+        verbs, separator, command = self.prog.partition(" -- ")
+        raise UsageError(f"{message} (see `{verbs} --help{separator}{command}`).")
+
+    def find_option(self, word: str) -> argparse.Action | None:
+        """Return the option that a word such as `--seed` or `--seed=7` names, in any spelling."""
+        return self._option_string_actions.get(word.partition("=")[0])
 
     def parse_args(self, args: list[str]) -> argparse.Namespace:  # type: ignore[override]
         if args == [DESCRIBE]:

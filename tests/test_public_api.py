@@ -25,6 +25,7 @@ from releases.builds import RELEASES, commit_of
 from support import CommandResult, engine, eventually, run
 
 from engine.corpora import npm
+from engine_cmd.command_tree import with_modes
 from engine_cmd.flags import DESCRIBE, Described
 from engine_cmd.main import VERBS, dispatch
 
@@ -169,7 +170,7 @@ def commands(names: Iterable[str] = VERBS) -> Iterator[str]:
 
 def words_of(parser: argparse.ArgumentParser) -> Iterator[str]:
     """Flags, positional arguments, and the choices of both."""
-    for action in parser._actions:
+    for action in (one for mode in with_modes(parser) for one in mode._actions):
         if action.dest != "help":
             yield from action.option_strings or [str(action.metavar or "{}")]
             for name in action.option_strings or [""]:

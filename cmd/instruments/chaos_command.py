@@ -5,26 +5,25 @@ from __future__ import annotations
 import os
 from argparse import Namespace
 from collections import Counter
+from collections.abc import Iterator
 from math import inf
 from threading import Event
 from typing import TYPE_CHECKING
 
 from engine.errors import ConnectionFailed, OutcomeUnknown, UsageError
-from engine.terminal import Verbatim, command_line, print_lines, print_progress
-from engine_cmd.flags import Parser, float_between, print_json
-from engine_cmd.instruments.arguments import create_folder, require_program
-from engine_cmd.instruments.verdicts import (
-    EXIT_CODES,
-    CheckFailed,
-    StoppedBySignal,
-    stop_on_signals,
-)
+from engine.terminal import print_progress
+from engine.testing.fault_report import EvidenceFolder, FaultReport
+from engine_cmd.flags import Parser, float_between
+from engine_cmd.instruments.arguments import require_program
+from engine_cmd.instruments.chaos_store import add_common_flags, check_replicas
+from engine_cmd.instruments.reporting import print_report, repeat_command
+from engine_cmd.instruments.verdicts import CheckFailed, StoppedBySignal, stop_on_signals
 
 if TYPE_CHECKING:
     from engine.testing.chaos.client_faults.events import ClientEvent
     from engine.testing.kill_tests.program_run import InjectedFault, ProgramRun
 
-REPLICAS = (3, 5, 7)
+REPLICAS = 3
 FAULT_SECONDS = 1.0
 LOG_FILE = "replicas.log"
 CAUSES_SHOWN = 4
@@ -37,44 +36,72 @@ ERROR_NOUNS = {
     "ended_watches": "ended watch",
     "kills": "kill",
 }
-HELP = """\
-A COMMAND finds the store in $ENGINE_CLUSTER and $REDIS_URL. The store has 3 replicas by default,
-faults continue until the program ends, and DIR is optional: it gets the replicas' logs. The exit
-code is 0 if the program met errors and succeeded, 1 if it or its check failed, 5 if it met none;
-docs/instruments/kill-tests.md lists its faults.
+DESCRIPTION = """\
+Run any program against a temporary store, and inject faults into the store and into the program's
+requests. The program finds the store in $ENGINE_CLUSTER and $REDIS_URL."""
+EXAMPLES = """\
+examples:
+  engine chaos -- python app.py
+  engine chaos --restart --check 'python audit.py' -- python app.py
+  engine chaos --sharded --only kill,move --seed 7 -- pytest test_orders.py
+
+The exit code is 0 if the program met errors and succeeded, 1 if it or its check failed, 5 if it met
+none; docs/instruments/kill-tests.md lists the faults.
 """
 
 
-def add_flags(parser: Parser) -> None:
-    """Add the flags that only a command takes."""
-    help_text = "with a COMMAND: longest duration of a fault (default: 1; of an outage: 11)"
+def parser() -> Parser:
+    usage = "engine chaos [OPTION …] -- COMMAND …"
+    parser = Parser(
+        prog="engine chaos -- COMMAND", usage=usage, description=DESCRIPTION, epilog=EXAMPLES
+    )
+    parser.flag("--restart", "also kill the program between requests, and start it again")
+    parser.option("--check", "COMMAND", "line for /bin/sh that checks the store at the end")
+    help_text = f"longest duration of a fault (default: {FAULT_SECONDS:g}; of an outage: 11)"
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
-    parser.flag("--restart", "with a COMMAND: also kill it between requests, and start it again")
-    help_text = "with a COMMAND: line for /bin/sh that checks the store at the end"
-    parser.option("--check", "COMMAND", help_text)
+    parser.flag("--sharded", "use a sharded store, and also move its shards")
+    add_common_flags(parser, "until the program ends", REPLICAS, "the replicas' logs")
+    return parser
 
 
-def refuse_flags(parser: Parser, flags: Namespace) -> None:
-    """Raise UsageError if a run without a command has one of those flags."""
-    for name in ("fault_seconds", "restart", "check"):
-        if getattr(flags, name) not in (None, False):
-            parser.error(f"--{name.replace('_', '-')} is only valid with -- COMMAND")
+def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
+    """Test a command, print the report, and return its exit code."""
+    from engine.testing.kill_tests.program_run import program_kinds
+    from engine.testing.kill_tests.temporary_store import choose_seed
 
-
-def run(flags: Namespace, command: list[str]) -> int:
-    """Run a command, print the verdict, and return its exit code."""
-    from engine.testing.kill_tests.program_run import ProgramRun, program_faults, program_kinds
-    from engine.testing.kill_tests.temporary_store import TemporaryStore, choose_seed
-
+    command = argv[argv.index("--") + 1 :]
     only = flags.only.split(",") if flags.only else ()
     kinds = program_kinds(only, sharded=flags.sharded, restart=flags.restart)
-    sharded = flags.sharded or any(kind.startswith("move") for kind in kinds)
     seed = choose_seed() if flags.seed is None else flags.seed
-    _check(flags, command)
+    if flags.check is not None and not flags.check.strip():
+        raise UsageError("--check is empty: give a command, as in --check 'python audit.py'.")
+    check_replicas(flags.replicas or REPLICAS)
+    require_program(command, "engine chaos")
+    with EvidenceFolder(flags.evidence, "client.chaos") as evidence:
+        program, check_code = _run_program(command, flags, kinds, seed, evidence)
+        verdict, reason = _verdict(program, kinds, check_code)
+        folder = evidence.keep(verdict == "failed")
+    details = [*_causes(program.events)] if verdict == "failed" else []
+    repeat = repeat_command(parser, argv, seed=seed)
+    result = {"command": command, **_figures(program), "check_exit_code": check_code}
+    report = FaultReport(verdict, reason, seed, details, folder, repeat, result)
+    return print_report(report, as_json=flags.json)
+
+
+def _run_program(
+    command: list[str], flags: Namespace, kinds: list[str], seed: int, evidence: EvidenceFolder
+) -> tuple[ProgramRun, int | None]:
+    """Run the program and its check; return the run, and the exit code of the check."""
+    from engine.testing.kill_tests.program_run import ProgramRun, program_faults
+    from engine.testing.kill_tests.temporary_store import TemporaryStore
+
+    groups = 2 if flags.sharded or any(kind.startswith("move") for kind in kinds) else 0
     faults = program_faults(seed, kinds, flags.fault_seconds or FAULT_SECONDS)
-    stop, replicas = Event(), flags.replicas or REPLICAS[0]
+    stop, replicas = Event(), flags.replicas or REPLICAS
     ended_by = stop_on_signals(stop.set)
-    with TemporaryStore(replicas, groups=2 * sharded, redis=True, seed=seed) as store:
+    with TemporaryStore(
+        replicas, groups=groups, redis=True, seed=seed, patience=flags.patience
+    ) as store:
         if ended_by:
             raise StoppedBySignal(ended_by[0])
         print_progress(f"seed {seed}, ENGINE_CLUSTER={store.cluster} REDIS_URL={store.redis_url}")
@@ -92,41 +119,12 @@ def run(flags: Namespace, command: list[str]) -> int:
         except (ConnectionFailed, OutcomeUnknown) as error:
             raise CheckFailed(f"There is no verdict, since the store failed: {error}") from None
         finally:
-            if flags.dir:
-                with open(os.path.join(flags.dir, LOG_FILE), "x", encoding="utf-8") as file:
+            if flags.evidence or program.exit_code or check_code:
+                with open(os.path.join(evidence.create(), LOG_FILE), "w", encoding="utf-8") as file:
                     print(store.logs(), file=file)
     if check_code in CANNOT_RUN:
         raise UsageError(f"The shell cannot run --check {flags.check!a}: correct the command.")
-    verdict, sentence = _verdict(program, kinds, check_code)
-    if flags.json:
-        report = {"verdict": verdict, "seed": seed, "command": command, **_figures(program)}
-        report["check_exit_code"] = check_code
-        print_json({**report, "error": None if verdict == "ok" else sentence})
-    else:
-        print_lines(sentence)
-        if verdict == "failed" and (program.faults or program.events):
-            _print_causes(program.events)
-            print_lines(Verbatim(f"repeat it: {_repetition(flags, seed, command)}"))
-    return EXIT_CODES[verdict]
-
-
-def _check(flags: Namespace, command: list[str]) -> None:
-    """Check the command line, and create the folder for logs. Raises EngineError."""
-    for name, is_given in (
-        ("--plan", flags.plan),
-        ("--unsafe", flags.unsafe or flags.i_am_testing),
-        ("--patience", flags.patience != 1),
-        ("--list", flags.list),
-    ):
-        if is_given:
-            raise UsageError(f"{name} cannot be combined with a command.")
-    if flags.check is not None and not flags.check.strip():
-        raise UsageError("--check is empty: give a command, as in --check 'python audit.py'.")
-    if flags.replicas not in (0, *REPLICAS):
-        raise UsageError(f"A run has 3, 5 or 7 replicas, not {flags.replicas}.")
-    require_program(command, "engine chaos")
-    if flags.dir:
-        create_folder(flags.dir)
+    return program, check_code
 
 
 def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> tuple[str, str]:
@@ -157,7 +155,7 @@ def _verdict(program: ProgramRun, kinds: list[str], check_code: int | None) -> t
         advice = "it sent no request to the store in $ENGINE_CLUSTER and $REDIS_URL"
     elif not set(kinds) >= set(CLIENT_KINDS) - set(KILL_KINDS):
         advice += ", or leave out --only"
-    return "undecided", f"undecided: {subject} succeeded, but it {lacks}: {advice}"
+    return "undecided", f"{subject} succeeded, but it {lacks}: {advice}"
 
 
 def _end(code: int) -> str:
@@ -168,16 +166,16 @@ def _counted(error: str, count: int) -> str:
     return f"{count} {ERROR_NOUNS[error] if count == 1 else error.replace('_', ' ')}"
 
 
-def _print_causes(events: list[ClientEvent]) -> None:
-    """Print the faults behind each kind of error, the latest first."""
+def _causes(events: list[ClientEvent]) -> Iterator[str]:
+    """Yield the faults behind each kind of error, the latest first."""
     for error in ERROR_NOUNS:
         if causes := Counter(one.fault for one in reversed(events) if one.error == error):
             shown = [*causes.items()][:CAUSES_SHOWN]
             if others := causes.total() - sum(count for _, count in shown):
                 shown.append(("earlier faults", others))
-            print_lines(f"  {error.replace('_', ' ')}:")
+            yield f"{error.replace('_', ' ')}:"
             for fault, count in shown:
-                print_lines(f"  {count:4} by {fault}")
+                yield f"{count:4} by {fault}"
 
 
 def _figures(program: ProgramRun) -> dict[str, object]:
@@ -190,16 +188,6 @@ def _figures(program: ProgramRun) -> dict[str, object]:
         "client_errors": count_errors(program.events)._asdict(),
         "client_events": [event._asdict() for event in program.events],
     }
-
-
-def _repetition(flags: Namespace, seed: int, command: list[str]) -> str:
-    """Return the command line that injects the same faults again."""
-    words = ["engine", "chaos", "--seed", str(seed), *["--sharded"] * flags.sharded]
-    words += ["--restart"] * flags.restart
-    for name in ("replicas", "only", "seconds", "fault_seconds", "check"):
-        if value := getattr(flags, name):
-            words += [f"--{name.replace('_', '-')}", str(value)]
-    return command_line([*words, "--", *command])
 
 
 def _print_fault(fault: InjectedFault) -> None:

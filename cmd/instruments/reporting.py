@@ -34,11 +34,10 @@ def repeat_command(parser: Parser, argv: list[str], **changes: object) -> str:
     end = argv.index("--") if "--" in argv else len(argv)
     words, given = [*_program(), *verbs], iter(argv[:end])
     for word in given:
-        name, has_value, _ = word.partition("=")
-        action = parser._option_string_actions.get(name)
+        action = parser.find_option(word)
         if action is None or action.dest not in ("evidence", *changes):
             words.append(word)
-        elif not has_value:
+        elif "=" not in word:
             next(given)
     for name, value in changes.items():
         if value is not None:

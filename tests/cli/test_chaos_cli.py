@@ -19,7 +19,8 @@ from support import WATCHDOG, check_speed, engine, eventually, first_seed, statu
 from engine.testing.chaos.fault_plan import FAULT_KINDS, Fault, plan_to_json
 from engine.testing.chaos.mutants import MUTANTS
 from engine.testing.chaos.power_loss.controller import find_library
-from engine_cmd.instruments.chaos import _config, _parser, _print_verdict
+from engine.testing.chaos.runner import RunConfig
+from engine_cmd.instruments import chaos_store
 
 pytestmark = [
     pytest.mark.processes,
@@ -47,7 +48,6 @@ def plan(tmp_path: Path) -> str:
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [
-        ([], 2, "give --dir DIR, a new folder"),
         (["--dir", "d", "--seconds", "-1"], 2, "not a number from 1 to 86,400"),
         (["--dir", "d", "--seed", "-1"], 2, "not a number without sign"),
         (["--dir", "d", "--seconds", "86401"], 2, "not a number from 1 to 86,400"),
@@ -97,9 +97,13 @@ def test_list_prints_faults_and_mutants() -> None:
     assert [one["switch"] for one in listed["unsafe"]] == list(MUTANTS)
 
 
+def configure(*flags: str) -> RunConfig:
+    return chaos_store.configure(chaos_store.parser().parse_args([*flags]), 60, 5)
+
+
 def test_store_is_sharded_on_request_and_for_faults_of_shards(tmp_path: Path) -> None:
     def is_sharded(*flags: str) -> bool:
-        return _config(_parser().parse_args(["--dir", "d", *flags])).sharded
+        return configure(*flags).sharded
 
     path = tmp_path / "plan.json"
     assert not is_sharded()
@@ -113,7 +117,7 @@ def test_store_is_sharded_on_request_and_for_faults_of_shards(tmp_path: Path) ->
 
 
 def test_sharded_run_has_all_faults() -> None:
-    config = _config(_parser().parse_args(["--dir", "d", "--sharded"]))
+    config = configure("--sharded")
     names = {fault.name for fault in islice(config.faults, 4 * len(FAULT_KINDS))}
     assert (config.sharded, names) == (True, FAULT_KINDS.keys())
 
@@ -145,7 +149,7 @@ def test_mutant_store_reports_violation(tmp_path: Path) -> None:
     ran = engine("chaos", "--dir", str(folder), *words, "--unsafe", "no-dedupe", "--i-am-testing")
     assert ran.code == 1, ran
     assert "the store broke its guarantees:" in ran.out
-    assert f"engine chaos --plan {folder}/plan.json --dir NEW" in ran.out
+    assert ran.out.endswith(f" chaos --unsafe no-dedupe --i-am-testing --plan={folder}/plan.json\n")
 
 
 LIMITED = """
@@ -157,9 +161,7 @@ main()
 
 
 @pytest.mark.usefixtures("library")
-def test_undecided_run_has_its_own_exit_code(
-    plan: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_undecided_run_has_its_own_exit_code(plan: str, tmp_path: Path) -> None:
     """A run whose searches reach their limit continues, and reports it at the end."""
     folder = tmp_path / "run"
     ran = engine("chaos", "--dir", str(folder), "--plan", plan, *PATIENT, "--json", code=LIMITED)
@@ -169,10 +171,9 @@ def test_undecided_run_has_its_own_exit_code(
     assert report["accidents"] == {"kill": 1, "quiet": 1}
     assert report["error"] == report["undecided"][0]
     assert not [one for one in report["undecided"] if " on t" in one], "texts need no search"
-    _print_verdict(report)
-    output = capsys.readouterr().out
-    assert "undecided: no guarantee was broken" in output
-    command = output.splitlines()[-1].partition(": engine ")[2].split()
+    assert report["reason"].startswith("no guarantee was broken")
+    *_, advice = chaos_store._details(report, str(folder))
+    command = advice.partition(": engine ")[2].split()
     ran = engine(*command)
     assert ran.code == 0, ran
     assert f"on {len(report['undecided'])} keys" in ran.out

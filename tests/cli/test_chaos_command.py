@@ -32,6 +32,11 @@ COUNTER = sys.executable, str(Path(__file__).parents[1] / "testing/programs/coun
 SEEDS = ci_or_full(range(1), range(20))
 
 
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # a failure leaves its evidence there
+
+
 @contextmanager
 def chaos(*arguments: str) -> Iterator[subprocess.Popen[str]]:
     """Start a run, and kill it after the block."""
@@ -86,12 +91,10 @@ def test_planted_bug_fails(method: str, only: str, tmp_path: Path) -> None:
         err, out = run.stderr.read(), run.stdout.read()
         assert run.wait() == 1, err
     assert re.search(r"counted \d+ times, but the total is \d+", err)
-    assert out.startswith("the program exited with code 1 at ")
+    assert out.splitlines()[-3].startswith("failed: the program exited with code 1 at ")
     assert "became leader" in (tmp_path / "logs/replicas.log").read_text()
-    if "before the first fault" not in out:
-        seed = re.match(r"seed (\d+)", err)[1]
-        command = shlex.join([*COUNTER, method])
-        assert out.endswith(f"repeat it: engine chaos --seed {seed} --only {only} -- {command}\n")
+    command = shlex.join([*COUNTER, method])
+    assert out.endswith(f" chaos --only {only} --seed={first_seed()} -- {command}\n")
 
 
 def test_program_that_no_fault_has_hit_does_not_pass() -> None:
@@ -136,9 +139,9 @@ sys.exit(3)
 
 def test_failure_counts_the_errors_and_names_their_faults() -> None:
     ran = engine("chaos", "--only", "lost-reply", "--", sys.executable, "-c", WRITER, None, 3)
-    first, *causes = ran.out.splitlines()[:3]
-    assert first.endswith("after 3 unknown outcomes, 0 broken connections and 0 lost leases")
-    assert causes == ["  unknown outcomes:", "     3 by lost-reply at put 'key\\x1b'"]
+    *causes, verdict = ran.out.splitlines()[:3]
+    assert verdict.endswith("after 3 unknown outcomes, 0 broken connections and 0 lost leases")
+    assert causes == ["unknown outcomes:", "   3 by lost-reply at put 'key\\x1b'"]
 
 
 def test_default_run_has_an_outage_beyond_the_timeout() -> None:
@@ -158,7 +161,10 @@ def test_program_is_killed_only_with_restart() -> None:
 
 def test_program_that_kills_itself_is_not_restarted_nor_checked() -> None:
     ran = engine("chaos", "--restart", "--check", "echo checked", "--", "sh", "-c", "kill -9 $$")
-    assert (ran.code, ran.out.startswith("the program was ended by signal 9")) == (1, True), ran
+    assert (ran.code, ran.out.startswith("failed: the program was ended by signal 9")) == (
+        1,
+        True,
+    ), ran
 
 
 def test_check_gets_a_healed_store() -> None:
@@ -248,13 +254,17 @@ def test_seed_fixes_the_faults_and_the_first_one_kills_the_leader() -> None:
         (["--only", "resets:all", "--", "true"], 2, "is no fault for a command"),
         (["--only", "kill-program", "--", "true"], 2, "add --restart"),
         (["--check", " ", "--", "true"], 2, "--check is empty"),
-        (["--check", "true", "--dir", "new"], 2, "--check is only valid with -- COMMAND"),
-        (["--restart", "--dir", "new"], 2, "--restart is only valid with -- COMMAND"),
-        (["--plan", "app.py", "--", "true"], 2, "--plan cannot be combined with a command"),
+        (
+            ["--check", "true", "--dir", "new"],
+            2,
+            "--check is only valid in `engine chaos -- COMMAND`",
+        ),
+        (["--restart", "--dir", "new"], 2, "--restart is only valid in `engine chaos -- COMMAND`"),
+        (["--plan", "app.py", "--", "true"], 2, "--plan is only valid in `engine chaos` and"),
         (["--replicas", "2", "--", "true"], 2, "3, 5 or 7 replicas, not 2"),
         (["--dir", ".", "--", "true"], 6, ". is not empty"),
         (["--fault-seconds", "0", "--", "true"], 2, "not a number from 0.1 to 600"),
-        (["--fault-seconds", "2", "--dir", "new"], 2, "only valid with -- COMMAND"),
+        (["--fault-seconds", "2", "--dir", "new"], 2, "only valid in `engine chaos -- COMMAND`"),
     ],
 )
 def test_wrong_argument_gets_one_sentence(

@@ -24,6 +24,11 @@ FOLDER = Path(__file__).parents[1] / "testing/catalogue/store"
 NAMES = sorted({path.stem for path in FOLDER.glob("*.py")} - {"store_program"})
 
 
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # a failure leaves its evidence there
+
+
 def check_program(name: str, flags: list[str], variant: str) -> dict[str, int]:
     """Check the verdict on a program, and return the errors that it has met."""
     command = [sys.executable, str(FOLDER / f"{name}.py")]

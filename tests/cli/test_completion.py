@@ -12,7 +12,7 @@ import pytest
 from kv.locks.pseudo_terminal import terminal
 from support import IN_CI, eventually
 
-from engine_cmd.command_tree import CommandTree
+from engine_cmd.command_tree import CommandTree, with_modes
 from engine_cmd.completion import complete
 from engine_cmd.main import VERBS, dispatch
 
@@ -57,8 +57,9 @@ def test_every_verb_and_flag_is_completed() -> None:
         if command[0] == "sim" or isinstance(tree.describe(command[:-1]), ArgumentParser):
             continue
         if isinstance(parser := tree.describe(command), ArgumentParser):
-            shown = [action for action in parser._actions if action.help != SUPPRESS]
-            names = [name for action in shown for name in action.option_strings]
+            actions = [action for mode in with_modes(parser) for action in mode._actions]
+            shown = [action for action in actions if action.help != SUPPRESS]
+            names = [*dict.fromkeys(name for action in shown for name in action.option_strings)]
             assert list(complete(f"engine {' '.join(command)} -").words) == names
             flags += len(names)
     assert flags > 500

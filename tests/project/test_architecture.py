@@ -165,8 +165,9 @@ TESTING_PARTS = {
     "simulations": {"simulator"},
     "model_checker": {"simulator", "simulations"},
     "chaos": {"simulator"},
-    "crash": {"chaos"},
-    "kill_tests": {"chaos", "crash"},
+    "fault_report": set(),
+    "crash": {"chaos", "fault_report"},
+    "kill_tests": {"chaos", "crash", "fault_report"},
 }
 """The parts of `engine.testing`, and the others that each may import."""
 

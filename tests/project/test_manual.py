@@ -15,7 +15,7 @@ from public_api.generate import read_working_tree
 from support import CommandResult, engine, import_or_skip, run
 
 from engine_cmd import main as program
-from engine_cmd.command_tree import Command, CommandTree
+from engine_cmd.command_tree import Command, CommandTree, with_modes
 
 
 @pytest.mark.processes
@@ -42,10 +42,13 @@ def parser_flags(tree: CommandTree, command: Command = ()) -> set[tuple[str, str
     subject = tree.describe(command)
     if not isinstance(subject, ArgumentParser):
         return set().union(*(parser_flags(tree, (*command, verb)) for verb in subject))
-    name = " ".join(command)
-    listed = [action for action in subject._actions if action.help != SUPPRESS]
-    flags = {flag for action in listed for flag in action.option_strings}
-    return {(name, flag) for flag in flags - {"-h", "--help"}}
+    return {
+        (" ".join(command) if parser is subject else parser.prog.removeprefix("engine "), flag)
+        for parser in with_modes(subject)
+        for action in parser._actions
+        if action.help != SUPPRESS and action.dest != "help"
+        for flag in action.option_strings
+    }
 
 
 def build_manual(root: Path, site: Path) -> CommandResult:
@@ -69,7 +72,7 @@ def test_each_flag_has_a_row_under_its_command(site: Path) -> None:
     for section in re.split(r"<h\d [^>]*>engine ", (site / "commands.html").read_text())[1:]:
         first_cells = " ".join(re.findall(r"<tr>\s*<td>(.*)</td>", section))
         rows |= {(section.partition("<")[0], flag) for flag in re.findall(r"--[\w-]+", first_cells)}
-    assert ("kv put", "--ttl") in rows
+    assert {("kv put", "--ttl"), ("chaos CLASS", "--calls"), ("chaos --server", "--only")} <= rows
     assert rows == parser_flags(CommandTree(program.VERBS, program.dispatch))
 
 

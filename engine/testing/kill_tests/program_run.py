@@ -42,7 +42,7 @@ FURTHER_KINDS = (NO_FAULT, "bridge", "ring", "one-link", "snapshot", "move")
 FIRST_KIND = "kill:leader"
 """The first fault by default: a short program may see no other."""
 REQUEST_COUNTERS = ("read_requests", "write_requests", "rejected")
-MOVED_SHARDS = 3
+MOVED_SHARDS, MOVE_SECONDS = 3, 60
 CALM_SECONDS = 0.1
 """Time without a fault after each recovery, in which clients reconnect; it counts as a part of
 the recovery."""
@@ -264,6 +264,7 @@ class ProgramRun:
         target = rng.choice([number for number in self._groups if number != source])
         held = deployment.group_shards([source])[source]
         shards = sorted(held.shards if held else (), key=lambda one: -one.keys)
-        with deployment.connect_controller(timeout=60) as controller:
+        timeout = MOVE_SECONDS * self._groups[source].factor
+        with deployment.connect_controller(timeout=timeout) as controller:
             for one in shards[:MOVED_SHARDS]:
                 controller.move(one.shard, target)

@@ -18,7 +18,9 @@ STATUS_SECONDS = 2.0
 class StoreGroup(ReplicaGroup):
     """The replicas that `cluster.json` in a folder lists, named by numbers from `first` on."""
 
-    def __init__(self, folder: str, first: int, cluster: Cluster, flags: Sequence[str]) -> None:
+    def __init__(
+        self, folder: str, first: int, cluster: Cluster, flags: Sequence[str], factor: float
+    ) -> None:
         replicas, _ = read_cluster(folder)
         self._replicas = {str(number): one for number, one in enumerate(replicas, first)}
         self.redis_ports: dict[str, int] = {}
@@ -32,6 +34,7 @@ class StoreGroup(ReplicaGroup):
             Path(folder),
             len(replicas),
             flags=flags,
+            factor=factor,
             admin_seconds=STATUS_SECONDS,
             cluster=cluster,
             names=list(self._replicas),

@@ -19,7 +19,7 @@ from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 from warnings import warn
 
-from engine.arguments import as_flag, as_integer, as_path
+from engine.arguments import as_flag, as_integer, as_path, invalid_argument
 from engine.closeable import Closeable
 from engine.errors import ConnectionFailed, EngineError, RefusedError, UsageError
 from engine.runtime.forks import process_identity
@@ -77,6 +77,7 @@ class TemporaryStore(Closeable):
       and the faults of clients.
     * `dir`: where the store's new folder is created, by default among the temporary files.
     * `seed`: the seed of random choices, by default `$ENGINE_SEED` or a random one.
+    * `patience`: a factor from 1 to 100 for the time that replicas have to start and to recover.
 
     **Faults of replicas** (`kill`, `pause`, `partition`, `lose_disk`) take the numbers of replicas,
     or choose one by the seed, and return the numbers that they have hit. Replicas are numbered from
@@ -107,10 +108,14 @@ class TemporaryStore(Closeable):
         proxy: bool = True,
         dir: str | os.PathLike[str] | None = None,  # noqa: A002 (as in `tempfile`)
         seed: int | None = None,
+        patience: float = 1,
     ) -> None:
         replicas = as_integer(replicas, "replicas", 1, REPLICAS_MAX)
         groups = as_integer(groups, "groups", 0, GROUPS_MAX)
         redis, proxy = as_flag(redis, "redis"), as_flag(proxy, "proxy")
+        if not isinstance(patience, int | float) or not 1 <= patience <= 100:
+            raise invalid_argument("patience", "a number from 1 to 100", patience)
+        self._engine_patience = patience
         parent = "" if dir is None else as_path(dir, "dir")
         self.seed = choose_seed() if seed is None else as_integer(seed, "seed", 0, None)
         """The seed that chooses replicas for faults; pass it again to repeat the choices."""
@@ -143,14 +148,22 @@ class TemporaryStore(Closeable):
 
         self.cluster = os.path.join(keeper.folder, "store")
         """The store's folder, for `Store(…)`, `--cluster` and $ENGINE_CLUSTER."""
-        self._processes = Cluster(keeper.folder, seed=self.seed, keeper=keeper, proxied=proxy)
+        self._processes = Cluster(
+            keeper.folder,
+            seed=self.seed,
+            factor=self._engine_patience,
+            keeper=keeper,
+            proxied=proxy,
+        )
         self._resources.callback(self._processes.close)
         self._create_folder(replicas, groups)
         flags = ["--parent", str(keeper.pid), *[f"--segment-bytes={SEGMENT_BYTES}"] * proxy]
         flags += self._replica_flags
         for part in [*range(1, groups + 1), CONTROLLER] if groups else [1]:
             folder, first = part_folder(self.cluster, part), len(self.replicas()) + 1
-            group = self.groups[part] = StoreGroup(folder, first, self._processes, flags)
+            group = self.groups[part] = StoreGroup(
+                folder, first, self._processes, flags, self._engine_patience
+            )
             self._resources.callback(group.close)
             keeper.request("lock_folder", folder)  # so commands know that the store is up
             for name in group.names if redis and part != CONTROLLER else ():
@@ -268,14 +281,13 @@ class TemporaryStore(Closeable):
         """Return the leader of a group, once a majority follows one. Raises ConnectionFailed at
         once if the faults have left no majority."""
         with self._in_use():
-            members, deadline = self._group(group), Deadline(LEADER_SECONDS, POLL_SECONDS)
+            seconds = LEADER_SECONDS * self._engine_patience
+            members, deadline = self._group(group), Deadline(seconds, POLL_SECONDS)
             while majority := self._majority(group):
                 if name := members.agreed_leader(members.statuses([*map(str, majority)])):
                     return int(name)
                 if not deadline.wait():
-                    raise ConnectionFailed(
-                        f"Group {group} has no leader after {LEADER_SECONDS:g} s."
-                    )
+                    raise ConnectionFailed(f"Group {group} has no leader after {seconds:g} s.")
             raise ConnectionFailed(
                 f"Group {group} has no leader, since no majority of its replicas runs and is "
                 "connected: call heal()."

@@ -1,0 +1,272 @@
+"""`engine chaos`: runs a store on real processes, injects faults, and checks its guarantees."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from engine.errors import RefusedError, UsageError
+from engine.runtime.system import IS_LINUX, raise_descriptor_limit
+from engine.terminal import Verbatim, print_lines, print_progress, quote_path
+from engine.testing.fault_report import EvidenceFolder, FaultReport
+from engine_cmd.flags import Old, Parser, int_between, non_negative_int, print_json
+from engine_cmd.instruments.reporting import (
+    evidence_flag,
+    patience_flag,
+    print_report,
+    repeat_command,
+)
+from engine_cmd.instruments.verdicts import StoppedBySignal, stop_on_signals
+
+if TYPE_CHECKING:
+    from engine.testing.chaos.fault_plan import Fault
+    from engine.testing.chaos.runner import ChaosRun, RunConfig
+
+DESCRIPTION = """\
+Run engine's store under faults, and check its guarantees.
+
+To test your own code, see the other three modes:
+  engine chaos --help -- COMMAND   a program that uses the store
+  engine chaos CLASS --help        a replicated class
+  engine chaos --server --help     a server or a cluster"""
+EXAMPLES = """\
+examples:
+  engine chaos --evidence run --seconds 60
+  engine chaos --seed 7 --only power-loss,pause:leader
+  engine chaos --sharded
+  engine chaos --only move,lost-disk
+  engine chaos --plan run/plan.json
+  engine chaos --unsafe no-fsync --i-am-testing
+  engine chaos --list
+
+The store runs in the folder of evidence, which must be on a disk. The exit code is 0 if the store
+kept its guarantees, 1 if it broke one, 5 if some of them could not be checked, 70 if the run itself
+failed; docs/instruments/chaos.md lists the guarantees.
+"""
+SECONDS, REPLICAS = 60, 5
+SHOWN_MAX = 10
+"""Maximum number of further violations, or reasons for an undecided run, that are printed."""
+REPLICA_COUNTS = (3, 5, 7)
+SECONDS_MAX = 86_400
+WINDOW_SECONDS_MAX = (0.8, 3.0)
+"""Maximum duration of a fault in a short run and in a long one: many faults, or long ones."""
+WINDOWS_PER_RUN = 40
+
+
+def parser() -> Parser:
+    parser = Parser(prog="engine chaos", description=DESCRIPTION, epilog=EXAMPLES)
+    parser.flag("--sharded", "test a sharded store; the faults of shards imply it")
+    add_flags(parser, SECONDS, REPLICAS)
+    return parser
+
+
+def add_flags(parser: Parser, seconds: int, replicas: int) -> None:
+    """Add the flags for a store or a class. `configure` applies the defaults."""
+    add_common_flags(parser, str(seconds), replicas, "the history, the plan and the logs")
+    parser.option("--plan", "FILE", "replay the faults of another run", default="")
+    parser.option("--unsafe", "SWITCH", "disable a safety mechanism of the store", default="")
+    parser.flag("--i-am-testing", "required with --unsafe")
+    parser.flag("--list", "print all faults and unsafe switches")
+
+
+def add_common_flags(parser: Parser, duration: str, replicas: int, evidence: str) -> None:
+    """Add the flags of all modes that start replicas of engine."""
+    help_text = f"duration of the faults (default: {duration})"
+    parser.option("--seconds", "S", help_text, type=int_between(1, SECONDS_MAX), default=0)
+    parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
+    help_text = f"number of replicas: 3, 5 or 7 (default: {replicas})"
+    parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
+    parser.option("--only", "KIND,…", "inject only these faults", default="")
+    patience_flag(parser)
+    evidence_flag(parser, Old("--dir"), evidence)
+    parser.flag("--json", "print one JSON object, also for errors")
+
+
+def check_replicas(count: int) -> None:
+    if count not in REPLICA_COUNTS:
+        raise UsageError(f"A run has 3, 5 or 7 replicas, not {count}.")
+
+
+def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
+    """Test the store, print the report, and return its exit code."""
+    if flags.list:
+        return print_list(flags.json)
+    config = configure(flags, SECONDS, REPLICAS)
+    from engine.testing.chaos.runner import ChaosRun
+
+    raise_descriptor_limit()  # its clients need more than the 256 that macOS grants at first
+    with EvidenceFolder(flags.evidence, "store.chaos") as evidence:
+        chaos = ChaosRun(config._replace(folder=evidence.create()), print_progress)
+        ended_by = run_until_signal(chaos)
+        if ended_by and chaos.verdict != "failed":
+            raise StoppedBySignal(ended_by[0])
+        folder = evidence.keep(chaos.verdict != "ok")
+    reasons = {
+        "ok": "the store kept its guarantees",
+        "failed": "the store broke its guarantees",
+        "undecided": "no guarantee was broken, but some could not be checked",
+    }
+    details = _details(chaos.report(), folder)
+    report = make_report(parser, argv, chaos, folder, reasons[chaos.verdict], details)
+    return print_report(report, as_json=flags.json)
+
+
+def run_until_signal(chaos: ChaosRun) -> list[int]:
+    """Do a run, and return the signals that have ended it."""
+    ended_by, config = stop_on_signals(chaos.stop), chaos.config
+    print_progress(f"seed {config.seed}, {config.replicas} replicas, in {config.folder}")
+    chaos.run()
+    return ended_by
+
+
+def make_report(
+    parser: Parser,
+    argv: list[str],
+    chaos: ChaosRun,
+    folder: str,
+    summary: str,
+    details: Iterable[str],
+) -> FaultReport:
+    """Return the report of a store or a class. Its reason is the summary with the first problem."""
+    result, seed, is_replay = chaos.report(), chaos.config.seed, not chaos.config.seconds
+    error, *others = result["violations"] or result["undecided"] or [None]
+    result |= {"error": error, "dir": result["dir"] if folder else None}
+    lines = [*details, *(f"also: {text}" for text in others[:SHOWN_MAX])]
+    if folder and chaos.injected_faults:
+        planned = dict.fromkeys(("seconds", "seed", "replicas", "only"))
+        repeat = repeat_command(parser, argv, plan=os.path.join(folder, "plan.json"), **planned)
+    else:
+        repeat = repeat_command(parser, argv, seed=None if is_replay else seed)
+    reason = f"{summary}: {error}" if error else summary
+    return FaultReport(chaos.verdict, reason, seed, lines, folder, repeat, result)
+
+
+def configure(flags: Namespace, seconds: int, replicas: int) -> RunConfig:
+    """Return the configuration for these flags and defaults. Raises EngineError."""
+    from engine.testing.chaos.fault_plan import LINUX_FAULTS, needs_shards
+    from engine.testing.chaos.runner import RunConfig
+
+    if flags.unsafe:
+        from engine.testing.chaos.mutants import check_mutant
+
+        check_mutant(flags.unsafe)
+        if not flags.i_am_testing:
+            raise RefusedError(
+                f"--unsafe {flags.unsafe} breaks the store that it starts: add --i-am-testing."
+            )
+    replicas, seed, faults, names, seconds, sharded = _fault_plan(flags, seconds, replicas)
+    if not IS_LINUX and (refused := sorted(names.intersection(LINUX_FAULTS))):
+        raise UsageError(f"The fault {refused[0]} needs Linux: choose others with --only.")
+    check_replicas(replicas)
+    return RunConfig(
+        flags.evidence,
+        seconds,
+        seed,
+        replicas,
+        faults,
+        len(names),
+        flags.unsafe,
+        flags.patience,
+        sharded or needs_shards(names),
+    )
+
+
+def _fault_plan(
+    flags: Namespace, seconds: int, replicas: int
+) -> tuple[int, int, Iterable[Fault], set[str], int, bool]:
+    """Return the number of replicas, the seed, the faults, the names of their kinds, the
+    duration, and whether a sharded store was requested."""
+    import secrets
+
+    from engine.testing.chaos.fault_plan import (
+        LINUX_FAULTS,
+        check_kind,
+        fault_kinds_for,
+        read_plan,
+        schedule,
+    )
+
+    if flags.plan:
+        if flags.seconds or flags.only or flags.replicas or flags.seed is not None:
+            raise UsageError(
+                "--plan has all faults of a run, and cannot be combined with --seconds, --seed, "
+                "--replicas or --only."
+            )
+        plan = read_plan(flags.plan)
+        names = {fault.name for fault in plan.faults}
+        return plan.replicas, plan.seed, plan.faults, names, 0, plan.sharded or flags.sharded
+    seconds = flags.seconds or seconds
+    only = flags.only.split(",") if flags.only else ()
+    kinds = [check_kind(kind, target_required=False) for kind in only]
+    kinds = kinds or fault_kinds_for("kv", sharded=flags.sharded)
+    if not (IS_LINUX or only):
+        kinds = [kind for kind in kinds if kind not in LINUX_FAULTS]
+        print_progress(f"these faults need Linux, and are left out: {', '.join(LINUX_FAULTS)}")
+    seed = flags.seed if flags.seed is not None else secrets.randbelow(1_000_000)
+    shortest, longest = WINDOW_SECONDS_MAX
+    window = min(longest, max(shortest, seconds / WINDOWS_PER_RUN))
+    names = {kind.partition(":")[0] for kind in kinds}
+    replicas = flags.replicas or replicas
+    return replicas, seed, schedule(seed, kinds, window), names, seconds, flags.sharded
+
+
+# --- output --------------------------------------------------------------------------------------
+
+
+def print_list(as_json: bool) -> int:
+    from engine.testing.chaos.fault_plan import FAULT_KINDS
+    from engine.testing.chaos.mutants import MUTANTS
+
+    if as_json:
+        faults = [
+            {"kind": name, "what": kind.description, "aims": list(kind.targets)}
+            for name, kind in FAULT_KINDS.items()
+        ]
+        unsafe = [
+            {"switch": name, "what": one.description, "accident": one.fault}
+            for name, one in MUTANTS.items()
+        ]
+        print_json({"accidents": faults, "unsafe": unsafe, "error": None})
+        return 0
+    print_lines("faults, and their targets (KIND:TARGET):")
+    for name, kind in FAULT_KINDS.items():
+        targets = f" ({', '.join(kind.targets)})" if kind.targets else ""
+        print_lines(f"  {name:19}{kind.description}{targets}")
+    print_lines("unsafe switches, and the fault that reveals each:")
+    for name, one in MUTANTS.items():
+        print_lines(f"  {name:19}{one.description} ({one.fault})")
+    return 0
+
+
+def _details(report: dict[str, Any], folder: str) -> Iterator[str]:
+    """Yield a table of figures, and a command that examines the history."""
+    times = report["recovery_seconds"]
+    operations, checked = report["operations"], report["judged"]
+    disks, missed = report["disks"], sum(report["without_effect"].values())
+    fault_count = sum(report["accidents"].values())
+    faults = "  ".join(f"{name} {count}" for name, count in report["accidents"].items())
+    kinds = "  ".join(f"{name} {count}" for name, count in operations["acknowledged"].items())
+    rows = {
+        "run": f"seed {report['seed']}, {report['replicas']} replicas, {report['seconds']} s",
+        "faults": f"{fault_count}: {faults}",
+        "disks": f"{disks['full_replicas']} times full, {disks['starts_on_full_disk']} starts "
+        f"without space, {disks['refused_writes']} writes refused; {disks['slow_replicas']} times "
+        f"slow, {disks['slow_syncs']} slow syncs; {missed} faults without effect",
+        "acknowledged": f"{sum(operations['acknowledged'].values())}: {kinds}",
+        "others": f"{operations['unknown']} of unknown outcome, {operations['refused']} refused",
+        "reads": f"{report['reads']}, {report['reads_while_cut']} of them in partitions",
+        "checked": f"{checked['operations']} operations on {checked['sets']} key sets, "
+        f"{report['watched']} watch events",
+        "recovery": f"{times['median']} s (median), {times['p99']} s (p99), {times['max']} s",
+        "lost": f"{report['unsynced_bytes_lost']} bytes that were not synced",
+        "versions": ", ".join(f"{name} {text}" for name, text in report["versions"].items()),
+    }
+    for name, text in rows.items():
+        yield f"{name:13}{text}"
+    verify = f"engine verify {quote_path(folder)}"
+    if report["verdict"] == "failed":
+        yield Verbatim(f"examine it: {verify}/history.jsonl --model store")
+    elif folder and os.path.exists(f"{folder}/undecided.jsonl"):
+        yield Verbatim(f"search longer: {verify}/undecided.jsonl --model store --timeout never")
