@@ -13,14 +13,12 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from threading import Event, RLock
 from time import monotonic
 from typing import Any
 
-from engine.closeable import Closeable
 from engine.corpora.generate import generate
 from engine.errors import JobFailed, RefusedError
 from engine.kv.admin.supervisor import last_error_message, replica_environment
@@ -35,7 +33,6 @@ WORKERS = 3
 POLL_SECONDS = 0.25
 RETRY_SECONDS = 3.0
 """Pause after a round that has failed."""
-STOP_SECONDS = 3.0
 HISTORY_ROUNDS = 3
 OUTPUT_FILES = "mr-out-*"
 
@@ -88,7 +85,7 @@ class JobProcess:
             return {"error": message or f"The coordinator ended with {ending}."}
 
 
-class Rounds(Closeable):
+class Rounds:
     """Repeated word count in a folder. Thread-safe, but only the main thread may call `prepare` and
     `check`. A worker's number is its place on the page, which its replacement takes over."""
 
@@ -118,12 +115,6 @@ class Rounds(Closeable):
             raise JobFailed(f"The undisturbed word count failed: {error}")
         self._reference = read_output(job.output)
         self._text = {name: result[name] for name in ("bytes", "words", "distinct")}
-
-    def close(self) -> None:
-        if self._job is not None:
-            self._job.process.terminate()  # its socket may be outside of the folder
-            with suppress(subprocess.TimeoutExpired):  # then it is killed with the process group
-                self._job.process.wait(STOP_SECONDS)
 
     # --- rounds ----------------------------------------------------------------------------------
 

@@ -26,7 +26,6 @@ from engine.playground.replicas import REPLICAS, SIGNALS, Replicas
 from engine.playground.rounds import WORKERS, Rounds
 from engine.static_files import fill, read_static
 from engine.terminal import quote
-from engine.testing.chaos.process_group import StopRequest
 from engine.web.health import CRITICAL, OK, WARNING
 from engine.web.http_server import PLAIN, HttpServer, Paths, Response, page_policy
 
@@ -151,18 +150,18 @@ def verdict(store: dict[str, Any], job: dict[str, Any]) -> tuple[str, list[str]]
 
 def run_playground(
     folder: str,
-    stop: StopRequest,
+    stop: Event,
     port: int,
     round_seconds: int,
     announce: Callable[[Playground, str], None],
 ) -> None:
     """Run the playground in a folder until `stop`, and call `announce` with the address of the page
-    once it is served. Raises EngineError."""
+    once it is served. The caller's keeper ends the processes that remain. Raises EngineError."""
     try:
         with ExitStack() as resources:
             playground = Playground(folder, round_seconds)
             replicas = resources.enter_context(playground.replicas)
-            rounds = resources.enter_context(playground.rounds)
+            rounds = playground.rounds
             server = HttpServer(port, playground.paths(), playground.actions())
             resources.enter_context(server)
             replicas.check()

@@ -125,11 +125,26 @@ def test_printed_commands_work_until_ctrl_c(tmp_path: Path) -> None:
         assert not Path(cluster).parent.exists()
 
 
-@pytest.mark.parametrize("name", ci_or_full(["SIGKILL"], ["SIGKILL", "SIGTERM", "SIGHUP"]))
-def test_paused_processes_end_with_the_command(name: str, tmp_path: Path) -> None:
+ENDS = [
+    ("command", signal.SIGKILL, -signal.SIGKILL),
+    ("server", signal.SIGKILL, 1),
+    ("keeper", signal.SIGKILL, 1),
+    ("command", signal.SIGHUP, 0),
+    ("command", signal.SIGTERM, 0),
+    ("server", signal.SIGTERM, 0),
+]
+
+
+@pytest.mark.parametrize(("target", "number", "code"), ci_or_full(ENDS[:4], ENDS))
+def test_paused_processes_end_with_the_command(
+    target: str, number: int, code: int, tmp_path: Path
+) -> None:
     with playgrounds(tmp_path) as start:
         playground = RunningPlayground(start("playground", "--json", "--round-seconds", 20))
-        psutil.Process(playground.program.pid).children()[0].send_signal(signal.SIGHUP)  # no effect
+        command = psutil.Process(playground.program.pid)
+        (keeper,) = command.children()
+        (server,) = keeper.children()
+        server.send_signal(signal.SIGHUP)  # no effect
         playground.act("/replica/1/pause")
         playground.act("/worker/1/pause")
         status = playground.wait_for(
@@ -138,8 +153,8 @@ def test_paused_processes_end_with_the_command(name: str, tmp_path: Path) -> Non
         assert psutil.Process(status["store"]["replicas"][0]["pid"]).status() == "stopped"
         refused = playground.request("POST", "/replica/1/pause")
         assert refused == (409, "Cannot pause replica 1, which is paused.\n")
-        code = playground.check_end(lambda: os.kill(playground.program.pid, signal.Signals[name]))
-        assert code == (-signal.SIGKILL if name == "SIGKILL" else 0)
+        process = {"command": command, "keeper": keeper, "server": server}[target]
+        assert playground.check_end(lambda: process.send_signal(number)) == code
 
 
 def test_port_in_use_is_refused() -> None:

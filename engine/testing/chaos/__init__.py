@@ -15,6 +15,6 @@
 * `lost_disk`: lets a replica that has lost its disk ask the others to replace it.
 * `power_loss`: discards what a killed process had not synced, and injects disk errors.
 * `mutants`: disable one safety mechanism of a store, to test whether the checks notice.
-* `process_group`: runs a function in a process group that ends with the caller.
+* `process_group`: states of processes, and signals that stay within a process group.
 * `old_interfaces`: parts of release 0.1 that have no equivalent today.
 """
