@@ -19,17 +19,23 @@ BIND, ALL_SLAVES = 0x1000, 0x84000
 AT_SYMLINK_FOLLOW = 0x400
 
 
-def mount_privately(copy: str, folder: str) -> None:
-    """Let this process and its descendants find `copy` at the path `folder`. Raises OSError."""
+def unshare(namespace: int) -> None:
+    """Enter a new namespace. Without the right to that, also enter a user namespace in which the
+    IDs stay the same. Raises OSError."""
     user, group = os.geteuid(), os.getegid()
     try:
-        call_libc("unshare", NEW_MOUNTS)
+        call_libc("unshare", namespace)
     except PermissionError:
-        call_libc("unshare", NEW_USER | NEW_MOUNTS)
+        call_libc("unshare", NEW_USER | namespace)
         maps = {"setgroups": "deny", "uid_map": f"{user} {user} 1", "gid_map": f"{group} {group} 1"}
         for name, text in maps.items():
             with open(f"/proc/self/{name}", "wb", buffering=0) as file:
                 file.write(text.encode())
+
+
+def mount_privately(copy: str, folder: str) -> None:
+    """Let this process and its descendants find `copy` at the path `folder`. Raises OSError."""
+    unshare(NEW_MOUNTS)
     call_libc("mount", None, b"/", None, ALL_SLAVES, None)  # else others would see the next mount
     call_libc("mount", os.fsencode(copy), os.fsencode(folder), None, BIND, None)
 
