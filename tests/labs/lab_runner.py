@@ -3,8 +3,9 @@ time."""
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import re
+import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -49,6 +50,11 @@ def load_factory(config: pytest.Config, default: str) -> Callable[..., Any]:
     module, _, factory = name.partition(":")
     if not factory:
         raise pytest.UsageError(f"--impl {name}: it is MODULE:FACTORY")
+    folder = str(config.invocation_params.dir)
+    if config.getoption("--impl") and folder not in sys.path:
+        sys.path.insert(0, folder)  # as `python -m pytest` does
+    if importlib.util.find_spec(module.partition(".")[0]) is None:
+        raise pytest.UsageError(f"--impl {name}: there is no module {module} in {folder}")
     made: Callable[..., Any] = getattr(importlib.import_module(module), factory)
     return made
 
