@@ -124,7 +124,7 @@ SUITES = {
         bench/test_store benchmarks/test_store project/test_compiled_modules
         project/test_minimal_python releases/test_format_level cli/test_kv_transfer
         kv/processes/test_quarantine cli/test_chaos_server benchmarks/test_kernel_workloads
-        cli/test_terminal
+        cli/test_terminal cli/test_fault_reports
         """,
         "bench jobs labs redis simulations store-pages tool-pages",
         soak_slices=2,
