@@ -1,6 +1,6 @@
 """Chooses the crashes to try after each operation, and numbers their distinct states.
 
-* A kill keeps all operations so far.
+* A kill keeps all operations so far, or cuts the last write at a page boundary.
 * A power loss leaves one file, or all, without unsynced data; one file with only its first change,
   or without its last; the last changes of names lost, or all; or everything unsynced lost.
 * A torn write leaves one file with its new size and old data, with only its last write, or with a
@@ -11,19 +11,21 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from random import Random
 
 from engine.record import Record
-from engine.testing.chaos.power_loss.sectors import SECTOR_BYTES, FileChange, LossPlan
+from engine.testing.chaos.power_loss.journal import WRITE
+from engine.testing.chaos.power_loss.sectors import PAGE_BYTES, SECTOR_BYTES, FileChange, LossPlan
+from engine.testing.crash.contents import Contents
 from engine.testing.crash.replay import ALL_LOST, Replay
 from engine.testing.crash.settings import KILL, POWER_LOSS, TORN, CrashSettings
-from engine.testing.crash.tree import FileOperation, State, Tree, digest
+from engine.testing.crash.tree import FileOperation, State, Tree, counted, digest
 
 NEWEST = 4
 """Unsynced files and names that get crashes of their own at a point, besides a random older one."""
 RANDOM_TEARS = 2
-CRASHES_PER_POINT_MAX = 52
+CRASHES_PER_POINT_MAX = 53
 
 
 class Crash(Record):
@@ -37,11 +39,24 @@ class Crash(Record):
     """The file that alone has lost data."""
     lost_from: int = 0
     """The first unsynced operation on that file; or, if only names are lost, the first lost one."""
+    damaged: int = 0
+    """The operation on that file which is torn, or is the first lost one."""
 
     @property
     def cuts_write(self) -> bool:
         """Return whether it is a kill during operation `point`, instead of after it."""
         return self.kind == KILL and bool(self.node)
+
+
+class _FileLoss(Record):
+    """A loss of unsynced data in one file."""
+
+    kind: str
+    effect: str
+    damaged: int
+    plan: LossPlan
+    size: int | None = None
+    """The size at which the file is cut."""
 
 
 def site_of(operation: FileOperation) -> tuple[str, int]:
@@ -65,7 +80,7 @@ class CrashStates:
         printed: tuple[int, int],
         settings: CrashSettings,
     ) -> None:
-        self._tree, self.operations, self._settings = tree, operations, settings
+        self.tree, self.operations, self._settings = tree, operations, settings
         self._printed = [*(operation.printed for operation in operations), printed]
         self.first = Crash(0, (0, 0), KILL)
         self.last = Crash(len(operations), printed, KILL)
@@ -95,7 +110,8 @@ class CrashStates:
         limit, only = self._settings.max_states, self._settings.only
         points, visited = self._points_by_priority()[: 2 * limit], 0
         if len(points) * CRASHES_PER_POINT_MAX > limit:
-            yield from self._round(points[: limit // 3], [KILL])
+            cuts = sum(1 for p in points[: limit // 3] if p and _cut_offset(self.operations[p - 1]))
+            yield from self._round(points[: (limit - cuts) // 3], [KILL])
         kills, each = len(self.digests), CRASHES_PER_POINT_MAX
         while visited < len(points):
             count = max(2, (limit - len(self.digests)) // each)
@@ -105,7 +121,7 @@ class CrashStates:
         self.is_complete = len(points) > len(self.operations)
 
     def _round(self, points: list[int], only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
-        replay = Replay(self._tree, self.operations)
+        replay = Replay(self.tree, self.operations)
         for point in sorted(points):
             replay.advance(point)
             yield from self._crashes(replay, only)
@@ -115,17 +131,20 @@ class CrashStates:
         return next(state for one, state in crashes if one == crash)
 
     def _points_by_priority(self) -> list[int]:
-        """Return all crash points in the order for sampling. The call sites take turns, so that a
-        small sample also covers the rare ones."""
-        rng, groups = Random(self._settings.seed), defaultdict[object, list[int]](list)
+        """Return all crash points in the order for sampling. The call sites take turns, and so do
+        the variants of each, rare ones first, so that a small sample has the unusual operations."""
+        rng = Random(self._settings.seed)
+        sites = defaultdict[object, dict[object, list[int]]](dict)
+        last_verb, last_verb_of = "", dict[int, str]()
         for point, operation in enumerate(self.operations, 1):
-            groups[operation.verb, site_of(operation)].append(point)
+            variant = last_verb, last_verb_of.get(operation.node), bool(_cut_offset(operation))
+            sites[operation.verb, site_of(operation)].setdefault(variant, []).append(point)
+            last_verb = last_verb_of[operation.node] = operation.verb
         queues = [
-            [one[0], one[-1], *rng.sample(one, len(one))]
-            for one in rng.sample([*groups.values()], len(groups))
+            _in_turns(_ends_first(points, rng) for points in sorted(site.values(), key=len))
+            for site in rng.sample([*sites.values()], len(sites))
         ]
-        turns = sorted((turn, i, p) for i, one in enumerate(queues) for turn, p in enumerate(one))
-        return [*dict.fromkeys([0, self.last.point, *(point for *_, point in turns)])]
+        return [*dict.fromkeys([0, self.last.point, *_in_turns(queues)])]
 
     def _crashes(self, replay: Replay, only: Sequence[str]) -> Iterator[tuple[Crash, State]]:
         point = replay.point
@@ -139,15 +158,20 @@ class CrashStates:
         nodes = sorted(
             paths, key=lambda n: (n == touched, replay.unsynced_data[n][-1].journal_offset, n)
         )
+        if touched in paths and (cut := _cut_offset(self.operations[point - 1])):
+            offset, written = self.operations[point - 1].steps[0][2]
+            data = replay.after_loss(touched, LossPlan(point, None))
+            data.write(written[: cut - offset], offset)
+            effect = f"{paths[touched]} has only {counted(cut - offset, 'byte')} of this write"
+            crash = Crash(point, self._printed[point - 1], KILL, effect, touched, point, point)
+            yield crash, _with_contents(whole, touched, data)
         for node in _newest(nodes, rng):
             first = replay.unsynced_data[node][0].journal_offset
-            for kind, effect, plan, size in _file_losses(replay.unsynced_data[node]):
+            for kind, effect, damaged, plan, size in _file_losses(replay.unsynced_data[node]):
                 if kind in only:
-                    data = replay.after_loss(node, plan)[:size]
-                    state = {
-                        p: (n, of, data if n == node else d) for p, (n, of, d) in whole.items()
-                    }
-                    yield Crash(point, printed, kind, f"{paths[node]} {effect}", node, first), state
+                    text, data = f"{paths[node]} {effect}", replay.after_loss(node, plan)[:size]
+                    crash = Crash(point, printed, kind, text, node, first, damaged)
+                    yield crash, _with_contents(whole, node, data)
         if POWER_LOSS in only:
             names = replay.unsynced_names
             for index in dict.fromkeys([*_newest(range(len(names)), rng), *[0] * bool(names)]):
@@ -165,31 +189,53 @@ class CrashStates:
             yield Crash(point, printed, TORN, effect), replay.torn_state(rng)
 
 
+def _cut_offset(operation: FileOperation) -> int:
+    """Return the page boundary in the middle of a write, or 0 if it has none. Linux copies a write
+    in pages, and stops between them if the process is killed."""
+    kind, _, detail = operation.steps[0]
+    if operation.verb != "write" or kind != WRITE:
+        return 0
+    offset, data = detail
+    boundaries = range(offset - offset % PAGE_BYTES + PAGE_BYTES, offset + len(data), PAGE_BYTES)
+    return boundaries[len(boundaries) // 2] if boundaries else 0
+
+
+def _with_contents(state: State, node: int, data: Contents) -> State:
+    return {path: (n, of, data if n == node else old) for path, (n, of, old) in state.items()}
+
+
+def _ends_first(points: list[int], rng: Random) -> list[int]:
+    return [*dict.fromkeys([points[0], points[-1], *rng.sample(points, len(points))])]
+
+
+def _in_turns(queues: Iterable[list[int]]) -> list[int]:
+    """Return the first point of each queue, then the second of each, and so on."""
+    turns = sorted((turn, i, p) for i, one in enumerate(queues) for turn, p in enumerate(one))
+    return [point for *_, point in turns]
+
+
 def _newest(items: Sequence[int], rng: Random) -> list[int]:
     older = items[:-NEWEST]
     return [*reversed(items[-NEWEST:]), *([rng.choice(older)] if older else [])]
 
 
-def _file_losses(changes: Sequence[FileChange]) -> Iterator[tuple[str, str, LossPlan, int | None]]:
-    """Yield the losses of one file: kind, effect, plan, and the size at which it is cut."""
-    yield POWER_LOSS, "has lost its unsynced data", ALL_LOST, None
+def _file_losses(changes: Sequence[FileChange]) -> Iterator[_FileLoss]:
+    first, last = changes[0].journal_offset, changes[-1].journal_offset
+    yield _FileLoss(POWER_LOSS, "has lost its unsynced data", first, ALL_LOST)
     if len(changes) > 1:
-        for bound in sorted({changes[1].journal_offset, changes[-1].journal_offset}):
-            yield (
-                POWER_LOSS,
-                f"has lost its data from operation {bound} on",
-                LossPlan(bound, None),
-                None,
-            )
-    last, sectors = changes[-1], changes[-1].sectors()
-    yield TORN, "has its new size, but not its new data", LossPlan(0, None, range(0)), None
+        for bound in sorted({changes[1].journal_offset, last}):
+            effect = f"has lost its data from operation {bound} on"
+            yield _FileLoss(POWER_LOSS, effect, bound, LossPlan(bound, None))
+    sectors, plan = changes[-1].sectors(), LossPlan(0, None, range(0))
+    yield _FileLoss(TORN, "has its new size, but not its new data", first, plan)
     if len(changes) > 1:
-        yield TORN, "has its last write, but not earlier ones", LossPlan(0, None, sectors), None
-    if len(sectors) > 1 and not last.truncates:
+        plan = LossPlan(0, None, sectors)
+        yield _FileLoss(TORN, "has its last write, but not earlier ones", first, plan)
+    if len(sectors) > 1 and not changes[-1].truncates:
         middle = sectors[len(sectors) // 2]
-        plan = LossPlan(0, None, range(middle))
-        if middle * SECTOR_BYTES > last.old_size:
-            yield TORN, "ends in the middle of its last write", plan, middle * SECTOR_BYTES
-        yield TORN, "has only the beginning of its last write", plan, None
+        plan, size = LossPlan(0, None, range(middle)), middle * SECTOR_BYTES
+        if size > changes[-1].old_size:
+            yield _FileLoss(TORN, "ends in the middle of its last write", last, plan, size)
+        yield _FileLoss(TORN, "has only the beginning of its last write", last, plan)
         plan = LossPlan(0, None, range(sectors[1], sectors.stop))
-        yield TORN, "has only the end of its last write", plan, None
+        yield _FileLoss(TORN, "has only the end of its last write", last, plan)

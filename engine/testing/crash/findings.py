@@ -1,7 +1,7 @@
 """Groups failed states by their likely cause.
 
-The simplest crash that fails explains the others at its point: a kill, then the loss of one file's
-data, then that of names, then a mixture.
+The simplest crash that fails explains the others at its point: a kill, then a write that a kill
+cuts, then the loss of one file's data, then that of names, then a mixture.
 """
 
 from __future__ import annotations
@@ -10,17 +10,21 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Mapping
 
-from engine.testing.chaos.power_loss.journal import SYNC
+from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
 from engine.testing.crash.crash_states import Crash, CrashStates, pattern_of, site_of
 from engine.testing.crash.settings import KILL, TORN
+from engine.testing.crash.tree import NEW
 
 REPLACE = "write a temporary file, flush and fsync it, rename it, and fsync the folder"
+REPLACE_OR_DROP = "replace the file by a rename, or let the reader drop an incomplete update"
 CAUSES = {
     "overwritten-in-place": ("{path} was overwritten in place", REPLACE),
     "incomplete-file": ("{path} had its name before it was complete", REPLACE),
-    "partial-update": (
-        "one update of {path} takes several writes",
-        "replace the file by a rename, or let the reader drop an incomplete update",
+    "partial-update": ("one update of {path} takes several writes", REPLACE_OR_DROP),
+    "interrupted-write": ("a kill can cut a write to {path} that spans pages", REPLACE_OR_DROP),
+    "not-recovered": (
+        "this write to {path} was complete and synced, but recovery from it fails",
+        "let the next start finish or undo what the file holds",
     ),
     "removed-first": (
         "{path} was removed before its replacement was there",
@@ -60,7 +64,7 @@ CAUSES = {
     ),
     "torn-write": (
         "only a part of the unsynced writes to {path} reached the disk",
-        "fsync between writes that need an order, and detect a torn one by a checksum",
+        "fsync between writes that need an order, and let recovery discard a torn one and go on",
     ),
     "folder-not-synced": (
         "the name {path} was changed, but its folder was not synced",
@@ -73,7 +77,7 @@ CAUSES = {
 }
 """The explanation and the cure for each cause."""
 NAME_IS_USUALLY_KEPT = (
-    "in tests, ext4, XFS and btrfs did not show this: fsync of a new file also kept its name"
+    "unlikely on ext4, XFS and btrfs: in tests there, fsync of a new file also kept its name"
 )
 WRITES = ("write", "store into")
 
@@ -99,13 +103,15 @@ class Diagnosis:
         for number, operation in self._operations.items():
             self._on_node[operation.node].append(number)
         checked = {crash: failed[n] for crash, n in states.numbers.items() if n in failed}
-        self._good_kills = sorted(c for c, fails in checked.items() if c.kind == KILL and not fails)
+        kills = [crash for crash in checked if crash.kind == KILL and not crash.cuts_write]
+        self._good_kills = sorted(crash for crash in kills if not checked[crash])
+        self._failed_kills = {crash.point for crash in kills if checked[crash]}
+        self._rewrites = _rewrites(states)
         self._good_folders = {states.digests[n] for n, fails in failed.items() if not fails}
         self._by_key: dict[object, FailureGroup] = {}
         self._by_window: dict[int, FailureGroup] = {}
         self._by_point: dict[int, FailureGroup] = {}
         self._by_lost_name: dict[int, FailureGroup] = {}
-        self._failed_kills: set[int] = set()
         self._blamed_nodes: defaultdict[FailureGroup, set[int]] = defaultdict(set)
         crashes_of: defaultdict[FailureGroup, list[Crash]] = defaultdict(list)
         by_state: dict[int, FailureGroup] = {}
@@ -115,8 +121,7 @@ class Diagnosis:
                 by_state[number].states.append(number)
             crashes_of[by_state[number]].append(crash)
             self._by_point.setdefault(crash.point, by_state[number])
-            if crash.kind == KILL:
-                self._failed_kills.add(crash.point)
+            if crash.kind == KILL and not crash.cuts_write:
                 self._by_window.setdefault(bisect_right(self._good_kills, crash), by_state[number])
         for group, crashes in crashes_of.items():
             if group.cause == "folder-not-synced" and self._need_loss_of_synced_file(crashes):
@@ -124,6 +129,8 @@ class Diagnosis:
         self.groups = sorted(crashes_of, key=_urgency)
 
     def _explain(self, crash: Crash) -> FailureGroup:
+        if crash.cuts_write:
+            return self._explain_cut(crash)
         if crash.kind == KILL:  # all kills between two harmless ones have one cause
             window = bisect_right(self._good_kills, crash)
             return self._by_window.get(window) or self._explain_kill(crash, window)
@@ -134,7 +141,7 @@ class Diagnosis:
         if crash.node:
             return self._explain_data(crash)
         if not crash.lost_from:
-            known = [group for group in self._by_key.values() if group.crash.kind != KILL]
+            known = [g for g in self._by_key.values() if g.crash.kind != KILL or g.crash.cuts_write]
             return known[0] if known else self._group("not-synced", crash.point, crash)
         for number, group in self._by_lost_name.items():
             if crash.lost_from <= number <= crash.point:
@@ -150,14 +157,20 @@ class Diagnosis:
         end = self._good_kills[window].point if window < len(self._good_kills) else len(operations)
         later = [operations[n].verb for n in self._on_node[operation.node] if point < n <= end]
         is_written = any(verb in WRITES for verb in later)
-        if operation.verb == "truncate" and is_written:
+        is_rewritten = point in self._rewrites and (is_written or "truncate" in later)
+        if is_rewritten or (operation.verb == "truncate" and is_written):
             return self._group("overwritten-in-place", point, crash, operation.node)
         if operation.verb in ("create", "mkdir") and {"remove", "rename"} & set(later):
             return self._group("left-behind", point, crash)
         if operation.verb in ("create", "rename") and is_written:
             return self._group("incomplete-file", point, crash, operation.node)
-        if operation.verb in WRITES and (self._repeats or is_written):
-            cause = "repeated-work" if self._repeats else "partial-update"
+        if operation.verb in WRITES and self._repeats:
+            return self._group("repeated-work", point, crash, operation.node)
+        if operation.verb in WRITES and is_written:
+            ends_elsewhere = (
+                end - 1 in self._failed_kills and operations[end].node != operation.node
+            )
+            cause = "not-recovered" if ends_elsewhere and later[0] == "sync" else "partial-update"
             return self._group(cause, point, crash, operation.node)
         if operation.verb in ("remove", "rename"):
             for other in map(operations.__getitem__, range(point + 1, end + 1)):
@@ -168,8 +181,17 @@ class Diagnosis:
                     return self._group("removed-first", point, crash, path=path)
         return self._group("not-atomic", point, crash)
 
+    def _explain_cut(self, crash: Crash) -> FailureGroup:
+        for point in (crash.point, crash.point - 1):
+            if point in self._failed_kills:
+                return self._by_point[point]
+        cause = "overwritten-in-place" if crash.point in self._rewrites else "interrupted-write"
+        return self._group(cause, crash.point, crash, crash.node)
+
     def _explain_data(self, crash: Crash) -> FailureGroup:
-        cause, culprit = "torn-write" if crash.kind == TORN else "data-not-synced", crash.lost_from
+        cause, culprit = "data-not-synced", crash.damaged
+        if crash.kind == TORN:
+            cause = "overwritten-in-place" if culprit in self._rewrites else "torn-write"
         if self._states.digests[self._states.numbers[crash]] in self._good_folders:
             cause = "reported-before-sync"
         for number in self._on_node[crash.node]:
@@ -180,11 +202,11 @@ class Diagnosis:
 
     def _need_loss_of_synced_file(self, crashes: list[Crash]) -> bool:
         """Return whether all these crashes lose the name of a new file after its fsync. A mixture
-        of losses counts as the simpler crash at its point."""
-        points = {crash.point for crash in crashes if crash.lost_from}
-        return all(
-            self._loses_synced_file(crash) if crash.lost_from else crash.point in points
-            for crash in crashes
+        of losses counts as a simpler crash with the same point or state."""
+        numbers, simple = self._states.numbers, [crash for crash in crashes if crash.lost_from]
+        points, states = {crash.point for crash in simple}, {numbers[crash] for crash in simple}
+        return all(map(self._loses_synced_file, simple)) and all(
+            crash.point in points or numbers[crash] in states for crash in crashes
         )
 
     def _loses_synced_file(self, crash: Crash) -> bool:
@@ -225,10 +247,39 @@ class Diagnosis:
         return group
 
 
+def _rewrites(states: CrashStates) -> set[int]:
+    """Return the writes that replace a whole file without emptying it first: one that covers it, or
+    a run from its start, at whose end it is truncated."""
+    sizes = {node: len(contents) for node, contents in states.tree.contents.items()}
+    rewrites, runs = set[int](), dict[int, tuple[list[int], int]]()
+    for number, operation in enumerate(states.operations, 1):
+        for kind, node, detail in operation.steps:
+            if kind == NEW:
+                sizes[node] = len(detail)
+            elif kind == CUT:
+                run, end = runs.pop(node, ([], 0))
+                if detail == end:
+                    rewrites.update(run)
+                sizes[node] = detail
+            elif kind == WRITE:
+                offset, data = detail
+                run, end = runs.pop(node, ([], 0))
+                if offset == 0 and sizes[node]:
+                    runs[node] = [number], len(data)
+                    if len(data) >= sizes[node]:
+                        rewrites.add(number)
+                elif run and offset == end:
+                    run.append(number)
+                    runs[node] = run, end + len(data)
+                sizes[node] = max(sizes[node], offset + len(data))
+    return rewrites
+
+
 def _urgency(group: FailureGroup) -> tuple[bool, bool, int]:
     return group.crash.kind != KILL, bool(group.remark), group.operation
 
 
-def _simplicity(crash: Crash) -> tuple[bool, bool, bool, int, int]:
+def _simplicity(crash: Crash) -> tuple[int, ...]:
     lost_names = crash.point - crash.lost_from if crash.lost_from and not crash.node else 0
-    return crash.kind != KILL, not crash.lost_from, crash.kind == TORN, lost_names, crash.point
+    kind = crash.kind != KILL, crash.cuts_write, not crash.lost_from, crash.kind == TORN
+    return *kind, lost_names, crash.point

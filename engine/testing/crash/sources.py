@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import linecache
 import os
 import re
 from collections.abc import Generator
@@ -23,6 +24,8 @@ ENVIRONMENT_FIELD = 47
 FRAME = r'(?m)^  File "(.*)", line (\d+) in (.*)$'
 STANDARD_LIBRARY = r"^<frozen |/lib(64)?/python3\.\d+t?/(?!\w+-packages/)"
 INSTALLED = r"/(site|dist)-packages/|/bin/[^/.]+$"
+PACKAGE = r".*/(site|dist)-packages/[^/]+/"
+FORWARDING = r"return (?!open\()\w+\(.*\*args"
 
 
 class Stacks:
@@ -58,6 +61,10 @@ def _users_frame(program: str, stack: bytes) -> Source:
         if os.path.dirname(file) == os.path.dirname(__file__):
             break  # the sandbox, which has called a function
         frames.append(Source(program, file, int(line), function))
+    package = re.match(PACKAGE, frames[0].file) if frames else None
+    if package and re.search(FORWARDING, linecache.getline(frames[0].file, frames[0].line)):
+        # The innermost line only forwards a call, so compiled code of another package is at work.
+        frames = [frame for frame in frames if not frame.file.startswith(package[0])]
 
     def distance(frame: Source) -> list[bool]:
         return [bool(re.search(one, frame.file)) for one in (STANDARD_LIBRARY, INSTALLED)]

@@ -1,8 +1,10 @@
-"""The contents and the order of findings."""
+"""The causes, the contents and the order of findings."""
+
+from pathlib import Path
 
 import pytest
 from support import engine
-from testing.crash.crash_runs import OLD_OR_NEW, RENAME, causes, crash, python_check
+from testing.crash.crash_runs import OLD_OR_NEW, RENAME, causes, crash, python, python_check
 
 from engine.testing.crash.check_output import reason_lines
 
@@ -95,7 +97,7 @@ PRINTED_FILES_EXIST = "ls data; for f in $(cat); do test -e data/$f || exit; don
 
 
 def test_lost_name_of_a_synced_new_file_has_a_remark():
-    assert "  remark  in tests, ext4, XFS and btrfs" in text_of(NEW_LOG, PRINTED_FILES_EXIST)
+    assert "  remark  unlikely on ext4, XFS and btrfs" in text_of(NEW_LOG, PRINTED_FILES_EXIST)
 
 
 @pytest.mark.parametrize(
@@ -117,3 +119,64 @@ def test_kills_come_first_and_findings_with_a_remark_last():
     check = f"{PRINTED_FILES_EXIST}; {OLD_OR_NEW} && test ! -e data/a -o -e data/b"
     report = crash(program, check)
     assert causes(report) == ["not-atomic", "renamed-before-sync", "folder-not-synced"]
+
+
+def test_remark_stays_if_the_same_state_follows_from_a_mixture_of_losses():
+    program = f"{NEW_LOG}; echo log >> data/f; sync data/f"
+    [finding] = crash(program, f"grep -q log data/f || {{ {PRINTED_FILES_EXIST}; }}")["findings"]
+    assert finding["remark"]
+
+
+def on_file(*lines):
+    """Return a program in which `fd` is the open file data/f."""
+    return python("\n".join(["import os", "fd = os.open('data/f', os.O_RDWR)", *lines]))
+
+
+def test_torn_write_is_blamed_and_not_an_earlier_unsynced_one(data):
+    (data / "f").write_bytes(b"o" * 4096)
+    program = on_file("os.pwrite(fd, b'x', 4000)", "os.pwrite(fd, b'n' * 1024, 1024)")
+    check = python_check("assert len({*open('data/f').read()[1024:2048]}) == 1")
+    [finding] = crash(program, check)["findings"]
+    assert (finding["cause"], finding["operation"]["number"]) == ("torn-write", 2)
+    assert "checksum" not in finding["cure"]  # the program may have one, and stop at a mismatch
+
+
+def test_complete_entry_that_cannot_be_recovered_is_no_partial_update():
+    entries = "echo entry >> data/f; sync data/f; echo checkpoint >> data/f; touch data/applied"
+    check = "test -e data/applied || ! grep entry data/f"
+    assert causes(crash(entries, check, "--only=kill")) == ["not-recovered"]
+    check = "grep checkpoint data/f || ! grep entry data/f"
+    assert causes(crash(entries, check, "--only=kill")) == ["partial-update"]
+
+
+@pytest.mark.parametrize("sizes", [[3000], [1000], [3000, 1000], [9000]])
+def test_file_that_is_rewritten_before_its_truncation_is_overwritten_in_place(data, sizes):
+    (data / "f").write_text(f'"{"o" * 2000}"')
+    program = on_file(
+        f"for size in {sizes}:",
+        """    os.pwrite(fd, b'"%s"' % (b'n' * size), 0)""",
+        "    os.fsync(fd)",
+        "    os.ftruncate(fd, size + 2)",
+    )
+    check = python_check("import json; json.load(open('data/f'))")
+    assert causes(crash(program, check)) == ["overwritten-in-place"]
+
+
+@pytest.mark.parametrize(
+    ("call", "file"),
+    [
+        ("framework.call(os.truncate, 'data/f', 0)", "bin/tool"),
+        ("framework.empty()", "__init__.py"),
+    ],
+)
+def test_library_that_only_forwards_to_compiled_code_is_not_blamed(call, file):
+    Path("site-packages/framework").mkdir(parents=True)
+    Path("site-packages/framework/__init__.py").write_text(
+        "def call(function, *args):\n    return function(*args)\n"
+        "def empty():\n    open('data/f', 'w')\n"
+    )
+    Path("bin").mkdir()
+    start = "import os, sys; sys.path.append(os.path.abspath('site-packages')); import framework"
+    program = python(f"{start}\n{call}\nopen('data/f', 'a').write('new')", "bin/tool")
+    [finding] = crash(program, OLD_OR_NEW, "--only=kill")["findings"]
+    assert finding["source"]["file"].endswith(file)
