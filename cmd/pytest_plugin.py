@@ -48,8 +48,10 @@ def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Cras
 
     The check may take one argument: the text that was printed before the crash. It fails by raising
     an exception or returning False, and may otherwise return only None or True. A failure names a
-    folder with its state. The keywords `only`, `ignore`, `max_states`, `seed`, `workers` and
-    `timeout` are the flags of `engine crash`.
+    folder with its state. The keywords `only`, `ignore`, `max_states`, `seed`, `workers`,
+    `timeout`, `failures` and `max_runs` are the flags of `engine crash`. `failures=True` calls the
+    function again with failed system calls and signals. The check then finds its exit code, which
+    is 1 after an exception, in the environment variable ENGINE_CRASH_EXIT_CODE.
 
     Function and check may also be coroutine functions or commands. They run in forked processes, so
     they see the test's variables but cannot change them, and have none of its threads. They must
@@ -57,11 +59,13 @@ def engine_crash(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Cras
     """
     from engine.testing.crash.fixture_aio import settings_for
     from engine.testing.crash.runner import run_crash_test
+    from engine.testing.fault_report import EvidenceFolder
 
     def crash(folder: Any, function: Any, check: Any = None, **options: Any) -> CrashReport:
         __tracebackhide__ = True
-        out = str(tmp_path_factory.mktemp("crashes"))
-        report = run_crash_test(settings_for(folder, function, check, **options)._replace(out=out))
+        settings = settings_for(folder, function, check, **options)
+        with EvidenceFolder("", "crash", str(tmp_path_factory.getbasetemp())) as evidence:
+            report = run_crash_test(settings, evidence)
         if report.verdict != "ok":
             pytest.fail(report.text(), pytrace=False)
         return report

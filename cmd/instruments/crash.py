@@ -6,21 +6,33 @@ import os
 from argparse import Namespace
 
 from engine.errors import UsageError
-from engine.terminal import can_redraw, command_line, print_lines, quote, redraw_line
-from engine.testing.crash.settings import KINDS, STATES_MAX, CrashSettings, shell_command
-from engine_cmd.flags import Parser, int_between, non_negative_int, print_json, seconds
+from engine.terminal import can_redraw, command_line, quote, redraw_line
+from engine.testing.crash.settings import (
+    FAILURE_KINDS,
+    KINDS,
+    RUNS_MAX,
+    STATES_MAX,
+    CrashSettings,
+    shell_command,
+)
+from engine.testing.fault_report import EvidenceFolder
+from engine_cmd.flags import Old, Parser, int_between, non_negative_int, seconds
 from engine_cmd.instruments.arguments import require_page_path, require_program
-from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, run_check, stop_on_signals
+from engine_cmd.instruments.reporting import evidence_flag, print_report, repeat_command
+from engine_cmd.instruments.verdicts import StoppedBySignal, run_check, stop_on_signals
 
 EXAMPLES = """\
 examples:
   engine crash --dir data --check 'python load.py' -- python save.py
   engine crash --dir data --check 'python load.py' --replay 5 -- python save.py
+  engine crash --dir data --check 'python load.py' --failures -- python save.py
   engine crash --dir out --only kill --html crash.html -- sh pipeline.sh
 
 The program and the check work on a copy at the path of the folder. The check
-reads on stdin what the program had printed before the crash. The exit code is
-0 for ok, 1 for failed, and 5 for undecided.
+reads on stdin what the program had printed before the crash, and finds its exit
+code in ENGINE_CRASH_EXIT_CODE. Each run for --failures repeats the program's
+effects outside the folder. The exit code is 0 for ok, 1 for failed, and 5 for
+undecided.
 """
 
 
@@ -43,6 +55,11 @@ def _parser() -> Parser:
     parser.repeatable("--ignore", "PATTERN", "without --check: files not to compare; repeatable")
     kinds = ",".join(KINDS)
     parser.option("--only", "KINDS", f"kinds of crashes (default: {kinds})", default=kinds)
+    failures = ",".join(FAILURE_KINDS)
+    help_text = f"also run it again with failed calls and signals (KINDS, default: {failures})"
+    parser.option("--failures", "KINDS", help_text, nargs="?", const=failures)
+    help_text = f"limit of those runs (default: {RUNS_MAX})"
+    parser.option("--max-runs", "N", help_text, type=int_between(1, 10**9))
     count, help_text = int_between(1, 10**9), f"take a sample above it (default: {STATES_MAX})"
     parser.option("--max-states", "N", help_text, type=count, default=STATES_MAX)
     help_text = "seed of the sample and of torn sectors (default: 0)"
@@ -52,7 +69,7 @@ def _parser() -> Parser:
     help_text = "seconds for the program and for each check, or never (default: by its usual time)"
     parser.option("--timeout", "S", help_text, type=seconds, default=0)
     parser.option("--replay", "N", "leave state N in the folder crash-N", type=count, default=0)
-    parser.option("--out", "DIR", "where to leave that state, or one of each finding", default="")
+    evidence_flag(parser, Old("--out"), "that state, or one of each finding")
     parser.option("--html", "FILE", "write a page with the timeline", dest="page")
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
@@ -74,36 +91,43 @@ def _crash(argv: list[str]) -> int:
 
     signals = stop_on_signals(stop)
     try:
-        report = run_crash_test(settings, lambda count: _show(f"{count:,} states checked"))
+        with _evidence(flags, settings.folder) as evidence:
+            report = run_crash_test(settings, evidence, lambda n: _show(f"{n:,} states checked"))
     finally:
         _show("")
-    if flags.json:
-        print_json({"command": command, **report.to_json()})
-    else:
-        print_lines(*report.lines())
+    result = report.fault_report(repeat_command(parser, argv), command=command)
+    code = print_report(result, as_json=flags.json)
     if flags.page:
         from engine.storage.files import write_atomically
         from engine.testing.crash.page import render_page
 
         write_atomically(flags.page, render_page(report, command_line(command)), sync=False)
-    return EXIT_CODES[report.verdict]
+    return code
+
+
+def _evidence(flags: Namespace, folder: str) -> EvidenceFolder:
+    """Return the place for failed states, outside the tested folder. Raises EngineError."""
+    from engine.testing.crash.folders import is_within
+
+    given, tested = flags.evidence or ("." if flags.replay else ""), os.path.realpath(folder)
+    if given and is_within(os.path.realpath(given), tested):
+        raise UsageError(f"States cannot be left in {folder}: give an --evidence outside of it.")
+    if os.path.lexists(given) and not os.path.isdir(given):
+        raise UsageError(f"--evidence {given} is a file: name a folder.")
+    parent = None if is_within(os.getcwd(), tested) else "."
+    return EvidenceFolder(given, "crash", parent, may_have_files=True)
 
 
 def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
     """Check the command line before anything runs. Raises EngineError."""
-    from engine.testing.crash.folders import is_within
-
     require_program(command, "engine crash --dir data")
     folder, *others = flags.dir
     if others:
         raise UsageError("Only one --dir is recorded: name a folder that contains them all.")
     if flags.check is not None and not flags.check.strip():
         raise UsageError("--check is empty: give a shell command, or leave the option out.")
-    out = flags.out or ("." if flags.replay else "")
-    if out and is_within(os.path.realpath(out), os.path.realpath(folder)):
-        raise UsageError(f"States cannot be left in {folder}: give an --out outside of it.")
-    if os.path.lexists(out) and not os.path.isdir(out):
-        raise UsageError(f"--out {out} is a file: name a folder.")
+    if flags.max_runs and flags.failures is None:
+        raise UsageError("--max-runs limits the runs of --failures: add that, or leave it out.")
     if flags.page is not None:
         from engine.testing.crash.page import HEAD
 
@@ -116,7 +140,8 @@ def _settings(flags: Namespace, command: list[str]) -> CrashSettings:
         *(flags.ignore, flags.max_states, flags.seed, flags.workers),
         float("inf") if flags.timeout is None else flags.timeout,
         flags.replay,
-        out,
+        () if flags.failures is None else flags.failures.split(","),
+        flags.max_runs or RUNS_MAX,
     )
 
 

@@ -74,6 +74,26 @@ CAUSES = {
         "several unsynced changes were lost, up to this one of {path}",
         "fsync each file and its folder before anything relies on them",
     ),
+    "error-ignored": (
+        "the program succeeded although a change of {path} had failed",
+        "test the result of each write, flush, close and rename; in a shell, use set -e",
+    ),
+    "short-write-ignored": (
+        "the program succeeded although a write to {path} was short",
+        "write the rest in a loop, and stop if that fails",
+    ),
+    "failed-sync-ignored": (
+        "the program succeeded although a sync of {path} had failed",
+        "stop, or write the data again: a second fsync succeeds without saving it",
+    ),
+    "damaged-by-error": (
+        "an error on {path} leaves the folder inconsistent",
+        "rename a temporary file only after success, not in `finally`; undo an incomplete append",
+    ),
+    "damaged-by-signal": (
+        "a signal during the work on {path} leaves the folder inconsistent",
+        "commit only after success, not in `finally`, `trap` or a handler of exit",
+    ),
 }
 """The explanation and the cure for each cause."""
 NAME_IS_USUALLY_KEPT = (

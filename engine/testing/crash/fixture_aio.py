@@ -13,7 +13,15 @@ from typing import Any, TextIO
 
 from engine.errors import UsageError
 from engine.testing.crash.sandbox import descriptors_within
-from engine.testing.crash.settings import KINDS, STATES_MAX, CrashSettings, Runnable, shell_command
+from engine.testing.crash.settings import (
+    FAILURE_KINDS,
+    KINDS,
+    RUNS_MAX,
+    STATES_MAX,
+    CrashSettings,
+    Runnable,
+    shell_command,
+)
 
 
 def settings_for(
@@ -27,6 +35,8 @@ def settings_for(
     seed: int = 0,
     workers: int = 0,
     timeout: float = 0,
+    failures: bool | str | Sequence[str] = False,
+    max_runs: int = RUNS_MAX,
 ) -> CrashSettings:
     """Return the settings of a call of the fixture. Raises UsageError."""
     if not isinstance(folder, str | os.PathLike):
@@ -36,6 +46,8 @@ def settings_for(
             f"{path} is open, so the function could change the original: close it, and open it "
             "in the function."
         )
+    if isinstance(failures, bool):
+        failures = FAILURE_KINDS if failures else ()
     return CrashSettings(
         os.fspath(folder),
         _runnable(function, partial(_run, (sys.stdout, sys.stderr))),
@@ -43,6 +55,8 @@ def settings_for(
         only.split(",") if isinstance(only, str) else only,
         [ignore] if isinstance(ignore, str) else ignore,
         *(max_states, seed, workers, timeout),
+        failures=failures.split(",") if isinstance(failures, str) else failures,
+        max_runs=max_runs,
         check_needs_output=_takes_output(check),
     )
 

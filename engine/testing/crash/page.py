@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from engine.static_files import read_static
 from engine.testing.crash.report import CrashFinding, CrashReport, crash_text, source_text
-from engine.testing.crash.settings import KINDS
+from engine.testing.crash.settings import FAILURE_KINDS, KINDS
 from engine.testing.crash.tree import counted
 from engine.web.job_page import STYLE, escape_text, page_head
 
@@ -15,13 +15,14 @@ HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" conten
 """Beginning of every page, by which an earlier one is recognised."""
 COLORS = {"ok": "good", "failed": "bad", "undecided": "care"}
 PRINTED_BYTES = 300
+FAILURE = "failure"
 
 
 def render_page(report: CrashReport, command: str) -> bytes:
     title, style = escape_text(command), STYLE + read_static("testing/crash", "timeline.css")
     notes = "".join(f'<p class="note">{escape_text(note)}</p>' for note in report.notes)
     findings = "".join(_finding(report, finding) for finding in report.findings)
-    headings = "".join(f"<th>{name}</th>" for name in ("", "operation", *KINDS))
+    headings = "".join(f"<th>{name}</th>" for name in ("", "operation", *_columns(report)))
     timeline = (
         '<h2>Timeline</h2><p class="note">Each box is a state after that operation, with its '
         "number for --replay. Filled ones failed. Point at a box to see what was lost.</p>"
@@ -37,6 +38,10 @@ def render_page(report: CrashReport, command: str) -> bytes:
         f'<section id="timeline">{timeline if report.crashes else ""}</section>\n'
         "</main>\n</body>\n</html>\n"
     ).encode()
+
+
+def _columns(report: CrashReport) -> tuple[str, ...]:
+    return (*KINDS, FAILURE) if report.settings.failures else KINDS
 
 
 def _output(text: str) -> str:
@@ -59,14 +64,17 @@ def _rows(report: CrashReport) -> Iterator[str]:
     """Yield a row for each operation that was tried or blamed, with what was printed after it."""
     boxes: defaultdict[int, dict[int, tuple[str, str]]] = defaultdict(dict)
     for crash, (number, failed) in report.crashes.items():
+        column = FAILURE if crash.kind in FAILURE_KINDS else crash.kind
         result = "fails" if failed else "passes"
         box = f'<b class="{result}" title="{result}: {escape_text(crash_text(crash))}">{number}</b>'
-        boxes[crash.point].setdefault(number, (crash.kind, box))
+        boxes[crash.point].setdefault(number, (column, box))
     culprits, previous = {finding.group.operation for finding in report.findings}, -1
+    columns = _columns(report)
     marks = [(0, 0), *(operation.printed for operation in report.operations), (None, None)]
     for point in sorted(boxes.keys() | culprits):
         if skipped := point - previous - 1:
-            yield f'<tr><td colspan="5">{counted(skipped, "operation")} not tried</td></tr>'
+            text = f"{counted(skipped, 'operation')} not tried"
+            yield f'<tr><td colspan="{2 + len(columns)}">{text}</td></tr>'
         text, previous = "start", point
         if point:
             operation = report.operations[point - 1]
@@ -74,7 +82,7 @@ def _rows(report: CrashReport) -> Iterator[str]:
             text = f"{escape_text(str(operation))}<small>{source}</small>"
         for data, start, end in zip(report.printed, marks[point], marks[point + 1], strict=True):
             text += _output(data[start:end][-PRINTED_BYTES:].decode(errors="replace"))
-        cells = [" ".join(box for of, box in boxes[point].values() if of == kind) for kind in KINDS]
+        cells = [" ".join(box for of, box in boxes[point].values() if of == one) for one in columns]
         style = ' class="culprit"' * (point in culprits)
         row = "".join(f"<td>{cell}</td>" for cell in (point, text, *cells))
         yield f'<tr id="operation-{point}"{style}>{row}</tr>\n'

@@ -6,12 +6,14 @@ import os
 from collections.abc import Sequence
 
 from engine.record import Record
-from engine.terminal import printable, quote
+from engine.terminal import printable
+from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.check_output import LINE_LENGTH, reason_lines
 from engine.testing.crash.crash_states import Crash
 from engine.testing.crash.findings import CAUSES, FailureGroup
-from engine.testing.crash.settings import KILL, CrashSettings
+from engine.testing.crash.settings import FAILURE_KINDS, KILL, CrashSettings
 from engine.testing.crash.tree import FileOperation, Source
+from engine.testing.fault_report import FaultReport
 
 PATHS_SHOWN = 5
 
@@ -22,7 +24,8 @@ class CrashFinding(Record):
     group: FailureGroup
     problem: str
     output: str
-    kept: str
+    example: CheckInput
+    kept: str = ""
 
     @property
     def explanation(self) -> str:
@@ -34,6 +37,8 @@ class CrashFinding(Record):
 
 
 def crash_text(crash: Crash) -> str:
+    if crash.kind in FAILURE_KINDS:
+        return f"operation {crash.point} {crash.effect}"
     if crash.cuts_write:
         return f"kill during operation {crash.point}: {crash.effect}"
     when = f"after operation {crash.point}" if crash.point else "before the first operation"
@@ -64,7 +69,11 @@ class CrashReport:
         self.crashes: dict[Crash, tuple[int, bool]] = {}
         """The number of the state of each tried crash, and whether it failed."""
         self.states = self.failed_states = self.workers = 0
+        self.runs = self.failed_runs = 0
+        """The runs that have met a failed call or a signal, and those whose check failed."""
+        self.places = self.places_hit = 0
         self.is_sample = False
+        self.evidence = ""
         self.kept = ""
         """The folder with a replayed state."""
         self.seconds = self.check_seconds = 0.0
@@ -76,54 +85,55 @@ class CrashReport:
         """Return the labelled lines that describe a finding."""
         group = finding.group
         operation = self.operations[group.operation - 1]
-        stdout, stderr = self.printed_before(group.crash)
+        stdout, stderr = finding.example.printed
         last_line = (stdout or stderr).rstrip().rpartition(b"\n")[2].decode(errors="replace")
+        is_rerun = group.crash.kind in FAILURE_KINDS
         return [
             ("at", source_text(operation.source)),
             ("", f"operation {group.operation}: {operation}"),
             *([("also in", _listed(group.other_paths))] if group.other_paths else []),
-            ("crash", crash_text(group.crash)),
+            ("failure" if is_rerun else "crash", crash_text(group.crash)),
+            *([("exit", f"code {finding.example.exit_code}")] if is_rerun else []),
             *([("printed", last_line[:LINE_LENGTH])] if last_line else []),
             ("result", finding.problem),
             *(("", line) for line in reason_lines(finding.output)),
             ("cure", finding.cure),
             *([("remark", group.remark)] if group.remark else []),
-            (
-                "state",
-                finding.kept or f"add --replay {quote(group.states[0])} to get it in a folder",
-            ),
+            ("state", finding.kept),
         ]
 
     def text(self) -> str:
-        return "\n".join(map(printable, self.lines()))
+        return "\n".join(map(printable, self.fault_report().lines()))
 
-    def lines(self) -> list[str]:
+    def fault_report(self, repeat: str = "", **more_keys: object) -> FaultReport:
+        """Return the result in the form of all fault tests; `repeat` is a line for a shell."""
         lines: list[str] = []
         for finding in self.findings:
             lines += ["", finding.explanation] if lines else [finding.explanation]
             lines += [f"  {label:<8}{text}" for label, text in self.details(finding)]
         lines += [f"  {line}" for line in reason_lines(self.output)]
         lines += [f"note: {note}" for note in self.notes]
-        return [*lines, f"{self.verdict}: {self.summary}"]
-
-    def to_json(self) -> dict[str, object]:
-        return {
-            "verdict": self.verdict,
+        keys = {
+            **more_keys,
             "summary": self.summary,
             "output": self.output,
             "notes": self.notes,
-            "seed": self.settings.seed,
             "operations": len(self.operations),
             "states": self.states,
             "failed_states": self.failed_states,
+            "runs": self.runs,
+            "failed_runs": self.failed_runs,
+            "places": self.places,
+            "places_hit": self.places_hit,
             "sampled": self.is_sample,
             "workers": self.workers,
             "seconds": round(self.seconds, 3),
             "check_seconds": round(self.check_seconds, 3),
             "kept": self.kept or None,
             "findings": [*map(self._finding_json, self.findings)],
-            "error": None if self.verdict == "ok" else self.summary,
         }
+        seed = self.settings.seed
+        return FaultReport(self.verdict, self.summary, seed, lines, self.evidence, repeat, keys)
 
     def _finding_json(self, finding: CrashFinding) -> dict[str, object]:
         group, crash = finding.group, finding.group.crash
@@ -138,6 +148,7 @@ class CrashReport:
             "operation": {"number": group.operation, "text": str(operation)},
             "source": operation.source._asdict(),
             "crash": {"kind": crash.kind, "after": crash.point, "effect": crash.effect},
+            "exit_code": finding.example.exit_code,
             "result": finding.problem,
             "output": finding.output,
             "states": group.states,

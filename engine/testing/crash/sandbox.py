@@ -27,14 +27,22 @@ from engine.runtime.packets import (
 )
 from engine.runtime.system import adopt_orphans
 from engine.testing.chaos.keeper_process import exit_after, kill_descendants
+from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.check_output import read_ends
-from engine.testing.crash.consumed_files import ConsumedFiles, missing_files
+from engine.testing.crash.consumed_files import ConsumedFiles, missing_files, put_back
 from engine.testing.crash.contents import Contents
+from engine.testing.crash.failures import Hit, Injection
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
+from engine.testing.crash.injector import Injector
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.recorder import Recorder
-from engine.testing.crash.settings import STREAM_VARIABLES, CrashSettings, Runnable
+from engine.testing.crash.settings import (
+    EXIT_CODE_VARIABLE,
+    STREAM_VARIABLES,
+    CrashSettings,
+    Runnable,
+)
 from engine.testing.crash.sources import PrintedOutput, Stacks
 from engine.testing.crash.tracer import (
     WAKE_SIGNALS,
@@ -43,7 +51,16 @@ from engine.testing.crash.tracer import (
     Tracer,
     wait_for_children,
 )
-from engine.testing.crash.tree import BYTES_MAX, State, Tree, Undecided, differences, digest
+from engine.testing.crash.tree import (
+    BYTES_MAX,
+    FileOperation,
+    Source,
+    State,
+    Tree,
+    Undecided,
+    differences,
+    digest,
+)
 
 GRACE_SECONDS = 10.0
 """Time for which the program's other processes may go on after its first one."""
@@ -93,10 +110,18 @@ class CheckOutcome(Record):
 
 class RecordedRun(Record):
     outcome: CheckOutcome
-    operations: Sequence[Any]
+    operations: Sequence[FileOperation]
     printed: tuple[bytes, bytes]
-    crosses_border: bool
-    notes: Sequence[str]
+    crosses_border: bool = False
+    notes: Sequence[str] = ()
+    hit: Hit | None = None
+
+    @classmethod
+    def of(cls, message: Sequence[Any]) -> RecordedRun:
+        outcome, operations, printed, crosses_border, notes, hit = message
+        operations = [FileOperation._make((*one[:-1], Source(*one[-1]))) for one in operations]
+        hit = hit and Hit._make((*hit[:-1], Source(*hit[-1])))
+        return cls(CheckOutcome(*outcome), operations, printed, crosses_border, notes, hit)
 
 
 def descriptors_within(folder: str) -> dict[int, str]:
@@ -173,17 +198,13 @@ class Sandbox:
 
     def record(self, timeout: float) -> RecordedRun:
         self._enter(self._initial)
-        output, stacks = PrintedOutput(), Stacks(self._own + "/stacks")
         consumed = ConsumedFiles(self._own + CONSUMED, self._folder)
-        recorder = Recorder(self._folder, self._tree, self._copy, output, stacks, consumed)
-        tracer, began = Tracer(recorder, timeout, GRACE_SECONDS), time.monotonic()
-        streams = self._stdin, *output.descriptors
-        variables = self._variables | stacks.variables | output.variables
-        code = tracer.run(partial(_become, self._settings.program, variables, streams))
-        output.read()
-        stdout, stderr = map(bytes, output.streams)
-        text = read_ends(BytesIO(stderr or stdout))
-        outcome, notes = CheckOutcome(code, text, time.monotonic() - began), []
+        with PrintedOutput() as output, Stacks(self._own + "/stacks") as stacks:
+            recorder = Recorder(self._folder, self._tree, self._copy, output, stacks, consumed)
+            tracer = Tracer(recorder, timeout, GRACE_SECONDS)
+            outcome, (stdout, stderr) = self._trace(tracer, self._stdin, output, stacks)
+            operations = recorder.finish() if (code := outcome.exit_code) == 0 else []
+        notes = []
         if tracer.has_expired and code is not None:
             notes.append(f"processes that outlived the program by {GRACE_SECONDS:g} s were killed")
         outside = sorted(path for path in recorder.written_outside if self._is_users_file(path))
@@ -201,50 +222,79 @@ class Sandbox:
             notes.append("the program printed only to stderr, which is not on the check's stdin")
         if recorder.uses_async_io:
             notes.append("the program uses io_uring or Linux's AIO, whose syncs are not seen")
-        operations = recorder.finish() if code == 0 else []
         return RecordedRun(outcome, operations, (stdout, stderr), recorder.was_crossed, notes)
+
+    def rerun(
+        self, timeout: float, injection: Sequence[Any], stable_names: Sequence[str]
+    ) -> RecordedRun:
+        """Record another run from the same start, with an `Injection`."""
+        put_back(store := self._own + CONSUMED)
+        FolderWriter(store).write({})
+        self._enter(self._initial)
+        with (
+            PrintedOutput() as output,
+            Stacks(self._own + "/stacks") as stacks,
+            open(self._stdin_again(), "rb") as stdin,
+        ):
+            consumed = ConsumedFiles(store, self._folder)
+            injector = Injector(
+                *(self._folder, self._tree, self._copy, output, stacks, consumed),
+                *(Injection.of(injection), set(stable_names), timeout, GRACE_SECONDS),
+            )
+            outcome, printed = self._trace(injector.tracer, stdin.fileno(), output, stacks)
+            return RecordedRun(outcome, injector.finish(), printed, hit=injector.hit)
+
+    def _trace(
+        self, tracer: Tracer, stdin: int, output: PrintedOutput, stacks: Stacks
+    ) -> tuple[CheckOutcome, tuple[bytes, bytes]]:
+        """Run the program, and return its outcome, and its stdout and stderr."""
+        streams, began = (stdin, *output.descriptors), time.monotonic()
+        variables = self._variables | stacks.variables | output.variables
+        code = tracer.run(partial(_become, self._settings.program, variables, streams))
+        output.read()
+        stdout, stderr = map(bytes, output.streams)
+        text = read_ends(BytesIO(stderr or stdout))
+        return CheckOutcome(code, text, time.monotonic() - began), (stdout, stderr)
+
+    def _stdin_again(self) -> str:
+        """Return the path from which a later run reads its stdin. A pipe is used up."""
+        is_file = stat.S_ISREG(os.fstat(self._stdin).st_mode)
+        return f"/proc/self/fd/{self._stdin}" if is_file else os.devnull
 
     def expect(self, state: State) -> None:
         """Record the result of the undisturbed run, with which later runs are compared."""
-        self._expected = self._without_ignored(self._complete(state))
+        self._expected = self._settings.without_ignored(self._complete(state))
 
-    def check(
-        self, state: State, printed: Sequence[bytes], timeout: float, traced: bool
-    ) -> CheckOutcome:
+    def check(self, message: Sequence[Any], timeout: float, traced: bool) -> CheckOutcome:
         """Run the check in a state, or else the program. Tracing lets renames cross the mount."""
         observer = MountBorder(self._folder, self._copy) if traced and self._copy else None
-        outcome = self._run(state, printed, timeout, observer)
+        outcome = self._run(given := CheckInput(*message), timeout, observer)
         if self._settings.check:
             return outcome
         found = State()
         with suppress(FileNotFoundError):
-            found = self._without_ignored(read_tree(self._folder, 3 * BYTES_MAX).state())
-        left = (found.keys() & state.keys()) - self._expected.keys() - self._initial.keys()
+            found = self._settings.without_ignored(read_tree(self._folder, 3 * BYTES_MAX).state())
+        left = (found.keys() & given.state.keys()) - self._expected.keys() - self._initial.keys()
         found = {path: item for path, item in found.items() if path not in left}
         difference = " ".join(min(differences(self._expected, found).items(), default=()))
         return CheckOutcome(*outcome[:3], difference, digest(found), min(left, default=""))
 
-    def looks_at(
-        self, state: State, printed: Sequence[bytes], timeout: float, paths: Sequence[str]
-    ) -> bool:
+    def looks_at(self, message: Sequence[Any], timeout: float, paths: Sequence[str]) -> bool:
         """Run the check, and return whether it has looked at one of these paths."""
         observer = _LookObserver(self._folder, self._copy, paths)
-        self._run(state, printed, timeout, observer)
+        self._run(CheckInput(*message), timeout, observer)
         return observer.has_looked
 
-    def _run(
-        self, state: State, printed: Sequence[bytes], timeout: float, observer: MountBorder | None
-    ) -> CheckOutcome:
-        self._enter(self._complete(state))
-        variables, stdin, grace = dict(self._variables), os.devnull, GRACE_SECONDS
+    def _run(self, given: CheckInput, timeout: float, observer: MountBorder | None) -> CheckOutcome:
+        self._enter(self._complete(given.state))
+        variables, stdin, grace = dict(self._variables), self._stdin_again(), GRACE_SECONDS
         if self._settings.check:
-            for name, data in zip(STREAM_VARIABLES, printed, strict=True):
+            variables[EXIT_CODE_VARIABLE] = str(given.exit_code)
+            for name, data in zip(STREAM_VARIABLES, given.printed, strict=True):
                 variables[name] = f"{self._own}/{name[-6:].lower()}"
                 with _new_file(variables[name]) as file:
                     file.write(data)
             stdin, grace = variables[STREAM_VARIABLES[0]], 0
-        elif stat.S_ISREG(os.fstat(self._stdin).st_mode):
-            stdin = f"/proc/self/fd/{self._stdin}"
         runnable = self._settings.check or self._settings.program
         with open(stdin, "rb") as source, _new_file(self._own + "/output") as output:
             streams, began = (source.fileno(), output.fileno(), output.fileno()), time.monotonic()
@@ -266,9 +316,6 @@ class Sandbox:
             for path, (node, attributes, data) in state.items()
         }
 
-    def _without_ignored(self, state: State) -> State:
-        return {path: item for path, item in state.items() if not self._settings.ignores(path)}
-
     def _is_users_file(self, path: str) -> bool:
         return os.path.isfile(path) and not path.startswith(("/proc/", "/sys/", f"{self._folder}/"))
 
@@ -289,6 +336,7 @@ def _become(runnable: Runnable, variables: dict[str, str], streams: Sequence[int
             os.dup2(stream, target)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         if callable(runnable):
+            signal.signal(signal.SIGINT, signal.default_int_handler)  # the keeper has reset it
             os.environ.update(variables)
             sys.stdin, sys.dont_write_bytecode = open(0, errors="replace", closefd=False), True
             sitecustomize.register()

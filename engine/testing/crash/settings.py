@@ -8,9 +8,21 @@ from fnmatch import fnmatchcase
 
 from engine.errors import NotFoundError, UsageError
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.testing.crash.tree import State
 
 KILL, POWER_LOSS, TORN = KINDS = ("kill", "power-loss", "torn-write")
-STATES_MAX = 1000
+ENOSPC, EIO, SHORT_WRITE, SIGINT, SIGTERM = FAILURE_KINDS = (
+    "enospc",
+    "eio",
+    "short-write",
+    "sigint",
+    "sigterm",
+)
+STATES_MAX, RUNS_MAX = 1000, 200
+EXIT_CODE_VARIABLE = "ENGINE_CRASH_EXIT_CODE"
 STREAM_VARIABLES = ("ENGINE_CRASH_STDOUT", "ENGINE_CRASH_STDERR")
 
 Runnable = Sequence[str] | Callable[[], object]
@@ -30,7 +42,8 @@ class CrashSettings(Record):
     workers: int = 0
     timeout: float = 0
     replay: int = 0
-    out: str = ""
+    failures: Sequence[str] = ()
+    max_runs: int = RUNS_MAX
     check_needs_output: bool = False
 
     def validated(self) -> CrashSettings:
@@ -46,6 +59,12 @@ class CrashSettings(Record):
             )
         for kind in set(self.only) - set(KINDS):
             raise UsageError(f"There is no crash {kind!r}: choose from {', '.join(KINDS)}.")
+        for kind in set(self.failures) - set(FAILURE_KINDS):
+            raise UsageError(
+                f"There is no failure {kind!r}: choose from {', '.join(FAILURE_KINDS)}."
+            )
+        if self.max_runs < 1:
+            raise UsageError("No run gives no verdict: allow 1 or more.")
         if self.ignore and self.check:
             raise UsageError("Files can be ignored only without a check: let the check skip them.")
         if self.max_states < 10:
@@ -55,6 +74,9 @@ class CrashSettings(Record):
     def ignores(self, path: str) -> bool:
         """Return whether a pattern matches a relative path, its name or one of its folders."""
         return any(fnmatchcase(f"/{path}/", f"*/{os.path.normpath(one)}/*") for one in self.ignore)
+
+    def without_ignored(self, state: State) -> State:
+        return {path: item for path, item in state.items() if not self.ignores(path)}
 
 
 def shell_command(text: str) -> list[str]:

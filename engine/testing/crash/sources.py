@@ -10,6 +10,7 @@ from collections.abc import Generator
 from contextlib import suppress
 from functools import lru_cache
 
+from engine.closeable import Closeable
 from engine.testing.crash.folders import is_within
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.python_site.sitecustomize import STACK_FD, STACK_SIGNAL, STACK_VARIABLE
@@ -28,7 +29,7 @@ PACKAGE = r".*/(site|dist)-packages/[^/]+/"
 FORWARDING = r"return (?!open\()\w+\(.*\*args"
 
 
-class Stacks:
+class Stacks(Closeable):
     """The file to which Python processes write a stack on request."""
 
     def __init__(self, path: str) -> None:
@@ -52,6 +53,9 @@ class Stacks:
                 return _users_frame(program, os.read(self._fd, 1 << 16))
         return Source(program)
 
+    def close(self) -> None:
+        os.close(self._fd)
+
 
 @lru_cache(maxsize=1024)
 def _users_frame(program: str, stack: bytes) -> Source:
@@ -72,7 +76,7 @@ def _users_frame(program: str, stack: bytes) -> Source:
     return min(frames, key=distance, default=Source(program))
 
 
-class PrintedOutput:
+class PrintedOutput(Closeable):
     """Pipes for a program's stdout and stderr, which send SIGIO. A file would be truncated by
     `> /dev/stderr`."""
 
@@ -115,3 +119,7 @@ class PrintedOutput:
                         limit = f"{OUTPUT_BYTES_MAX >> 20} MiB"
                         raise Undecided(f"the program printed more than {limit}: give it less work")
         return self._whole_lines[0], self._whole_lines[1]
+
+    def close(self) -> None:
+        for fd in (*self.descriptors, *self._ends):
+            os.close(fd)

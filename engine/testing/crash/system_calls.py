@@ -19,14 +19,14 @@ open               2   -  open      path flags
 creat             85   -  open      path
 openat           257  56  open      fd path flags
 openat2          437 437  open      fd path *flags
-write              1  64  write     fd
-writev            20  66  write     fd
-pwrite64          18  68  write     fd _ _ offset
-pwritev          296  70  write     fd _ _ offset
-pwritev2         328 287  write     fd _ _ offset _ flags
-sendfile          40  71  write     fd
-copy_file_range  326 285  write     _ _ fd *offset
-splice           275  76  write     _ _ fd *offset
+write              1  64  write     fd _ count
+writev            20  66  write     fd vectors vector_count
+pwrite64          18  68  write     fd _ count offset
+pwritev          296  70  write     fd vectors vector_count offset
+pwritev2         328 287  write     fd vectors vector_count offset _ flags
+sendfile          40  71  write     fd _ _ count
+copy_file_range  326 285  write     _ _ fd *offset count
+splice           275  76  write     _ _ fd *offset count
 truncate          76  45  truncate  path
 ftruncate         77  46  truncate  fd
 fallocate        285  47  allocate  fd flags

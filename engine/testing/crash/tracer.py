@@ -13,8 +13,8 @@ import signal
 import struct
 import sys
 import time
-from collections.abc import Callable, Generator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 
 from engine.testing.crash import system_calls
@@ -27,6 +27,10 @@ OPTIONS = 0x10009F  # TRACESYSGOOD, FORK, VFORK, CLONE, EXEC, SECCOMP; EXITKILL
 EVENT_EXEC, EVENT_SECCOMP, EVENT_STOP, RESULT_STOP = 4, 7, 128, signal.SIGTRAP | 0x80
 ALL_THREADS = 0x40000000
 CALL_INFO = struct.Struct("4xI16x7q")
+RESULT_REGISTER, *ARGUMENT_REGISTERS = (
+    (10, 14, 13, 12, 7, 9, 8) if MACHINE == "x86_64" else (0, 0, 1, 2, 3, 4, 5)
+)
+"""Their indexes in `user_regs_struct`: rax, and rdi, rsi, rdx, r10, r8, r9; or x0, and x0 to x5."""
 WAKE_SIGNALS = (signal.SIGCHLD, signal.SIGIO)
 IDLE_SECONDS = 0.05
 PATH_BYTES = 4096
@@ -76,8 +80,11 @@ class StoppedCall:
 
     def __init__(self, thread: int, number: int, values: list[int]) -> None:
         self.thread, self.proc = thread, f"/proc/{thread}"
-        self.name, self.verb, names = system_calls.CALLS[number]
-        self._values = dict(zip(names, values, strict=False))
+        self.name, self.verb, self._names = system_calls.CALLS[number]
+        self._values = dict(zip(self._names, values, strict=False))
+
+    def has(self, name: str) -> bool:
+        return name in self._values
 
     def number(self, name: str, default: int = 0) -> int:
         if pointer := self._values.get(f"*{name}"):
@@ -109,10 +116,23 @@ class StoppedCall:
 
     def set_result(self, result: int) -> None:
         """Replace the result of the executed call."""
+        self._set_register(RESULT_REGISTER, result)
+
+    @contextmanager
+    def replacing(self, name: str, value: int) -> Iterator[None]:
+        """Give the kernel another argument for a call that the block executes. The program gets its
+        own back, since compiled code may use that register again."""
+        register = ARGUMENT_REGISTERS[self._names.index(name)]
+        self._set_register(register, value)
+        yield
+        if register != RESULT_REGISTER:
+            self._set_register(register, self._values[name])
+
+    def _set_register(self, index: int, value: int) -> None:
         registers = (ctypes.c_long * 64)()
         vector = (ctypes.c_long * 2)(ctypes.addressof(registers), ctypes.sizeof(registers))
         call_libc("ptrace", GET_REGISTERS, self.thread, 1, vector)
-        registers[10 if MACHINE == "x86_64" else 0] = result  # rax or x0
+        registers[index] = value
         call_libc("ptrace", SET_REGISTERS, self.thread, 1, vector)
 
 

@@ -58,6 +58,10 @@ MORE_COUNTERS = Edit(
 VERDICT_FIRST = Edit(
     "the last line of every fault test begins with its verdict", {"all runs": "ok: all runs"}
 )
+EVIDENCE = Edit(
+    "a failure leaves its state in a folder of evidence",
+    {"add --replay 6 to get it in a folder": "…/crash-6", "of 3 operations": "of 3 operations\n…"},
+)
 OWN_SOCKETS = Edit("the folder does not exist", {"/run/me": "$PWD"})
 DETACHED = Edit("it would run until Ctrl-C", {" up ": " up --detach "})
 FEW_SEEDS = Edit(
@@ -144,7 +148,8 @@ EXAMPLES: dict[str, tuple[int, list[Step | Command]]] = {
     "0.3 docs/store/using": (1, [STORE, File(11), Command(DEPLOY, "written with token 1")]),
     "0.3 docs/tutorial": (4, [Session(0), Session(1)]),
     "0.4 docs/instruments/crash": (3, [
-        File(0, "save.py"), Session(1, code=1), File(2), Command(PYTEST, "…\n1 passed…"),
+        File(0, "save.py"), Session(1, code=1, edit=EVIDENCE), File(2),
+        Command(PYTEST, "…\n1 passed…"),
     ]),
     "0.4 docs/instruments/kill-tests": (2, [
         File(0), Command(PYTEST, "…\n2 passed…"), Program(1, ""),

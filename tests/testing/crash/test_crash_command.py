@@ -1,5 +1,6 @@
 """`engine crash`: verdicts, findings, samples, replays, and the safety of the folder."""
 
+import json
 import os
 import shlex
 import signal
@@ -29,10 +30,11 @@ MODES = pytest.mark.parametrize("code", [None, WITHOUT_NAMESPACES], ids=["mounte
 
 @MODES
 def test_missing_sync_fails_only_in_a_power_loss(code):
-    assert causes(crash(RENAME, OLD_OR_NEW, code=code)) == ["renamed-before-sync"]
+    report = crash(RENAME, OLD_OR_NEW, code=code)
+    assert causes(report) == ["renamed-before-sync"]
     assert causes(crash(RENAME, OLD_OR_NEW, "--only", "kill", code=code)) == []
     assert causes(crash(SAFE_RENAME, OLD_OR_NEW, code=code)) == []
-    assert os.listdir() == ["data"]
+    assert {*os.listdir()} == {"data", os.path.basename(report["evidence"])}
 
 
 def test_each_state_is_checked_once_and_a_check_may_destroy_it():
@@ -167,16 +169,52 @@ def test_checks_that_disturb_each_other_run_one_at_a_time():
     assert "one at a time" in report["notes"][0]
 
 
+def with_timeouts(slow, whole):
+    """Return the code of an `engine` with these timeouts, which shows each check its own."""
+    return f"""
+from engine.testing.crash import checker, sandbox
+from engine_cmd.main import main
+
+def check(self, message, timeout, *rest, original=sandbox.Sandbox.check):
+    self._variables["TIMEOUT"] = str(timeout)
+    return original(self, message, timeout, *rest)
+
+sandbox.Sandbox.check = check
+checker.SLOW_SECONDS, checker.TIMEOUT_SECONDS = {slow:f}, {whole:f}
+checker.SLOW_FACTOR = checker.TIMEOUT_FACTOR = 0
+main()
+"""
+
+
 def test_check_that_hangs_fails_and_is_killed():
-    hasty = (
-        "from engine.testing.crash import runner; from engine_cmd.main import main\n"
-        "runner.TIMEOUT_SECONDS, runner.TIMEOUT_FACTOR = 0.2, 0; main()"
-    )
+    hasty = with_timeouts(0.1, 0.2)
     check = "setsid tail -f /dev/null & echo $! >> pids; test -s data/f || wait"
     [finding] = crash("echo new > data/f", check, "--only", "kill", code=hasty)["findings"]
     assert finding["result"] == "the check did not end within 0.2 s"
     assert not any(is_running(int(pid)) for pid in Path("pids").read_text().split())
     assert "the program did not end" in reason(crash("tail -f data/f", None, "--timeout", 0.2))
+
+
+def test_stale_lock_gets_the_whole_timeout_once():
+    program = "mkdir data/lock; for i in 1 2 3 4 5; do echo $i >> data/f; done; rmdir data/lock"
+    check = "test ! -e data/lock || { echo $TIMEOUT >> waits; tail -f /dev/null; }"
+    report = crash(program, check, code=with_timeouts(0.1, 1))
+    assert causes(report) == ["left-behind"]
+    assert report["notes"] == ["the test ended at the first timeout"]
+    assert Path("waits").read_text().split().count("1.0") == 1
+
+
+def test_slow_check_is_stopped_early_and_repeated_alone():
+    check = f'test "$TIMEOUT" = 0.1 && tail -f /dev/null; {OLD_OR_NEW}'
+    report = crash(SAFE_RENAME, check, "--only", "kill", code=with_timeouts(0.1, WATCHDOG))
+    assert (causes(report), report["states"], report["sampled"]) == ([], 4, False)
+
+
+def test_failure_leaves_evidence_and_a_line_that_repeats_it():
+    report = crash(RENAME, OLD_OR_NEW)
+    assert Path(report["findings"][0]["kept"]).resolve().parent == Path(report["evidence"])
+    again = json.loads(run(["sh", "-c", report["repeat"]]).out)
+    assert again["reason"] == report["summary"]
 
 
 def test_sample_follows_its_seed_and_has_the_rare_operation():
@@ -222,6 +260,7 @@ def test_folder_may_be_the_working_directory_or_named_in_full(code, data):
         program,
         cwd=data,
         code=code,
+        env={**os.environ, "TMPDIR": str(data.parent)},
     )
     assert (ran.code, ran.out.splitlines()[0]) == (1, "f was renamed before its data was synced")
     assert snapshot() == before
@@ -278,6 +317,9 @@ def test_names_and_output_cannot_control_the_terminal():
         ("--dir data/f -- true", "name the folder"),
         ("--dir data --check '' -- true", "--check is empty"),
         ("--dir data --only fire -- true", "choose from kill,"),
+        ("--dir data --failures fire -- true", "choose from enospc,"),
+        ("--dir data --max-runs 2 -- true", "runs of --failures"),
+        ("--dir data --failures eio --replay 9 -- sh -c 'echo >> data/f'", "from 1 to 4"),
         ("--dir data --max-states 2 -- true", "10 or more"),
         ("--dir data --dir . -- true", "Only one --dir"),
         ("--dir data --ignore x --check true -- true", "only without a check"),

@@ -1,6 +1,7 @@
 """The examples of the manual, and the page with the timeline in a real browser."""
 
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -23,7 +24,8 @@ def test_example_fails_as_shown_and_passes_with_its_cure(data):
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     options = {"cwd": data, "env": {**os.environ, "PATH": path}}
     (data / "save.py").write_text(SAVE)
-    assert run(["sh", "-c", f"{prepare}; {command}"], **options).out.splitlines() == shown
+    printed = run(["sh", "-c", f"{prepare}; {command}"], **options).out
+    assert re.sub(r"crash-\w{8}", "crash-k2f8x1qa", printed).splitlines() == shown
     cure = "    file.flush()\n    os.fsync(file.fileno())\n"
     (data / "save.py").write_text(SAVE.replace("os.replace", f"{cure}os.replace"))
     assert run(["sh", "-c", command], **options).out.startswith("ok: the check passed in all")

@@ -1,0 +1,146 @@
+"""Runs the check, or else the program, in the states of a crash test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
+from typing import Any
+
+from engine.testing.crash.check_input import CheckInput
+from engine.testing.crash.report import CrashReport
+from engine.testing.crash.sandbox import CheckOutcome
+from engine.testing.crash.sandbox_pool import Request, SandboxPool
+from engine.testing.crash.tree import State, Tree, Undecided
+
+TIMEOUT_SECONDS, TIMEOUT_FACTOR = 30, 20
+"""A check hangs after these seconds, plus this multiple of its time without a crash."""
+SLOW_SECONDS, SLOW_FACTOR = 3, 5
+"""Beside other checks, it is stopped this early, and gets the whole timeout when it runs alone."""
+
+
+class Checker:
+    """The checks of one test. Call `calibrate` before the others. Methods raise Undecided."""
+
+    def __init__(self, report: CrashReport, tree: Tree, pool: SandboxPool) -> None:
+        self._report, self._settings, self._tree, self._pool = report, report.settings, tree, pool
+        self.subject = "the check" if self._settings.check else "the next run"
+        self.timeout = self._slow = self._settings.timeout or inf
+        self.is_traced = False
+        self.has_hung = False
+        """Whether a check has timed out when it ran alone, which ends the test."""
+
+    def calibrate(self, first: CheckInput, last: CheckInput) -> None:
+        """Check the folder before and after the run: a failure there is not one of a crash."""
+        ends = first, last
+        if not self._settings.check:
+            self._pool.share("expect", self._packed(last.state))
+        requests = enumerate(self._request(one, self.timeout, self.is_traced) for one in ends)
+        outcomes = [CheckOutcome(*one) for _, one in sorted(self._pool.results(requests))]
+        for index, one in enumerate(ends):
+            if outcomes[index].has_failed and outcomes[index].exit_code is not None:
+                outcomes[index] = self.check_alone(one)
+                if not outcomes[index].has_failed:
+                    self.go_one_at_a_time()
+        self.before, self.after = before, after = outcomes
+        if self._settings.check:
+            self.require(after, "the check", "after a run without any crash")
+            advice = "which an early crash leaves: let it accept that, or put the first files there"
+            self.require(before, "the check", f"on the folder as it is before the run, {advice}")
+        elif before.has_failed:
+            self._report.output = before.output if before.exit_code else ""
+            raise Undecided(
+                f"two runs from the same start differ ({self.problem(before, 'the second')}): "
+                "give a check, or ignore the files that vary"
+            )
+        slowest = max(before.seconds, after.seconds)
+        self.timeout = self._settings.timeout or TIMEOUT_SECONDS + TIMEOUT_FACTOR * slowest
+        self._slow = min(self.timeout, SLOW_SECONDS + SLOW_FACTOR * slowest)
+
+    def check_all(
+        self, inputs: Iterable[tuple[int, CheckInput]]
+    ) -> Iterator[tuple[int, CheckOutcome]]:
+        """Check numbered states side by side, until one hangs. A slow check may only be waiting for
+        another, so it is repeated alone, and a hang costs the whole timeout just once."""
+        remaining, running, slow = iter(inputs), dict[int, CheckInput](), list[int]()
+
+        def requests() -> Iterator[tuple[int, Request]]:
+            while not slow and (numbered := next(remaining, None)):
+                number, running[number] = numbered
+                yield number, self._request(running[number], self._slow, self.is_traced)
+
+        while True:
+            for number, result in self._pool.results(requests()):
+                if (outcome := CheckOutcome(*result)).exit_code is None:
+                    slow.append(number)
+                else:
+                    del running[number]
+                    yield number, outcome
+            if not slow:
+                return
+            for number in sorted(slow):
+                yield number, self.check_alone(running.pop(number))
+                if self.has_hung:
+                    return
+            if self._slow == self.timeout:
+                self.go_one_at_a_time()
+            self._slow = self.timeout
+            slow.clear()
+
+    def check_alone(self, one: CheckInput) -> CheckOutcome:
+        """Check a state where neither another check nor the mount can be in the way."""
+        outcome = CheckOutcome(*self._pool.call(*self._request(one, self.timeout, True)))
+        self.has_hung |= outcome.exit_code is None
+        return outcome
+
+    def fails_again(self, one: CheckInput, outcome: CheckOutcome) -> bool:
+        """Return whether a failure is repeatable. A timeout has been seen alone already."""
+        return outcome.exit_code is None or self.fails(self.check_alone(one))
+
+    def looks_at(self, one: CheckInput, paths: Sequence[str]) -> bool:
+        """Return whether the check looks at one of these paths."""
+        return bool(self._pool.call("looks_at", self._message(one), self.timeout, paths))
+
+    def go_one_at_a_time(self) -> bool:
+        """Run all further checks as `check_alone` does. Returns whether that is a change."""
+        if self._pool.workers > 1:
+            self._report.notes.append(
+                f"{self.subject} failed beside others and passed alone, so it ran one at a time"
+            )
+        before = self._pool.workers, self.is_traced
+        self._pool.workers, self.is_traced = 1, True
+        return before != (1, True)
+
+    def fails(self, outcome: CheckOutcome) -> bool:
+        """Return whether a check has failed because of the crash: it has timed out, or has failed
+        with another result than after the undisturbed run."""
+        end, usual_end = ((one.exit_code, one.folder_digest) for one in (outcome, self.after))
+        return outcome.has_failed and (end != usual_end or outcome.exit_code is None)
+
+    def require(self, outcome: CheckOutcome, subject: str, circumstance: str) -> None:
+        if outcome.has_failed:
+            self._report.output = outcome.output
+            raise Undecided(f"{self.problem(outcome, subject)} {circumstance}")
+
+    def problem(self, outcome: CheckOutcome, subject: str = "") -> str:
+        subject = subject or self.subject
+        if (code := outcome.exit_code) is None:
+            return f"{subject} did not end within {self.timeout:.3g} s"
+        if code < 0:
+            return f"{subject} was ended by signal {-code}"
+        if code:
+            return f"{subject} exited with code {code}"
+        return f"after {subject}, {outcome.difference}"
+
+    def _request(self, one: CheckInput, timeout: float, is_traced: bool) -> Request:
+        return "check", self._message(one), timeout, is_traced
+
+    def _message(self, one: CheckInput) -> CheckInput:
+        printed = one.printed if self._settings.check else ()
+        return CheckInput(self._packed(one.state), printed, one.exit_code)
+
+    def _packed(self, state: State) -> dict[str, Any]:
+        """Return a state for sending, with None for file contents that sandboxes already have."""
+        known = self._tree.contents
+        return {
+            p: (n, of, None if data is known.get(n) else data) for p, (n, of, data) in state.items()
+        }

@@ -1,0 +1,198 @@
+"""Runs the program again for each failed call or signal, and checks what it leaves.
+
+The runs take turns, since the program may use a port or files outside the folder.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+from engine.record import Record
+from engine.testing.crash.check_input import KILLED, CheckInput
+from engine.testing.crash.checker import Checker
+from engine.testing.crash.crash_states import Crash, pattern_of
+from engine.testing.crash.failures import (
+    NO_INJECTION,
+    Injection,
+    Place,
+    call_of,
+    final_state,
+    place_of,
+    planned_injections,
+    target_of,
+)
+from engine.testing.crash.findings import FailureGroup
+from engine.testing.crash.report import CrashFinding, CrashReport, source_text
+from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
+from engine.testing.crash.sandbox_pool import SandboxPool
+from engine.testing.crash.settings import SHORT_WRITE
+from engine.testing.crash.tree import Tree, Undecided, counted, differences
+
+WAIT_SECONDS, WAIT_FACTOR = 10, 3
+"""The program is killed after these seconds, plus this multiple of its undisturbed time."""
+
+
+class FailureRun(Record):
+    """A run that has met its failure at an operation of the recording, and its check."""
+
+    number: int
+    injection: Injection
+    crash: Crash
+    has_ended: bool
+    left: CheckInput
+    outcome: CheckOutcome
+    problem: str
+    """The reason why the state is wrong, or "" if it is right."""
+
+
+class FailureRuns:
+    """The runs of one test. Their states are numbered from `first_number`. Raises Undecided."""
+
+    def __init__(
+        self,
+        report: CrashReport,
+        tree: Tree,
+        pool: SandboxPool,
+        checker: Checker,
+        first_number: int,
+    ) -> None:
+        self._report, self._settings, self._tree = report, report.settings, tree
+        self._pool, self._checker = pool, checker
+        self._expected = self._settings.without_ignored(final_state(tree, report.operations, None))
+        control = self._control_run()
+        self._timeout = (
+            self._settings.timeout or WAIT_SECONDS + WAIT_FACTOR * control.outcome.seconds
+        )
+        recorded, repeated = (
+            {pattern_of(target_of(operation)) for operation in operations}
+            for operations in (report.operations, control.operations)
+        )
+        self._stable = recorded & (repeated | {pattern_of(path) for path, _ in tree.walk()})
+        self._calls = Counter(call_of(operation, self._stable) for operation in control.operations)
+        self._places = {
+            number: place_of(call_of(operation, self._stable), operation.source)
+            for number, operation in enumerate(report.operations, 1)
+        }
+        plan = planned_injections(
+            report.operations, self._stable, self._settings.failures, self._settings.seed
+        )
+        self.plan = dict(enumerate(plan, first_number))
+        self.is_stable = True
+
+    def _control_run(self) -> RecordedRun:
+        """Run the program without a failure, so that only a failure can explain a later result."""
+        run = RecordedRun.of(self._pool.call("rerun", self._checker.timeout, NO_INJECTION, ()))
+        advice = "let it depend only on the folder, and on inputs that it can read again"
+        self._checker.require(run.outcome, "the program", f"when it ran again: {advice}")
+        if self._settings.check:
+            left = CheckInput(final_state(self._tree, run.operations, None), run.printed, 0)
+            circumstance = "after the program had run again without a failure, with exit code 0"
+            self._checker.require(self._checker.check_alone(left), "the check", circumstance)
+        return run
+
+    def findings(self, progress: Callable[[], None]) -> list[CrashFinding]:
+        """Make the runs, count them in the report, and return one finding for a cause and file."""
+        found: dict[tuple[str, str], CrashFinding] = {}
+        for run in self._runs():
+            progress()
+            self._report.crashes[run.crash] = run.number, bool(run.problem)
+            if not run.problem:
+                continue
+            cause, (_, name) = _cause(run), run.injection.call
+            if (cause, name) not in found:
+                if run.outcome.has_failed and not self._checker.fails_again(run.left, run.outcome):
+                    self.is_stable = False
+                    continue
+                path = target_of(self._report.operations[run.crash.point - 1]) or "."
+                group = FailureGroup(cause, run.crash.point, path, run.crash)
+                output = run.outcome.output if run.outcome.exit_code != 0 else ""
+                found[cause, name] = CrashFinding(group, run.problem, output, run.left)
+            found[cause, name].group.states.append(run.number)
+            self._report.failed_runs += 1
+        for cause, name in list(found):  # on a full disk, an error follows the short write
+            if cause == "short-write-ignored" and (wider := found.get(("error-ignored", name))):
+                wider.group.states += found.pop((cause, name)).group.states
+        return list(found.values())
+
+    def _runs(self) -> Iterator[FailureRun]:
+        """Yield the runs that have met their failure, and then note what they have left out."""
+        report, started, hung = self._report, 0, set[str]()
+        missed, hit = dict[Place, int](), set[Place]()
+        for number, (point, injection) in self.plan.items():
+            if self._checker.has_hung:
+                return
+            if started == self._settings.max_runs:
+                report.notes.append(
+                    f"{started:,} of {len(self.plan):,} possible runs with a failure were made: "
+                    "--max-runs allows more"
+                )
+                break
+            if injection.failure.text in hung:
+                continue
+            is_reached = injection.earlier < self._calls[injection.call]
+            started += is_reached
+            if is_reached and (run := self.run(number)):
+                hit.add(self._places[run.crash.point])
+                report.runs += 1
+                if not run.has_ended:
+                    hung.add(injection.failure.text)
+                    report.notes.append(
+                        f"if operation {run.crash.point} {run.crash.effect}, the program does not "
+                        f"end within {self._timeout:.3g} s, so that was not tried elsewhere"
+                    )
+                yield run
+            missed.setdefault(self._places[point], point)
+        report.places = len({self._places[point] for point, _ in self.plan.values()})
+        report.places_hit = len(hit)
+        if points := [point for place, point in missed.items() if place not in hit]:
+            operation = report.operations[min(points) - 1]
+            report.notes.append(
+                f"not tested, since later runs took another path: {counted(len(points), 'place')}, "
+                f"such as {operation} at {source_text(operation.source)}"
+            )
+
+    def run(self, number: int) -> FailureRun | None:
+        """Make one run of the plan, and check its state. Returns None if it missed its failure."""
+        point, injection = self.plan[number]
+        run = RecordedRun.of(self._pool.call("rerun", self._timeout, injection, [*self._stable]))
+        if not run.hit:
+            return None
+        if self._places[point] != (place := place_of(injection.call, run.hit.source)):
+            point = next((n for n, one in self._places.items() if one == place), 0)  # by threads
+            if not point:
+                return None
+        failure, code = injection.failure, run.outcome.exit_code
+        failed_sync = run.hit if injection.call[0] == "sync" and failure.error else None
+        state = final_state(self._tree, run.operations, failed_sync)
+        shell_code = KILLED if code is None else 128 - code if code < 0 else code
+        left = CheckInput(state, run.printed, shell_code)
+        outcome = self._checker.check_alone(left)
+        problem = self._checker.problem(outcome) if self._checker.fails(outcome) else ""
+        if code == 0 and not (self._settings.check or failure.signal or problem):
+            wrong = differences(self._expected, self._settings.without_ignored(state))
+            for path in sorted(wrong.keys() & (self._expected.keys() | self._tree.state().keys())):
+                problem = problem or f"{path} {wrong[path]}"
+        crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, failure.text)
+        return FailureRun(number, injection, crash, code is not None, left, outcome, problem)
+
+    def require_a_hit(self) -> None:
+        if not self.plan:
+            kinds = ", ".join(self._settings.failures)
+            raise Undecided(f"the program makes no call for {kinds}: choose other --failures")
+        if not self._report.runs:
+            raise Undecided(
+                "no run met its failure, since the program took another path when it ran again: "
+                "let it depend only on the folder, and on inputs that it can read again"
+            )
+
+
+def _cause(run: FailureRun) -> str:
+    failure, (verb, _) = run.injection.failure, run.injection.call
+    if failure.signal:
+        return "damaged-by-signal"
+    if run.left.exit_code != 0:
+        return "damaged-by-error"
+    if failure.kind == SHORT_WRITE:
+        return "short-write-ignored"
+    return "failed-sync-ignored" if verb == "sync" else "error-ignored"

@@ -1,0 +1,160 @@
+"""Failed calls and signals: their kinds, where a run gets one, and the state that it leaves."""
+
+from __future__ import annotations
+
+import errno
+import signal
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterator, Sequence
+from random import Random
+from typing import Any
+
+from engine.record import Record
+from engine.testing.chaos.power_loss.journal import CUT, SYNC, WRITE
+from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
+from engine.testing.crash.contents import Contents
+from engine.testing.crash.crash_states import pattern_of
+from engine.testing.crash.settings import EIO, ENOSPC, SHORT_WRITE, SIGINT, SIGTERM
+from engine.testing.crash.tree import FileOperation, Source, State, Tree
+
+NEED_SPACE = ("write", "sync", "allocate", "create", "mkdir", "rename")
+CHANGES = (*NEED_SPACE, "truncate", "remove")
+ANY_NAME = "*"
+
+
+class Failure(Record):
+    """A way to disturb an operation that has one of the `verbs`."""
+
+    kind: str
+    text: str
+    verbs: Sequence[str]
+    error: int = 0
+    signal: int = 0
+    fills_disk: bool = False
+
+
+FAILURES = (
+    Failure(
+        ENOSPC, "fails with ENOSPC, and the disk stays full", NEED_SPACE, errno.ENOSPC, 0, True
+    ),
+    Failure(EIO, "fails once with EIO", ("write", "sync"), errno.EIO),
+    Failure(SHORT_WRITE, "is a short write, and the disk stays full", ("write",), fills_disk=True),
+    Failure(SHORT_WRITE, "is a short write, and later ones succeed", ("write",)),
+    Failure(SIGINT, "is followed by SIGINT", CHANGES, signal=signal.SIGINT),
+    Failure(SIGTERM, "is followed by SIGTERM", CHANGES, signal=signal.SIGTERM),
+)
+
+Call = tuple[str, str]
+"""A verb, and the pattern of its file's path, or `ANY_NAME` if that differs between runs."""
+Place = tuple[Call, str, int]
+"""A call, and its source file and line. Without a known file, the program takes its place."""
+
+
+class Injection(Record):
+    """A failure for the operation that follows `earlier` others of the same call."""
+
+    failure: Failure
+    call: Call
+    earlier: int
+    size: int
+    """The bytes of that operation in the recording, if it is a write."""
+
+    @classmethod
+    def of(cls, message: Sequence[Any]) -> Injection:
+        return cls(Failure(*message[0]), *message[1:])
+
+
+NO_INJECTION = Injection(Failure("", "", ()), ("", ""), 0, 0)
+"""An injection that no call meets."""
+
+
+class Hit(Record):
+    """The call that a failure has met, after `point` operations of its run."""
+
+    point: int
+    node: int
+    source: Source
+
+
+def name_of(path: str, stable_names: Container[str]) -> str:
+    """Return the name by which another run recognises a file."""
+    return pattern if (pattern := pattern_of(path)) in stable_names else ANY_NAME
+
+
+def target_of(operation: FileOperation) -> str:
+    return operation.new_path or operation.path
+
+
+def call_of(operation: FileOperation, stable_names: Container[str]) -> Call:
+    """Return the call of an operation. A sync of a range has no verb, since it is the second half
+    of a write with O_SYNC, or else `msync`."""
+    is_range = operation.verb == "sync" and operation.steps[0][2] is not None
+    return "" if is_range else operation.verb, name_of(target_of(operation), stable_names)
+
+
+def place_of(call: Call, source: Source) -> Place:
+    return call, source.file or pattern_of(source.program), source.line
+
+
+def planned_injections(
+    operations: Sequence[FileOperation],
+    stable_names: Container[str],
+    kinds: Sequence[str],
+    seed: int,
+) -> Iterator[tuple[int, Injection]]:
+    """Yield all injections, each with the number of its operation in the recording.
+
+    Places and failures take turns, so that a few runs also cover the rare ones. At each place the
+    first operation comes first, then the last, and then the others in a random order.
+    """
+    counts, earlier, places = Counter[Call](), {}, defaultdict[Place, list[int]](list)
+    for number, operation in enumerate(operations, 1):
+        call = call_of(operation, stable_names)
+        earlier[number] = counts[call]
+        counts[call] += 1
+        places[place_of(call, operation.source)].append(number)
+    rng, turns = Random(seed), []
+    for position, ((call, *_), numbers) in enumerate(places.items()):
+        failures = [one for one in FAILURES if one.kind in kinds and call[0] in one.verbs]
+        order = dict.fromkeys([numbers[0], numbers[-1], *rng.sample(numbers, len(numbers))])
+        for index, failure in enumerate(failures):
+            shift = (index - position) % len(failures)
+            turns += [(turn, shift, number, failure, call) for turn, number in enumerate(order)]
+    for *_, number, failure, call in sorted(turns):
+        steps = operations[number - 1].steps
+        size = sum(len(detail[1]) for kind, _, detail in steps if kind == WRITE)
+        if size > 1 or failure.kind != SHORT_WRITE:
+            yield number, Injection(failure, call, earlier[number], size)
+
+
+def final_state(tree: Tree, operations: Sequence[FileOperation], failed_sync: Hit | None) -> State:
+    """Return the state after a run, as a reader finds it once the page cache has dropped it.
+
+    Linux marks the pages of a failed sync as clean. So no later sync writes them, and they return
+    to their old contents, unless the program writes to them again.
+    """
+    point, node, _ = failed_sync or (0, -1, None)
+    tree, old_pages = tree.copy(), dict[int, Contents]()
+    for number, operation in enumerate(operations, 1):
+        for step in operation.steps:
+            kind, changed, detail = step
+            if changed == node and kind == WRITE:
+                for offset in _pages(detail[0], len(detail[1])):
+                    if number > point:
+                        old_pages.pop(offset, None)
+                    elif offset not in old_pages:
+                        old_pages[offset] = tree.contents[node][offset : offset + PAGE_BYTES]
+            elif changed == node and kind == CUT:
+                old_pages = {offset: old for offset, old in old_pages.items() if offset < detail}
+            elif changed in (node, 0) and kind == SYNC and number <= point:
+                for offset in _pages(*detail) if detail else list(old_pages):
+                    old_pages.pop(offset, None)
+            tree.apply(step)
+    for offset, old in old_pages.items():
+        old.resize(min(PAGE_BYTES, len(tree.contents[node]) - offset))
+        tree.apply((WRITE, node, (offset, old)))
+    return tree.state()
+
+
+def _pages(offset: int, length: int) -> range:
+    return range(offset - offset % PAGE_BYTES, offset + length, PAGE_BYTES)

@@ -1,0 +1,153 @@
+"""A recorder that makes one call on the folder fail, or sends a signal after it."""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from collections.abc import Container, Generator
+from contextlib import ExitStack
+
+from engine.testing.chaos.power_loss.sectors import PAGE_BYTES
+from engine.testing.crash.consumed_files import ConsumedFiles
+from engine.testing.crash.failures import Call, Hit, Injection, call_of, name_of
+from engine.testing.crash.folders import is_within
+from engine.testing.crash.isolation import real_name
+from engine.testing.crash.recorder import Recorder
+from engine.testing.crash.sources import PrintedOutput, Stacks
+from engine.testing.crash.tracer import EXECUTE, Observation, StoppedCall, Tracer, read_proc
+from engine.testing.crash.tree import Tree
+
+FAIL_ON_A_FULL_DISK = ("write", "clone", "allocate", "mkdir")
+"""An empty file can usually still be created, and renamed."""
+VECTOR = struct.Struct("QQ")
+VECTORS_MAX = 1024
+RENAME_NOREPLACE = 1
+
+
+class Injector(Recorder):
+    """Observer of one run. `hit` stays None if the run never makes the injection's call."""
+
+    def __init__(
+        self,
+        folder: str,
+        tree: Tree,
+        copy: str,
+        output: PrintedOutput,
+        stacks: Stacks,
+        consumed: ConsumedFiles,
+        injection: Injection,
+        stable_names: Container[str],
+        timeout: float,
+        grace: float,
+    ) -> None:
+        super().__init__(folder, tree, copy, output, None, consumed)  # only the hit needs a stack
+        self._source_of, self._injection, self._stable = stacks.source_of, injection, stable_names
+        self._earlier = self._counted = 0
+        self._is_injected = False
+        self.hit: Hit | None = None
+        self.tracer = Tracer(self, timeout, grace)
+
+    def observe(self, call: StoppedCall) -> Observation:
+        failure = self._injection.failure
+        if self._is_injected:
+            if failure.fills_disk and call.verb in FAIL_ON_A_FULL_DISK and self._predict(call):
+                yield from _fail(call, errno.ENOSPC)
+            else:
+                yield from super().observe(call)
+            return
+        is_target, point, node = self._is_target(call), len(self.operations), 0
+        if is_target and failure.error:
+            node = self._node_at(call.path())
+            is_injected = yield from _fail(call, failure.error)
+        elif is_target and not failure.signal:
+            with ExitStack() as changes:
+                is_short = _shorten(call, self._injection.size // 2, changes)
+                yield from super().observe(call)
+            is_injected = is_short and len(self.operations) > point
+        else:
+            yield from super().observe(call)
+            is_injected = bool(failure.signal) and self._count() > self._injection.earlier
+        if is_injected and not self._is_injected:
+            self._is_injected = True
+            self.hit = Hit(point, node, (yield from self._source_of(call)))
+            if failure.signal:
+                self._send(failure.signal, call.thread)
+
+    def _send(self, number: int, caller: int) -> None:
+        """Signal the program's process group, as a terminal does, and that of the caller."""
+        for group in {os.getpgid(one) for one in {self.tracer.pid, caller} & self.tracer.threads}:
+            os.killpg(group, number)
+
+    def _is_target(self, call: StoppedCall) -> bool:
+        _, wanted, earlier, _ = self._injection
+        return self._count() == earlier and self._predict(call) == wanted
+
+    def _count(self) -> int:
+        """Return the number of operations so far that have the injection's call."""
+        for operation in self.operations[self._counted :]:
+            self._earlier += call_of(operation, self._stable) == self._injection.call
+        self._counted = len(self.operations)
+        return self._earlier
+
+    def _predict(self, call: StoppedCall) -> Call | None:
+        """Return the operation that a call would make in the folder, if it needs space."""
+        verb = call.verb
+        if verb in ("write", "clone", "allocate", "sync"):
+            node = self._node_at(call.path()) if call.has("fd") else 0
+            if not node or (verb != "sync" and not self._tree.is_file(node)):
+                return None
+            if call.name == "syncfs" or (verb == "write" and not sum(_lengths(call))):
+                return None
+            return verb, name_of(self._path(node), self._stable)
+        if verb == "open" and call.number("flags", os.O_CREAT) & os.O_CREAT:
+            verb = "create"
+        if verb not in ("create", "mkdir", "rename"):
+            return None
+        path = real_name(call.path("new_" if verb == "rename" else ""))
+        if not is_within(parent := os.path.dirname(path), self.folder) or not os.path.isdir(parent):
+            return None
+        if verb == "rename" and not os.path.lexists(call.path()):
+            return None
+        if os.path.lexists(path) and (verb != "rename" or call.number("flags") & RENAME_NOREPLACE):
+            return None  # it fails anyway, or only opens the file
+        return verb, name_of(self._relative(path), self._stable)
+
+
+def _fail(call: StoppedCall, error: int) -> Generator[int, int | None, bool]:
+    """Let the kernel refuse a call for an invalid argument, and replace the error. Skipping the
+    call would need another register on each architecture. Returns whether the thread survived."""
+    invalid = next(filter(call.has, ("path", "fd", "address")))
+    with call.replacing(invalid, -1):
+        result = yield EXECUTE
+    call.set_result(-error)
+    return result is not None
+
+
+def _lengths(call: StoppedCall) -> list[int]:
+    """Return the lengths of the buffers of a write."""
+    if call.has("count"):
+        return [call.number("count") % (1 << 64)]
+    size = VECTOR.size * min(call.number("vector_count") % (1 << 32), VECTORS_MAX)
+    vectors = read_proc(f"{call.proc}/mem", size, call.number("vectors")).ljust(size, b"\0")
+    return [length for _, length in VECTOR.iter_unpack(vectors)]
+
+
+def _shorten(call: StoppedCall, size: int, changes: ExitStack) -> bool:
+    """Limit a write to about `size` bytes until `changes` closes. Returns whether that is less."""
+    if size > PAGE_BYTES or call.position_and_flags()[1] & os.O_DIRECT:
+        size -= size % PAGE_BYTES
+    if not 0 < size < sum(lengths := _lengths(call)):
+        return False
+    if call.has("count"):
+        changes.enter_context(call.replacing("count", size))
+        return True
+    last = 0
+    while size > lengths[last]:
+        size, last = size - lengths[last], last + 1
+    memory = changes.enter_context(open(f"{call.proc}/mem", "r+b", buffering=0)).fileno()
+    address = call.number("vectors") + last * VECTOR.size + 8
+    os.pwrite(memory, struct.pack("Q", size), address)
+    changes.callback(os.pwrite, memory, struct.pack("Q", lengths[last]), address)
+    changes.enter_context(call.replacing("vector_count", last + 1))
+    return True
