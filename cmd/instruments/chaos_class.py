@@ -80,9 +80,8 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
         if ended_by and not any(isinstance(one, WrongData) for one in chaos.shared.violations):
             raise StoppedBySignal(ended_by[0])
         folder = evidence.keep(chaos.verdict != "ok")
-    summary = definition.name
-    if chaos.verdict == "ok":
-        summary += " passed: its replicas agree, and its history is linearizable"
+    passed = f"{definition.name} passed: its replicas agree, and its history is linearizable"
+    summary = passed if chaos.verdict == "ok" else ""
     report = chaos_store.make_report(parser, argv, chaos, folder, summary, _details(chaos.report()))
     return print_report(report, as_json=flags.json)
 

@@ -131,7 +131,7 @@ def make_report(
 ) -> FaultReport:
     """Return the report of a store or a class. Its reason is the summary with the first problem."""
     result, seed, is_replay = chaos.report(), chaos.config.seed, not chaos.config.seconds
-    error, *others = result["violations"] or result["undecided"] or [None]
+    error, *others = dict.fromkeys(result["violations"] or result["undecided"] or [None])
     result |= {"error": error, "dir": result["dir"] if folder else None}
     lines = [*details, *(f"also: {text}" for text in others[:SHOWN_MAX])]
     if folder and chaos.injected_faults:
@@ -139,7 +139,7 @@ def make_report(
         repeat = repeat_command(parser, argv, plan=os.path.join(folder, "plan.json"), **planned)
     else:
         repeat = repeat_command(parser, argv, seed=None if is_replay else seed)
-    reason = f"{summary}: {error}" if error else summary
+    reason = ": ".join(filter(None, (summary, error)))
     return FaultReport(chaos.verdict, reason, seed, lines, folder, repeat, result)
 
 
