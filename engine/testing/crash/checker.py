@@ -25,7 +25,6 @@ class Checker:
         self._report, self._settings, self._tree, self._pool = report, report.settings, tree, pool
         self.subject = "the check" if self._settings.check else "the next run"
         self.timeout = self._slow = self._settings.timeout or inf
-        self.is_traced = False
         self.has_hung = False
         """Whether a check has timed out when it ran alone, which ends the test."""
 
@@ -34,7 +33,7 @@ class Checker:
         ends = first, last
         if not self._settings.check:
             self._pool.share("expect", self._packed(last.state))
-        requests = enumerate(self._request(one, self.timeout, self.is_traced) for one in ends)
+        requests = enumerate(self._request(one, self.timeout) for one in ends)
         outcomes = [CheckOutcome(*one) for _, one in sorted(self._pool.results(requests))]
         for index, one in enumerate(ends):
             if outcomes[index].has_failed and outcomes[index].exit_code is not None:
@@ -66,7 +65,7 @@ class Checker:
         def requests() -> Iterator[tuple[int, Request]]:
             while not slow and (numbered := next(remaining, None)):
                 number, running[number] = numbered
-                yield number, self._request(running[number], self._slow, self.is_traced)
+                yield number, self._request(running[number], self._slow)
 
         while True:
             for number, result in self._pool.results(requests()):
@@ -87,8 +86,8 @@ class Checker:
             slow.clear()
 
     def check_alone(self, one: CheckInput) -> CheckOutcome:
-        """Check a state where neither another check nor the mount can be in the way."""
-        outcome = CheckOutcome(*self._pool.call(*self._request(one, self.timeout, True)))
+        """Check a state where no other check can be in the way."""
+        outcome = CheckOutcome(*self._pool.call(*self._request(one, self.timeout)))
         self.has_hung |= outcome.exit_code is None
         return outcome
 
@@ -106,9 +105,8 @@ class Checker:
             self._report.notes.append(
                 f"{self.subject} failed beside others and passed alone, so it ran one at a time"
             )
-        before = self._pool.workers, self.is_traced
-        self._pool.workers, self.is_traced = 1, True
-        return before != (1, True)
+        before, self._pool.workers = self._pool.workers, 1
+        return before > 1
 
     def fails(self, outcome: CheckOutcome) -> bool:
         """Return whether a check has failed because of the crash: it has timed out, or has failed
@@ -131,8 +129,8 @@ class Checker:
             return f"{subject} exited with code {code}"
         return f"after {subject}, {outcome.difference}"
 
-    def _request(self, one: CheckInput, timeout: float, is_traced: bool) -> Request:
-        return "check", self._message(one), timeout, is_traced
+    def _request(self, one: CheckInput, timeout: float) -> Request:
+        return "check", self._message(one), timeout
 
     def _message(self, one: CheckInput) -> CheckInput:
         printed = one.printed if self._settings.check else ()

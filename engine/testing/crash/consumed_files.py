@@ -1,80 +1,132 @@
-"""Saves the files outside the folder that the program moves or removes.
+"""Saves the files outside the folder that the program or the check moves, removes or overwrites.
 
 An importer consumes its input, and the test discards its result, so the data would be lost.
 """
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import os
-import shutil
 from contextlib import suppress
 
 from engine.testing.crash.folders import is_within
+from engine.testing.crash.isolation import MountBorder, real_name
+from engine.testing.crash.saved_copies import MARK, MOVED, copy_to
+from engine.testing.crash.tracer import Observation, StoppedCall
 from engine.testing.crash.tree import Undecided
 
-MOVED_IN = "moved-in"
+OVERWRITES, MOVES, REMOVES = "overwrites", "moves", "removes"
 
 
 class ConsumedFiles:
-    """Copies in the folder `store`: `N.FATE`, and a symbolic link `N.FATE.from` to its path."""
+    """Saves each path in a store once, unless the test has created it."""
+
+    verbs = frozenset(
+        ("open", "truncate", "allocate", "create", "mkdir", "link", "rename", "remove")
+    )
 
     def __init__(self, store: str, folder: str) -> None:
-        self._store, self._folder, self._count = store, folder, 0
-        self._expendable: set[str] = set()
-        """Paths that the program has created, or that are saved."""
+        self._store, self._folder = store, folder
+        self._exempt = folder, os.path.dirname(store), "/proc", "/sys"
 
-    def before(self, verb: str, paths: list[str]) -> None:
-        """Save a copy of a file outside the tested folder before a system call renames or removes
-        it, unless the program has created that file itself. Raises Undecided."""
-        path = parent = paths[0]
-        while parent not in self._expendable and parent != "/":
-            parent = os.path.dirname(parent)
-        is_data = os.path.isfile(path) or (verb == "rename" and os.path.isdir(path))
-        if (
-            verb in ("rename", "remove")
-            and is_data
-            and parent == "/"
-            and not is_within(path, self._folder)
-        ):
-            self._save(path, MOVED_IN if is_within(paths[-1], self._folder) else verb)
-        if not os.path.lexists(paths[-1]):
-            self._expendable.add(paths[-1])
+    def before(self, call: StoppedCall) -> None:
+        """Save the user's files that a call endangers. Raises Undecided."""
+        if call.verb == "open":
+            flags = call.number("flags", os.O_CREAT | os.O_TRUNC)
+            if _may_overwrite(flags):
+                self._save(os.path.realpath(call.path()))
+            if flags & os.O_CREAT:
+                self._mark_if_new(os.path.realpath(call.path()))
+        elif call.verb in ("truncate", "allocate"):
+            self._save(os.path.realpath(call.path()))
+        elif call.verb in ("create", "mkdir"):
+            self._mark_if_new(real_name(call.path()))
+        elif call.verb == "remove":
+            self._save(real_name(call.path()), REMOVES)
+        elif call.verb in ("link", "rename"):
+            old, new = real_name(call.path()), real_name(call.path("new_"))
+            if call.verb == "rename":
+                self._save(old, MOVES)
+                self._save(new, MOVES if call.number("flags") else REMOVES)  # flags: an exchange
+                self._mark_if_new(new)
+            elif is_within(new, self._folder):  # a write to the new name would change it
+                self._save(old)
 
-    def _save(self, path: str, fate: str) -> None:
-        self._count += 1
-        copy = f"{self._store}/{self._count}.{fate}"
+    def _mark_if_new(self, path: str) -> None:
+        if self._is_outside(path) and not os.path.lexists(path) and not self._is_marked(path):
+            os.makedirs(self._store, exist_ok=True)
+            with suppress(FileExistsError):
+                os.symlink(path, self._copy_of(path) + MARK)
+
+    def _save(self, path: str, danger: str = OVERWRITES) -> None:
+        """Copy a file, unless it is marked. Before a removal, a hard link is enough."""
+        is_data = os.path.isfile(path) or (danger == MOVES and os.path.isdir(path))
+        if not is_data or not self._is_outside(path):
+            return
+        copy = self._copy_of(path)
         try:
             os.makedirs(self._store, exist_ok=True)
-            if fate == "remove":
-                with suppress(OSError):
-                    os.link(path, copy, follow_symlinks=False)
-            if os.path.isdir(path) and not os.path.islink(path):
-                shutil.copytree(path, copy, symlinks=True)
-            elif not os.path.lexists(copy):
-                shutil.copy2(path, copy, follow_symlinks=False)
-            os.symlink(path, f"{copy}.from")
-        except OSError:
-            raise Undecided(
-                f"the program moves or removes {path}, of which no copy can be kept: test a folder "
-                "that contains it"
-            ) from None
-        self._expendable.add(path)
+            with open(f"{self._store}/lock", "ab") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)  # other checks wait until the copy is complete
+                if not self._is_marked(path):
+                    if not (danger == REMOVES and _link(path, copy)):
+                        copy_to(path, copy)
+                    os.symlink(path, copy + MARK)
+                    if danger != OVERWRITES:
+                        os.symlink(path, copy + MOVED)
+                elif danger != REMOVES and os.path.lexists(copy) and _is_same_file(path, copy):
+                    copy_to(path, f"{copy}.new")  # its removal has failed
+                    os.rename(f"{copy}.new", copy)
+        except OSError as error:
+            if os.path.lexists(path):  # else another check has removed it meanwhile
+                raise Undecided(
+                    f"the test could destroy {path}, of which no copy can be kept "
+                    f"({error.strerror}): test a folder that contains it, "
+                    "or move it away"
+                ) from None
+
+    def _is_outside(self, path: str) -> bool:
+        return not any(is_within(path, one) or is_within(one, path) for one in self._exempt)
+
+    def _is_marked(self, path: str) -> bool:
+        while path != "/" and not os.path.lexists(self._copy_of(path) + MARK):
+            path = os.path.dirname(path)
+        return path != "/"
+
+    def _copy_of(self, path: str) -> str:
+        return f"{self._store}/{hashlib.sha256(os.fsencode(path)).hexdigest()}"
 
 
-def missing_files(store: str) -> dict[str, str]:
-    """Return {path: saved copy} for the files to restore, with folders before their files."""
-    names = os.listdir(store) if os.path.isdir(store) else []
-    copies = [f"{store}/{name.removesuffix('.from')}" for name in names if name.endswith(".from")]
-    missing = {}
-    for path, copy in sorted((os.readlink(f"{copy}.from"), copy) for copy in copies):
-        while copy.endswith(MOVED_IN) and os.path.lexists(path):  # its name is in use again
-            path += ".saved"
-        if not os.path.lexists(path):
-            missing[path] = copy
-    return missing
+class ConsumptionObserver(MountBorder):
+    """Observer of a run that is not recorded, which saves the files that it endangers."""
+
+    verbs = ConsumedFiles.verbs
+
+    def __init__(self, folder: str, copy: str, consumed: ConsumedFiles) -> None:
+        super().__init__(folder, copy)
+        self._consumed = consumed
+
+    def observe(self, call: StoppedCall) -> Observation:
+        self._consumed.before(call)
+        if call.verb in MountBorder.verbs:
+            yield from self.execute(call)
 
 
-def put_back(store: str) -> None:
-    for path, copy in missing_files(store).items():
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        shutil.move(copy, path)
+def _may_overwrite(flags: int) -> bool:
+    """Return whether a descriptor with these flags can destroy data. Writes are not traced in a
+    check, so a file is saved when it is opened."""
+    only_appends = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
+    return bool(flags & os.O_TRUNC or (flags & os.O_ACCMODE and not only_appends))
+
+
+def _is_same_file(path: str, other: str) -> bool:
+    return os.path.samestat(os.lstat(path), os.lstat(other))
+
+
+def _link(path: str, copy: str) -> bool:
+    try:
+        os.link(path, copy, follow_symlinks=False)
+    except OSError:
+        return False
+    return True

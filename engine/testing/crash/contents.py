@@ -36,7 +36,7 @@ class Contents:
         """Read a range of a file, but stop once more than `limit` bytes are stored. This moves the
         descriptor's position. Raises OSError."""
         contents = cls(end - start)
-        for offset, chunk in _chunks(fd, start, end):
+        for offset, chunk in data_chunks(fd, start, end):
             contents._put(chunk, offset - start)
             if contents.stored_bytes > limit:
                 break
@@ -98,7 +98,7 @@ class Contents:
     def changed_pages(self, fd: int, start: int, end: int) -> Iterator[tuple[int, Contents]]:
         """Yield (offset, page) where a file has other data, in a range of whole pages or up to
         the file's end."""
-        for first, chunk in chain(_chunks(fd, start, end), [(end, b"")]):
+        for first, chunk in chain(data_chunks(fd, start, end), [(end, b"")]):
             for offset in sorted(self._offsets(start, first)):  # the file has zeros there
                 yield offset, Contents(min(PAGE_BYTES, end - offset))
             start = first + len(chunk)
@@ -153,7 +153,7 @@ class Contents:
                 self.pages[offset] = page.rstrip(b"\0")
 
 
-def _chunks(fd: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+def data_chunks(fd: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
     """Yield (offset, data) for a range of a file, except for holes and whole chunks of zeros."""
     # Preallocated space counts as data once it is read ahead, so the extents are listed first.
     for first, last in list(_extents(fd, start, end)):

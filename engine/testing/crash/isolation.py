@@ -12,7 +12,7 @@ from collections.abc import Generator
 from engine.errors import RefusedError
 from engine.testing.crash.folders import is_within
 from engine.testing.crash.system_calls import AT_FDCWD, NUMBERS, call_libc
-from engine.testing.crash.tracer import EXECUTE, CallObserver, Observation, StoppedCall
+from engine.testing.crash.tracer import EXECUTE, CallObserver, StoppedCall
 
 NEW_MOUNTS, NEW_USER = 0x20000, 0x10000000
 BIND, ALL_SLAVES = 0x1000, 0x84000
@@ -61,10 +61,6 @@ class MountBorder(CallObserver):
 
     def __init__(self, folder: str, copy: str = "") -> None:
         self.folder, self._copy = folder, copy
-        self.was_crossed = False
-
-    def observe(self, call: StoppedCall) -> Observation:
-        yield from self.execute(call)
 
     def execute(self, call: StoppedCall) -> Generator[int, int | None, int | None]:
         """Execute a call within an observation, and return its result."""
@@ -77,7 +73,7 @@ class MountBorder(CallObserver):
         old, new = self._unmounted(call.path()), self._unmounted(call.path("new_"))
         try:
             call_libc("syscall", NUMBERS[name], AT_FDCWD, old, AT_FDCWD, new, flags)
-            result, self.was_crossed = 0, True
+            result = 0
         except OSError as error:
             result = -(error.errno or errno.EXDEV)
         call.set_result(result)

@@ -127,6 +127,8 @@ class Recorder(MountBorder):
         if call.verb == "protect":
             self._watch_unprotected(call)
             return
+        if self._consumed:
+            self._consumed.before(call)
         first = len(self.operations)
         self._compare_mappings_before(call)
         before_call = len(self.operations)
@@ -310,8 +312,6 @@ class Recorder(MountBorder):
             raise Undecided(
                 f"the program removes or replaces {self.folder} itself: test the folder above it"
             )
-        if self._consumed:
-            self._consumed.before(verb, paths)
         places = []
         for one in dict.fromkeys(paths):
             parent, name = os.path.split(one)

@@ -18,6 +18,7 @@ from engine.testing.crash.isolation import refuse_if_set_aside
 from engine.testing.crash.report import CrashFinding, CrashReport, crash_text
 from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
 from engine.testing.crash.sandbox_pool import SandboxPool
+from engine.testing.crash.saved_copies import notes_on_lost_files
 from engine.testing.crash.settings import KILL, KINDS, CrashSettings
 from engine.testing.crash.tracer import require_tracing
 from engine.testing.crash.tree import Tree, Undecided, counted, differences
@@ -38,11 +39,14 @@ def run_crash_test(
         require_tracing()
         tree = _read(settings.folder)
         with SandboxPool(settings, tree) as pool:
-            test = _CrashTest(report, tree, pool, progress)
-            if settings.replay:
-                test.replay(evidence)
-            else:
-                test.run(evidence)
+            try:
+                test = _CrashTest(report, tree, pool, progress)
+                if settings.replay:
+                    test.replay(evidence)
+                else:
+                    test.run(evidence)
+            finally:
+                report.notes[:0] = notes_on_lost_files(pool.store)
         with suppress(OSError, RefusedError):
             if changed := differences(tree.state(), read_tree(settings.folder).state()):
                 report.notes.append(f"the original of {min(changed)} has changed during the test")
@@ -79,7 +83,7 @@ class _CrashTest:
             raise Undecided(
                 f"the program changed nothing in {settings.folder}: name the folder that it writes"
             )
-        report.printed, checker.is_traced = run.printed, run.crosses_border
+        report.printed = run.printed
         sizes = len(run.printed[0]), len(run.printed[1])
         self._states = CrashStates(tree, report.operations, sizes, settings)
         self._final = self._input(self._states.last)

@@ -26,10 +26,10 @@ from engine.runtime.packets import (
     send_packet,
 )
 from engine.runtime.system import adopt_orphans
-from engine.testing.chaos.keeper_process import exit_after, kill_descendants
+from engine.testing.chaos.keeper_process import exit_after
 from engine.testing.crash.check_input import CheckInput
 from engine.testing.crash.check_output import read_ends
-from engine.testing.crash.consumed_files import ConsumedFiles, missing_files, put_back
+from engine.testing.crash.consumed_files import ConsumedFiles, ConsumptionObserver
 from engine.testing.crash.contents import Contents
 from engine.testing.crash.failures import Hit, Injection
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
@@ -37,6 +37,7 @@ from engine.testing.crash.injector import Injector
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.recorder import Recorder
+from engine.testing.crash.saved_copies import lost_files, restore_inputs, store_of
 from engine.testing.crash.settings import (
     EXIT_CODE_VARIABLE,
     STREAM_VARIABLES,
@@ -49,7 +50,6 @@ from engine.testing.crash.tracer import (
     Observation,
     StoppedCall,
     Tracer,
-    wait_for_children,
 )
 from engine.testing.crash.tree import (
     BYTES_MAX,
@@ -64,7 +64,6 @@ from engine.testing.crash.tree import (
 
 GRACE_SECONDS = 10.0
 """Time for which the program's other processes may go on after its first one."""
-CONSUMED = "/consumed"
 ERRORS = "surrogateescape"
 IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
@@ -112,16 +111,15 @@ class RecordedRun(Record):
     outcome: CheckOutcome
     operations: Sequence[FileOperation]
     printed: tuple[bytes, bytes]
-    crosses_border: bool = False
     notes: Sequence[str] = ()
     hit: Hit | None = None
 
     @classmethod
     def of(cls, message: Sequence[Any]) -> RecordedRun:
-        outcome, operations, printed, crosses_border, notes, hit = message
+        outcome, operations, printed, notes, hit = message
         operations = [FileOperation._make((*one[:-1], Source(*one[-1]))) for one in operations]
         hit = hit and Hit._make((*hit[:-1], Source(*hit[-1])))
-        return cls(CheckOutcome(*outcome), operations, printed, crosses_border, notes, hit)
+        return cls(CheckOutcome(*outcome), operations, printed, notes, hit)
 
 
 def descriptors_within(folder: str) -> dict[int, str]:
@@ -134,24 +132,25 @@ def descriptors_within(folder: str) -> dict[int, str]:
     return found
 
 
-class _LookObserver(MountBorder):
+class _LookObserver(ConsumptionObserver):
     """Notices whether a program looks at one of some paths; one that ends in / must be opened."""
 
-    verbs = MountBorder.verbs | {"open", "look"}
+    verbs = ConsumptionObserver.verbs | {"look"}
 
-    def __init__(self, folder: str, copy: str, paths: Sequence[str]) -> None:
-        super().__init__(folder, copy)
+    def __init__(
+        self, folder: str, copy: str, consumed: ConsumedFiles, paths: Sequence[str]
+    ) -> None:
+        super().__init__(folder, copy, consumed)
         self._paths = {f"{folder}/{path}" for path in paths}
         self.has_looked = False
 
     def observe(self, call: StoppedCall) -> Observation:
-        if not self.has_looked:
+        if not self.has_looked and call.verb in ("open", "look", "rename", "link"):
             path = real_name(call.path())
             paths = {path, os.path.realpath(path) if os.path.islink(path) else path}
             paths |= {f"{path}/" for path in paths if call.verb == "open"}
             self.has_looked = bool(paths & self._paths)
-        if call.verb in MountBorder.verbs:
-            yield from self.execute(call)
+        yield from super().observe(call)
 
 
 class Sandbox:
@@ -161,6 +160,8 @@ class Sandbox:
         self._settings, self._tree, self._cwd, self._stdin = settings, tree, cwd, stdin
         self._own, self._folder, self._copy = own, settings.folder, ""
         self._writer = FolderWriter(own + "/copy")
+        self._store = store_of(os.path.dirname(own))
+        self._consumed = ConsumedFiles(self._store, self._folder)
         self._initial, self._expected = tree.state(), State()
         # Python's own cache is not under test.
         self._variables = os.environ | {"PYTHONDONTWRITEBYTECODE": "1"}
@@ -198,9 +199,10 @@ class Sandbox:
 
     def record(self, timeout: float) -> RecordedRun:
         self._enter(self._initial)
-        consumed = ConsumedFiles(self._own + CONSUMED, self._folder)
         with PrintedOutput() as output, Stacks(self._own + "/stacks") as stacks:
-            recorder = Recorder(self._folder, self._tree, self._copy, output, stacks, consumed)
+            recorder = Recorder(
+                self._folder, self._tree, self._copy, output, stacks, self._consumed
+            )
             tracer = Tracer(recorder, timeout, GRACE_SECONDS)
             outcome, (stdout, stderr) = self._trace(tracer, self._stdin, output, stacks)
             operations = recorder.finish() if (code := outcome.exit_code) == 0 else []
@@ -211,34 +213,32 @@ class Sandbox:
         if outside:
             more = f" and {len(outside) - 1:,} more" * (len(outside) > 1)
             notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
-        if missing := min(missing_files(self._own + CONSUMED), default=""):
-            notes.append(f"files that it took from outside the folder are put back: {missing}")
-            if not self._settings.check and code == 0:
-                raise Undecided(
-                    f"the program consumes a file outside the folder, put back as {missing}"
-                    ": test a folder that contains both"
-                )
+        if not self._settings.check and code == 0:
+            for path, _, place in lost_files(self._store):
+                if place == path and not os.path.lexists(path):
+                    raise Undecided(
+                        f"the program consumes a file outside the folder, put back as {path}: "
+                        "test a folder that contains both"
+                    )
         if self._settings.check and stderr and not stdout:
             notes.append("the program printed only to stderr, which is not on the check's stdin")
         if recorder.uses_async_io:
             notes.append("the program uses io_uring or Linux's AIO, whose syncs are not seen")
-        return RecordedRun(outcome, operations, (stdout, stderr), recorder.was_crossed, notes)
+        return RecordedRun(outcome, operations, (stdout, stderr), notes)
 
     def rerun(
         self, timeout: float, injection: Sequence[Any], stable_names: Sequence[str]
     ) -> RecordedRun:
         """Record another run from the same start, with an `Injection`."""
-        put_back(store := self._own + CONSUMED)
-        FolderWriter(store).write({})
+        restore_inputs(self._store)
         self._enter(self._initial)
         with (
             PrintedOutput() as output,
             Stacks(self._own + "/stacks") as stacks,
             open(self._stdin_again(), "rb") as stdin,
         ):
-            consumed = ConsumedFiles(store, self._folder)
             injector = Injector(
-                *(self._folder, self._tree, self._copy, output, stacks, consumed),
+                *(self._folder, self._tree, self._copy, output, stacks, self._consumed),
                 *(Injection.of(injection), set(stable_names), timeout, GRACE_SECONDS),
             )
             outcome, printed = self._trace(injector.tracer, stdin.fileno(), output, stacks)
@@ -265,9 +265,9 @@ class Sandbox:
         """Record the result of the undisturbed run, with which later runs are compared."""
         self._expected = self._settings.without_ignored(self._complete(state))
 
-    def check(self, message: Sequence[Any], timeout: float, traced: bool) -> CheckOutcome:
-        """Run the check in a state, or else the program. Tracing lets renames cross the mount."""
-        observer = MountBorder(self._folder, self._copy) if traced and self._copy else None
+    def check(self, message: Sequence[Any], timeout: float) -> CheckOutcome:
+        """Run the check in a state, or else the program."""
+        observer = ConsumptionObserver(self._folder, self._copy, self._consumed)
         outcome = self._run(given := CheckInput(*message), timeout, observer)
         if self._settings.check:
             return outcome
@@ -281,11 +281,11 @@ class Sandbox:
 
     def looks_at(self, message: Sequence[Any], timeout: float, paths: Sequence[str]) -> bool:
         """Run the check, and return whether it has looked at one of these paths."""
-        observer = _LookObserver(self._folder, self._copy, paths)
+        observer = _LookObserver(self._folder, self._copy, self._consumed, paths)
         self._run(CheckInput(*message), timeout, observer)
         return observer.has_looked
 
-    def _run(self, given: CheckInput, timeout: float, observer: MountBorder | None) -> CheckOutcome:
+    def _run(self, given: CheckInput, timeout: float, observer: MountBorder) -> CheckOutcome:
         self._enter(self._complete(given.state))
         variables, stdin, grace = dict(self._variables), self._stdin_again(), GRACE_SECONDS
         if self._settings.check:
@@ -298,11 +298,8 @@ class Sandbox:
         runnable = self._settings.check or self._settings.program
         with open(stdin, "rb") as source, _new_file(self._own + "/output") as output:
             streams, began = (source.fileno(), output.fileno(), output.fileno()), time.monotonic()
-            if observer:
-                start = partial(_become, runnable, variables, streams)
-                code = Tracer(observer, timeout, grace).run(start)
-            else:
-                code = _wait(_spawn(runnable, variables, streams), timeout, grace)
+            start = partial(_become, runnable, variables, streams)
+            code = Tracer(observer, timeout, grace).run(start)
             seconds = time.monotonic() - began
             return CheckOutcome(code, read_ends(output), seconds)
 
@@ -350,31 +347,3 @@ def _become(runnable: Runnable, variables: dict[str, str], streams: Sequence[int
             sys.exit(f"{runnable[0]} cannot be started: {error.strerror}")
 
     exit_after(run)
-
-
-def _spawn(runnable: Runnable, variables: dict[str, str], streams: Sequence[int]) -> int:
-    if not callable(runnable):
-        with suppress(OSError):  # the slower way reports it
-            return os.posix_spawnp(
-                runnable[0],
-                list(runnable),
-                variables,
-                file_actions=[(os.POSIX_SPAWN_DUP2, fd, to) for to, fd in enumerate(streams)],
-                setpgroup=0,
-                setsigmask=(),
-                setsigdef=IGNORED_BY_PYTHON,
-            )
-    return os.fork() or _become(runnable, variables, streams)
-
-
-def _wait(pid: int, timeout: float, grace: float) -> int | None:
-    """Wait as `Tracer.run` does, for a child that is not traced."""
-    code, deadline = None, time.monotonic() + timeout
-    with suppress(ChildProcessError):
-        while (ended := os.waitpid(-1, os.WNOHANG))[0] or time.monotonic() < deadline:
-            if ended[0] == pid:
-                code, deadline = os.waitstatus_to_exitcode(ended[1]), time.monotonic() + grace
-            elif not ended[0]:
-                wait_for_children()
-    kill_descendants()
-    return code

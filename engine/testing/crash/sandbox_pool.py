@@ -24,10 +24,10 @@ from engine.runtime.system import adopt_orphans, usable_cores
 from engine.terminal import print_notice
 from engine.testing.chaos.keeper import Keeper
 from engine.testing.chaos.keeper_process import Children, exit_after, keep
-from engine.testing.crash.consumed_files import put_back
 from engine.testing.crash.folders import FolderWriter, is_within
 from engine.testing.crash.isolation import aside_path
-from engine.testing.crash.sandbox import CONSUMED, Sandbox, receive_message, send_message
+from engine.testing.crash.sandbox import Sandbox, receive_message, send_message
+from engine.testing.crash.saved_copies import put_back, store_of
 from engine.testing.crash.settings import CrashSettings
 from engine.testing.crash.tree import Tree, Undecided
 
@@ -44,7 +44,8 @@ class _SandboxChildren(Children):
 
     def run_sandbox(self, own: str, *streams: int) -> int:
         self._cleanup.callback(FolderWriter(own).write, {})  # it can remove read-only folders
-        self._cleanup.callback(put_back, own + CONSUMED)
+        self._cleanup.callback(FolderWriter(store := store_of(os.path.dirname(own))).write, {})
+        self._cleanup.callback(put_back, store)
         return self._run_function(lambda: self._create(own).serve(), streams)
 
     def set_aside(self, folder: str) -> None:
@@ -115,6 +116,7 @@ class SandboxPool(Closeable):
             with open(os.devnull if is_quiet else os.dup(0), "rb") as stdin:
                 create = partial(Sandbox, settings, tree, os.getcwd(), stdin.fileno())
                 self._keeper = self._resources.enter_context(_ForkedKeeper(create, _parent(folder)))
+            self.store = store_of(self._keeper.folder)
             if not _call(channel := self._start(), ("isolate",)):
                 self._keeper.request("set_aside", folder)
                 print_notice(
