@@ -46,6 +46,7 @@ FAILURES = {
     ),
     "client": ("chaos", """--patience 30 -- sh -c 'test "$0" != "a  b"' 'a  b'""", "replicas.log"),
     "job": ("mr chaos", "'my job.py' lines.txt --reducers 1 --no-experiments", "undisturbed"),
+    "files": ("crash", "--dir data --check 'test -s data/a' -- sh -c 'echo 2 > data/a'", "crash-*"),
 }
 """The verbs of each test, arguments with which it fails, and a part of its evidence."""
 
@@ -63,6 +64,8 @@ def test_failure_ends_with_verdict_evidence_and_a_line_that_repeats_it(
     Path("my job.py").write_text(JOB)
     Path("lines.txt").write_text("one\ntwo\n")
     Path("tmp").mkdir()
+    Path("data").mkdir()
+    Path("data/a").write_text("1\n")
     environment = {**os.environ, "PATH": os.defpath, "TMPDIR": str(tmp_path / "tmp")}
     words = [*verbs.split(), "--evidence", EVIDENCE, "--seed", "2", *shlex.split(arguments)]
     ran = run([str(SCRIPT), *words], env=environment)
