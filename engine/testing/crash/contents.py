@@ -166,7 +166,7 @@ def data_chunks(fd: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
 def _extents(fd: int, start: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the start and end of each part of a range that may have data. Holes are rounded
     to pages, as some file systems have smaller blocks."""
-    while end - start > PAGE_BYTES:
+    while end - start > PAGE_BYTES and hasattr(os, "SEEK_DATA") and hasattr(os, "SEEK_HOLE"):
         try:
             data = os.lseek(fd, start, os.SEEK_DATA)
             hole = os.lseek(fd, data, os.SEEK_HOLE)

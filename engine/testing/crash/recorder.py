@@ -221,7 +221,8 @@ class Recorder(MountBorder):
         for offset, page in self._tree.contents[node].changed_pages(fd, start, end):
             self._write(node, offset, page)
         self._resize(node, size)
-        if node in self._preallocated:  # its unused end is a hole only while it is not cached
+        if node in self._preallocated and hasattr(os, "posix_fadvise"):
+            # The unused end counts as a hole only while it is not cached.
             used = max(self._tree.contents[node].pages, default=0) + PAGE_BYTES
             os.posix_fadvise(fd, used, 0, os.POSIX_FADV_DONTNEED)
 
