@@ -95,6 +95,8 @@ def _crash(argv: list[str]) -> int:
             report = run_crash_test(settings, evidence, lambda n: _show(f"{n:,} states checked"))
     finally:
         _show("")
+    if flags.replay and not flags.evidence:  # the verdict names the state
+        report.evidence = ""
     result = report.fault_report(repeat_command(parser, argv), command=command)
     code = print_report(result, as_json=flags.json)
     if flags.page:

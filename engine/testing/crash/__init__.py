@@ -17,8 +17,9 @@ States are built from the recording, without I/O:
 And they are checked:
 
 * `folders`: reads a tree from a folder, and writes a state to one.
-* `isolation`: shows a copy at the path of the user's folder; `consumed_files` saves others.
-* `sandbox`: a process that runs programs on such a copy; `sandbox_pool` has one for each core.
+* `isolation`: shows a copy at the path of the user's folder.
+* `consumed_files`, `saved_copies`: save the outside files that a run endangers, and put them back.
+* `sandbox`: runs programs on the folder's copy; `sandbox_pool` has one for each core.
 * `checker`: sends each `check_input` to a sandbox; `check_output` finds the reason of a failure.
 
 With `--failures`, the program runs again:
@@ -29,6 +30,6 @@ With `--failures`, the program runs again:
 
 The whole test:
 
-* `runner`: a whole test and its verdict, by its `settings`; `report` and `page` show it.
+* `runner`: the steps and the verdict, by its `settings`; `report` and `page` show it.
 * `fixture_aio`: the arguments of the pytest fixture, which may be coroutine functions.
 """

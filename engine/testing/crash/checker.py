@@ -52,8 +52,11 @@ class Checker:
                 "give a check, or ignore the files that vary"
             )
         slowest = max(before.seconds, after.seconds)
-        self.timeout = self._settings.timeout or TIMEOUT_SECONDS + TIMEOUT_FACTOR * slowest
+        self.timeout = self.timeout_for(slowest)
         self._slow = min(self.timeout, SLOW_SECONDS + SLOW_FACTOR * slowest)
+
+    def timeout_for(self, usual_seconds: float) -> float:
+        return self._settings.timeout or TIMEOUT_SECONDS + TIMEOUT_FACTOR * usual_seconds
 
     def check_all(
         self, inputs: Iterable[tuple[int, CheckInput]]
@@ -118,6 +121,10 @@ class Checker:
         if outcome.has_failed:
             self._report.output = outcome.output
             raise Undecided(f"{self.problem(outcome, subject)} {circumstance}")
+
+    def require_repeatable(self, is_stable: bool) -> None:
+        if not is_stable:
+            raise Undecided(f"{self.subject} is not repeatable: let it depend only on the folder")
 
     def problem(self, outcome: CheckOutcome, subject: str = "") -> str:
         subject = subject or self.subject

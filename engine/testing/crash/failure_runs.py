@@ -31,6 +31,7 @@ from engine.testing.crash.tree import Tree, Undecided, counted, differences
 
 WAIT_SECONDS, WAIT_FACTOR = 10, 3
 """The program is killed after these seconds, plus this multiple of its undisturbed time."""
+BE_REPEATABLE = "let it depend only on the folder, and on inputs that it can read again"
 
 
 class FailureRun(Record):
@@ -78,31 +79,33 @@ class FailureRuns:
             report.operations, self._stable, self._settings.failures, self._settings.seed
         )
         self.plan = dict(enumerate(plan, first_number))
-        self.is_stable = True
 
     def _control_run(self) -> RecordedRun:
         """Run the program without a failure, so that only a failure can explain a later result."""
-        run = RecordedRun.of(self._pool.call("rerun", self._checker.timeout, NO_INJECTION, ()))
-        advice = "let it depend only on the folder, and on inputs that it can read again"
-        self._checker.require(run.outcome, "the program", f"when it ran again: {advice}")
+        timeout = self._checker.timeout_for(self._report.program_seconds)
+        run = RecordedRun.of(self._pool.call("rerun", timeout, NO_INJECTION, ()))
+        if run.outcome.exit_code is None:
+            raise Undecided(f"the program did not end when it ran again: {BE_REPEATABLE}")
+        self._checker.require(run.outcome, "the program", f"when it ran again: {BE_REPEATABLE}")
         if self._settings.check:
             left = CheckInput(final_state(self._tree, run.operations, None), run.printed, 0)
             circumstance = "after the program had run again without a failure, with exit code 0"
             self._checker.require(self._checker.check_alone(left), "the check", circumstance)
         return run
 
-    def findings(self, progress: Callable[[], None]) -> list[CrashFinding]:
+    def findings(self, progress: Callable[[int], None]) -> list[CrashFinding]:
         """Make the runs, count them in the report, and return one finding for a cause and file."""
         found: dict[tuple[str, str], CrashFinding] = {}
+        is_stable = True
         for run in self._runs():
-            progress()
+            progress(self._report.states + self._report.runs)
             self._report.crashes[run.crash] = run.number, bool(run.problem)
             if not run.problem:
                 continue
             cause, (_, name) = _cause(run), run.injection.call
             if (cause, name) not in found:
                 if run.outcome.has_failed and not self._checker.fails_again(run.left, run.outcome):
-                    self.is_stable = False
+                    is_stable = False
                     continue
                 path = target_of(self._report.operations[run.crash.point - 1]) or "."
                 group = FailureGroup(cause, run.crash.point, path, run.crash)
@@ -113,6 +116,9 @@ class FailureRuns:
         for cause, name in list(found):  # on a full disk, an error follows the short write
             if cause == "short-write-ignored" and (wider := found.get(("error-ignored", name))):
                 wider.group.states += found.pop((cause, name)).group.states
+        if not found:
+            self._checker.require_repeatable(is_stable)
+            self._require_a_hit()
         return list(found.values())
 
     def _runs(self) -> Iterator[FailureRun]:
@@ -176,14 +182,14 @@ class FailureRuns:
         crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, failure.text)
         return FailureRun(number, injection, crash, code is not None, left, outcome, problem)
 
-    def require_a_hit(self) -> None:
+    def _require_a_hit(self) -> None:
         if not self.plan:
             kinds = ", ".join(self._settings.failures)
             raise Undecided(f"the program makes no call for {kinds}: choose other --failures")
         if not self._report.runs:
             raise Undecided(
                 "no run met its failure, since the program took another path when it ran again: "
-                "let it depend only on the folder, and on inputs that it can read again"
+                f"{BE_REPEATABLE}"
             )
 
 

@@ -76,7 +76,7 @@ class CrashReport:
         self.evidence = ""
         self.kept = ""
         """The folder with a replayed state."""
-        self.seconds = self.check_seconds = 0.0
+        self.seconds = self.check_seconds = self.program_seconds = 0.0
 
     def printed_before(self, crash: Crash) -> list[bytes]:
         return [data[:size] for data, size in zip(self.printed, crash.printed, strict=True)]

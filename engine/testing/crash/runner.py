@@ -52,6 +52,7 @@ def run_crash_test(
                 report.notes.append(f"the original of {min(changed)} has changed during the test")
     except Undecided as reason:
         report.verdict, report.summary = "undecided", str(reason)
+    report.evidence = evidence.keep(False)
     report.seconds = time.monotonic() - began
     return report
 
@@ -83,7 +84,7 @@ class _CrashTest:
             raise Undecided(
                 f"the program changed nothing in {settings.folder}: name the folder that it writes"
             )
-        report.printed = run.printed
+        report.printed, report.program_seconds = run.printed, run.outcome.seconds
         sizes = len(run.printed[0]), len(run.printed[1])
         self._states = CrashStates(tree, report.operations, sizes, settings)
         self._final = self._input(self._states.last)
@@ -99,12 +100,12 @@ class _CrashTest:
         if not findings:
             self._require_evidence(is_stable)
         if self._settings.failures and not checker.has_hung:
-            runs = self._failure_runs()
-            findings += runs.findings(lambda: self._progress(report.states + report.runs))
-            is_stable &= runs.is_stable
-            if not findings:
-                self._require_repeatable(is_stable)
-                runs.require_a_hit()
+            try:
+                findings += self._failure_runs().findings(self._progress)
+            except Undecided as reason:
+                if not findings:
+                    raise
+                report.notes.append(f"--failures has no result: {reason}")
         if not is_stable:
             report.notes.append(f"{checker.subject} both failed and passed in one state")
         if checker.has_hung:
@@ -113,7 +114,6 @@ class _CrashTest:
             one._replace(kept=one.example.save(evidence.keep(True), one.group.states[0]))
             for one in findings
         ]
-        report.evidence = evidence.keep(False)
         self._summarize()
 
     def _describe_crashes(self, findings: list[CrashFinding]) -> None:
@@ -217,15 +217,9 @@ class _CrashTest:
                 findings.append(CrashFinding(group, checker.problem(outcome), output, example))
         return findings, len(findings) == len(groups)
 
-    def _require_repeatable(self, is_stable: bool) -> None:
-        if not is_stable:
-            raise Undecided(
-                f"{self._checker.subject} is not repeatable: let it depend only on the folder"
-            )
-
     def _require_evidence(self, is_stable: bool) -> None:
         """Raise Undecided unless the absence of findings means something."""
-        self._require_repeatable(is_stable)
+        self._checker.require_repeatable(is_stable)
         if difference := self._checker.after.difference:
             raise Undecided(
                 f"a second run changes the result even without a crash ({difference}): "

@@ -64,7 +64,7 @@ class CrashSettings(Record):
                 f"There is no failure {kind!r}: choose from {', '.join(FAILURE_KINDS)}."
             )
         if self.max_runs < 1:
-            raise UsageError("No run gives no verdict: allow 1 or more.")
+            raise UsageError("Failures need runs of the program: allow 1 or more.")
         if self.ignore and self.check:
             raise UsageError("Files can be ignored only without a check: let the check skip them.")
         if self.max_states < 10:

@@ -1,8 +1,10 @@
 """`engine crash --failures`: failed calls, short writes and signals."""
 
+import errno
 import os
 import resource
 import shlex
+import shutil
 import signal
 from pathlib import Path
 
@@ -24,6 +26,21 @@ pytestmark = pytest.mark.processes
 NEW_AFTER_SUCCESS = f'{OLD_OR_NEW} && (test "$ENGINE_CRASH_EXIT_CODE" != 0 || grep new data/f)'
 COMMIT = "os.fsync(fd); os.rename('data/t', 'data/f')"
 OPEN = "import os\nfd = os.open('data/t', os.O_WRONLY | os.O_CREAT | os.O_TRUNC)\n"
+RAW_WRITE = r"""
+#include <fcntl.h>
+#include <stdio.h>
+int main(void) {
+    long fd = open("data/f", O_WRONLY);
+#ifdef __x86_64__
+    long result = 1, count = 4;
+    asm volatile("syscall" : "+a"(result), "+d"(count) : "D"(fd), "S"("new\n") : "rcx", "r11");
+#else
+    register long result asm("x0") = fd, data asm("x1") = (long)"new\n";
+    register long count asm("x2") = 4, number asm("x8") = 64;
+    asm volatile("svc 0" : "+r"(result), "+r"(count) : "r"(data), "r"(number));
+#endif
+    printf("%ld %ld\n", result, count);
+}"""
 RENAME_IN_FINALLY = """import os
 def save():
     file = open("data/t", "w")
@@ -152,6 +169,15 @@ print(ctypes.CDLL(None).writev(fd, vector, 1), vector[1])"""
     assert {*Path("seen").read_text().splitlines()} == {"4 4", "2 4"}
 
 
+def test_program_gets_its_registers_back():
+    if not shutil.which("gcc"):
+        pytest.skip("gcc is not installed")
+    Path("write.c").write_text(RAW_WRITE)
+    assert run(["gcc", "-o", "write", "write.c"]).code == 0
+    assert causes(failures(["./write"], "cat >> seen; cat data/f", "eio,short-write")) == []
+    assert {*Path("seen").read_text().splitlines()} == {"4 4", "2 4", f"{-errno.EIO} 4"}
+
+
 def test_check_learns_the_exit_code():
     check = "echo $ENGINE_CRASH_EXIT_CODE >> seen; ls data"
     crash("echo new > data/t || exit 7", check, "--failures")
@@ -232,6 +258,17 @@ def test_test_without_a_run_is_undecided(program, words):
     assert words in reason(failures(program, "ls data", "eio"))
 
 
+def test_program_that_cannot_run_again_keeps_the_findings_of_crashes():
+    report = failures("mkdir lock; echo new > data/f", OLD_OR_NEW, "eio")
+    assert causes(report) == ["overwritten-in-place"]
+    assert "--failures has no result: the program exited" in report["notes"][-1]
+
+
+def test_check_that_fails_only_once_is_undecided():
+    check = f"{OLD_OR_NEW} && (test $ENGINE_CRASH_EXIT_CODE != 1 || ! mkdir once)"
+    assert "not repeatable" in reason(failures(SAFE_RENAME, check, "eio"))
+
+
 def test_runs_are_limited_and_reach_the_rare_place():
     loop = "for i in $(seq 50); do echo $i >> data/log; done"
     program = f"echo run >> runs; {loop}; echo new > data/t || true; mv data/t data/f; {loop}"
@@ -249,7 +286,7 @@ def test_many_runs_need_few_descriptors():
     assert failures(program, "cat data/f", "eio", preexec_fn=limit)["runs"] == 40
 
 
-@pytest.mark.parametrize("consume", ["rm inbox", "mv inbox data/old"])
+@pytest.mark.parametrize("consume", ["rm inbox", "mv inbox data/old", ": > inbox"])
 def test_each_run_gets_the_input_that_the_first_consumed(consume):
     Path("inbox").write_text("new\n")
     report = failures(f"cat inbox > data/t; mv data/t data/f; {consume}", NEW_AFTER_SUCCESS, "eio")
