@@ -135,7 +135,8 @@ def _lengths(call: StoppedCall) -> list[int]:
 
 def _shorten(call: StoppedCall, size: int, changes: ExitStack) -> bool:
     """Limit a write to about `size` bytes until `changes` closes. Returns whether that is less."""
-    if size > PAGE_BYTES or call.position_and_flags()[1] & os.O_DIRECT:
+    needs_alignment = hasattr(os, "O_DIRECT") and call.position_and_flags()[1] & os.O_DIRECT
+    if size > PAGE_BYTES or needs_alignment:
         size -= size % PAGE_BYTES
     if not 0 < size < sum(lengths := _lengths(call)):
         return False
