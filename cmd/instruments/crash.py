@@ -56,9 +56,9 @@ def _parser() -> Parser:
     kinds = ",".join(KINDS)
     parser.option("--only", "KINDS", f"kinds of crashes (default: {kinds})", default=kinds)
     failures = ",".join(FAILURE_KINDS)
-    help_text = f"also run it again with failed calls and signals (KINDS, default: {failures})"
+    help_text = f"also try failed calls and signals; without KINDS: {failures}"
     parser.option("--failures", "KINDS", help_text, nargs="?", const=failures)
-    help_text = f"limit of those runs (default: {RUNS_MAX})"
+    help_text = f"limit of the runs for --failures (default: {RUNS_MAX})"
     parser.option("--max-runs", "N", help_text, type=int_between(1, 10**9))
     count, help_text = int_between(1, 10**9), f"take a sample above it (default: {STATES_MAX})"
     parser.option("--max-states", "N", help_text, type=count, default=STATES_MAX)

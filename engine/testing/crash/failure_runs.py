@@ -127,7 +127,7 @@ class FailureRuns:
         missed, hit = dict[Place, int](), set[Place]()
         for number, (point, injection) in self.plan.items():
             if self._checker.has_hung:
-                return
+                break
             if started == self._settings.max_runs:
                 report.notes.append(
                     f"{started:,} of {len(self.plan):,} possible runs with a failure were made: "

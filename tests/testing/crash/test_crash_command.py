@@ -210,6 +210,13 @@ def test_slow_check_is_stopped_early_and_repeated_alone():
     assert (causes(report), report["states"], report["sampled"]) == ([], 4, False)
 
 
+def test_check_that_hangs_after_a_failure_ends_the_runs():
+    check = f"test $ENGINE_CRASH_EXIT_CODE = 1 && tail -f /dev/null; {OLD_OR_NEW}"
+    report = crash(SAFE_RENAME, check, "--failures", "eio", code=with_timeouts(1, 1))
+    assert causes(report) == ["damaged-by-error"]
+    assert report["summary"].endswith("after 1 of 1 run with a failure at 1 of 3 places")
+
+
 def test_failure_leaves_evidence_and_a_line_that_repeats_it():
     report = crash(RENAME, OLD_OR_NEW)
     assert Path(report["findings"][0]["kept"]).resolve().parent == Path(report["evidence"])
