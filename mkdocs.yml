@@ -55,6 +55,7 @@ nav:
       - instruments/kill-tests.md
       - instruments/job-tests.md
       - instruments/servers.md
+      - instruments/clusters.md
       - instruments/chaos.md
       - instruments/verify.md
   - Internals:

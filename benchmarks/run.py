@@ -36,6 +36,7 @@ MODULES = {
     "log": "store.log",
     "checker": "checker.speed",
     "crash": "checker.crash_states",
+    "clusters": "checker.clusters",
     "kernels": "kernels.compare",
 }
 

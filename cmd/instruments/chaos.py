@@ -6,7 +6,7 @@ import shutil
 
 from engine.terminal import quote
 from engine_cmd.flags import Parser
-from engine_cmd.instruments import chaos_class, chaos_command, chaos_store
+from engine_cmd.instruments import chaos_class, chaos_command, chaos_server, chaos_store
 from engine_cmd.instruments.verdicts import run_check
 from engine_cmd.plain_flags import DESCRIBE
 
@@ -18,15 +18,10 @@ def main(argv: list[str]) -> int:
 
 def _run(argv: list[str]) -> int:
     words = argv[: argv.index("--")] if "--" in argv else argv
-    if "--server" in words:
-        from engine_cmd.instruments import chaos_server
-
-        parser = _server_parser()
-        parser.add_argument("name", nargs="?")
-        parser.hidden_option("--replicas")
-        return chaos_server.run(parser, parser.parse_args(words), argv[len(words) + 1 :])
     parser, run = chaos_store.parser(), chaos_store.run
-    if "--" in argv:
+    if "--server" in words:
+        parser, run = chaos_server.parser(), chaos_server.run
+    elif "--" in argv:
         parser, run = chaos_command.parser(), chaos_command.run
     elif argv[1:] and shutil.which(argv[0]):
         parser.error(f"put -- in front of a command: engine chaos -- {quote(argv[0])} …")
@@ -39,7 +34,7 @@ def _run(argv: list[str]) -> int:
 
 
 def _parsers() -> list[Parser]:
-    return [chaos_store.parser(), chaos_class.parser(), chaos_command.parser(), _server_parser()]
+    return [mode.parser() for mode in (chaos_store, chaos_class, chaos_command, chaos_server)]
 
 
 def _has_positional(parser: Parser, words: list[str]) -> bool:
@@ -58,22 +53,3 @@ def _refuse_flags_of_other_modes(parser: Parser, words: list[str]) -> None:
     for word in unknown:
         if modes := [f"`{one.prog}`" for one in _parsers() if one.find_option(word)]:
             parser.error(f"{word.partition('=')[0]} is only valid in {' and '.join(modes)}")
-
-
-def _server_parser() -> Parser:
-    from engine_cmd.flags import float_between, int_between, non_negative_int
-    from engine_cmd.instruments.reporting import patience_flag
-
-    parser = Parser(prog="engine chaos --server", description="Test a server under faults.")
-    parser.flag("--server", "test the server that COMMAND starts; it speaks Redis' protocol")
-    parser.option("--dir", "DIR", "a new folder", default="")
-    help_text = "duration of the faults (default: 20)"
-    parser.option("--seconds", "S", help_text, type=int_between(1, 86_400), default=0)
-    parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
-    parser.option("--only", "KIND,…", "inject only these faults", default="")
-    help_text = "longest duration of a pause (default: 1)"
-    parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
-    patience_flag(parser)
-    parser.flag("--list", "print all faults")
-    parser.flag("--json", "print one JSON object, also for errors")
-    return parser

@@ -1,92 +1,164 @@
-"""`engine chaos --server -- COMMAND`: tests any server that speaks Redis' protocol."""
+"""`engine chaos --server`: tests a server that speaks Redis' protocol, or the cluster of a file."""
 
 from __future__ import annotations
 
 import os
-import shutil
 from argparse import Namespace
 from collections import Counter
-from contextlib import suppress
-from itertools import chain
-from tempfile import mkdtemp
+from collections.abc import Iterator
 from threading import Event
 from time import monotonic_ns
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from engine.errors import UsageError
+from engine.errors import NotFoundError, UsageError
 from engine.runtime.system import IS_LINUX
-from engine.terminal import Verbatim, command_line, print_lines, print_notice, print_progress
+from engine.terminal import Verbatim, print_lines, print_notice, print_progress
+from engine.testing.fault_report import EvidenceFolder, FaultReport
 from engine.testing.kill_tests.server_chaos.faults import (
     DISK_KINDS,
-    KILL,
     KINDS,
-    POWER_LOSS,
-    TORN_WRITE,
     FaultEvent,
     server_kinds,
 )
-from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
-from engine.testing.kill_tests.server_chaos.server import UserServer
-from engine.testing.kill_tests.server_chaos.violations import LOST_WRITE
-from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
-from engine.testing.kill_tests.temporary_store import choose_seed
-from engine.verify.history import history_lines
-from engine.verify.models import Register
-from engine.verify.visualization import render_page
-from engine_cmd.flags import Parser, print_json
-from engine_cmd.instruments.arguments import create_folder, require_program
-from engine_cmd.instruments.verdicts import EXIT_CODES, StoppedBySignal, stop_on_signals
-
-SECONDS, PAUSE_SECONDS, TIMEOUT_SECONDS = 20, 1, 30
-REPEATED_FLAGS = ("only", "seconds", "fault_seconds", "patience")
-FLAGS = (*REPEATED_FLAGS, "server", "seed", "dir", "list", "json")
-KEYS_SHOWN_MAX = 10
-CAUSES_OF_LOSS = {
-    KILL: "the server replies before the write is in a file, or does not recover all of its files",
-    POWER_LOSS: "the server replies before the write is synced, or does not sync a new file or "
-    "its folder",
-    TORN_WRITE: "the server replies before the write is synced, or loses other records with a torn "
-    "one",
-}
-CAUSE_OF_DAMAGE = (
-    "the server does not recover from a torn write; --only pause,kill,power-loss leaves these out"
+from engine_cmd.flags import (
+    Old,
+    Parser,
+    float_between,
+    int_between,
+    non_negative_int,
+    print_json,
 )
+from engine_cmd.instruments.arguments import require_program
+from engine_cmd.instruments.reporting import (
+    evidence_flag,
+    patience_flag,
+    print_report,
+    repeat_command,
+)
+from engine_cmd.instruments.verdicts import StoppedBySignal, stop_on_signals
+
+if TYPE_CHECKING:
+    from engine.testing.kill_tests.server_chaos.cluster import Cluster
+    from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
+
+NODES, NODES_MAX, TIMEOUT_SECONDS = 3, 7, 30
+SECONDS_OF_ONE_NODE, SECONDS_OF_CLUSTER = 20, 60
+FAULT_SECONDS_OF_ONE_NODE, FAULT_SECONDS_OF_CLUSTER = 1, 10
+DESCRIPTION = """\
+Pause, kill and partition the nodes of your own server or cluster, cut their power, and check that
+the history of its clients is linearizable."""
+EXAMPLES = """\
+examples:
+  engine chaos --server cluster.py
+  engine chaos --server cluster.py --nodes 5 --only partition,kill
+  engine chaos --server -- python server.py --port {port} --dir {dir}
+
+FILE has `command(node)`, which returns the program of a node, and a class `Client(node)` with
+`get(key)`, `put(key, value)` and optionally `cas(key, old, new)`. A node has number, name, host,
+port, peer_port, dir, shared_dir and cluster, the list of all nodes.
+
+Instead, COMMAND starts one server that has GET and SET of Redis' protocol, at {port} and with its
+files in {dir}.
+
+The exit code is 0 for ok, 1 for failed, and 5 for undecided; see docs/instruments/clusters.md
+and docs/instruments/servers.md.
+"""
 
 
-def run(parser: Parser, flags: Namespace, command: list[str]) -> int:
-    """Test the server of a command, print the verdict, and return its exit code."""
-    given = {name: one for name, one in vars(flags).items() if one != parser.get_default(name)}
-    for name in sorted(given.keys() - FLAGS):
-        word = "CLASS" if name == "name" else _option(name)
-        parser.error(f"--server takes no {word}; the server's command follows --")
+def parser() -> Parser:
+    usage = "%(prog)s FILE [OPTION …]\n       %(prog)s [OPTION …] -- COMMAND …"
+    parser = Parser(
+        prog="engine chaos --server", usage=usage, description=DESCRIPTION, epilog=EXAMPLES
+    )
+    help_text = "Python file with the command of a node, and a client"
+    parser.add_argument("file", metavar="FILE", nargs="?", help=help_text)
+    parser.flag("--server", "choose this test")
+    help_text = f"number of nodes of a FILE, from 1 to {NODES_MAX} (default: {NODES})"
+    parser.option("--nodes", "N", help_text, type=int_between(1, NODES_MAX))
+    help_text = (
+        "duration of the faults, if one round takes less "
+        f"(default: {SECONDS_OF_CLUSTER}; for one node: {SECONDS_OF_ONE_NODE})"
+    )
+    parser.option("--seconds", "S", help_text, type=int_between(1, 86_400))
+    parser.option("--seed", "N", "seed of the faults (default: random)", type=non_negative_int)
+    parser.option("--only", "KIND,…", f"inject only some of {', '.join(KINDS)}", default="")
+    help_text = (
+        "longest duration of a fault; it ends earlier once the other nodes have written "
+        f"(default: {FAULT_SECONDS_OF_CLUSTER}; for one node: {FAULT_SECONDS_OF_ONE_NODE})"
+    )
+    parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
+    evidence_flag(parser, Old("--dir"), "the history and the logs")
+    patience_flag(parser)
+    parser.flag("--list", "print all faults")
+    parser.flag("--json", "print one JSON object, also for errors")
+    return parser
+
+
+def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
+    """Test a server or a cluster, print the report, and return its exit code."""
     if flags.list:
         return _list(flags.json)
-    if not command:
-        parser.error("--server needs a command, as in `-- python server.py {port} {dir}`")
+    command = argv[argv.index("--") + 1 :] if "--" in argv else []
+    _check_subject(parser, flags, command)
+    from engine.testing.kill_tests.server_chaos.cluster import FileCluster, RedisServer
+    from engine.testing.kill_tests.server_chaos.evidence import save_evidence
+
+    count = (flags.nodes or NODES) if flags.file else 1
+    settings = _settings(flags, count)
+    traced = not DISK_KINDS.isdisjoint(settings.kinds)
+    with (
+        EvidenceFolder(flags.evidence, "server.chaos") as evidence,
+        FileCluster(flags.file, count, settings.timeout, traced=traced)
+        if flags.file
+        else RedisServer(command, traced=traced) as cluster,
+    ):
+        test = _test(cluster, settings)
+        try:
+            if folder := evidence.keep(test.verdict == "failed"):
+                save_evidence(folder, test, cluster)
+        except (OSError, UsageError) as error:
+            print_notice(f"The history and the logs were not saved: {error}")
+            folder = ""
+    result = _result(test, count) | {"command": command, "file": flags.file, "dir": folder or None}
+    repeat = repeat_command(parser, argv, seed=settings.seed)
+    details = [*_details(result)]
+    report = FaultReport(
+        test.verdict, _reason(test), settings.seed, details, folder, repeat, result
+    )
+    return print_report(report, as_json=flags.json)
+
+
+def _check_subject(parser: Parser, flags: Namespace, command: list[str]) -> None:
+    """Raise EngineError unless there is either a file or a command."""
+    if flags.file and (command or not flags.file.endswith(".py")):
+        parser.error("give one FILE.py and no command, or else the server's command follows --")
+    if not flags.file and not command:
+        parser.error(
+            "--server needs a command, as in `-- python server.py {port} {dir}`, or a FILE.py"
+        )
+    if command and flags.nodes not in (None, 1):
+        parser.error("a command is one node: describe a cluster in a FILE.py")
     if not IS_LINUX:
         raise UsageError("--server needs Linux: run it in a container or a virtual machine.")
-    settings = ServerSettings(
+    if command:
+        require_program(command, "engine chaos --server")
+    elif not os.path.isfile(flags.file):
+        raise NotFoundError(f"There is no file {flags.file}: name the file of your cluster.")
+
+
+def _settings(flags: Namespace, count: int) -> ServerSettings:
+    from engine.testing.kill_tests.server_chaos.runner import ServerSettings
+    from engine.testing.kill_tests.temporary_store import choose_seed
+
+    is_alone = count == 1
+    return ServerSettings(
         choose_seed() if flags.seed is None else flags.seed,
-        server_kinds(flags.only.split(",") if flags.only else ()),
-        flags.seconds or SECONDS,
-        flags.fault_seconds or PAUSE_SECONDS,
+        server_kinds(flags.only.split(",") if flags.only else (), count),
+        flags.seconds or (SECONDS_OF_ONE_NODE if is_alone else SECONDS_OF_CLUSTER),
+        flags.fault_seconds
+        or (FAULT_SECONDS_OF_ONE_NODE if is_alone else FAULT_SECONDS_OF_CLUSTER * flags.patience),
         TIMEOUT_SECONDS * flags.patience,
     )
-    require_program(command, "engine chaos --server")
-    if flags.dir:
-        create_folder(flags.dir)
-    report = _test(command, settings, flags.dir)
-    if flags.json:
-        print_json(report)
-    else:
-        options = [f"{_option(name)}={given[name]}" for name in REPEATED_FLAGS if name in given]
-        words = ["engine", "chaos", "--server", f"--seed={settings.seed}", *options, "--", *command]
-        print_lines(*_lines(report, command_line(words)))
-    return EXIT_CODES[report["verdict"]]
-
-
-def _option(name: str) -> str:
-    return f"--{name.replace('_', '-')}"
 
 
 def _list(as_json: bool) -> int:
@@ -98,96 +170,81 @@ def _list(as_json: bool) -> int:
     return 0
 
 
-def _test(command: list[str], settings: ServerSettings, folder: str) -> dict[str, Any]:
-    """Do the run, save its evidence, and return its report."""
-    stop, started_at = Event(), monotonic_ns()
+def _test(cluster: Cluster, settings: ServerSettings) -> ServerRun:
+    """Do the run, and print its faults."""
+    from engine.testing.kill_tests.server_chaos.runner import ServerRun
+
+    stop = Event()
     ended_by = stop_on_signals(stop.set)
 
     def on_fault(fault: FaultEvent) -> None:
-        if fault.number == 1 and server.hosts & {"0.0.0.0", "::"}:
+        if fault.number == 1 and cluster.is_exposed():
             print_notice("Other machines can reach the server: bind it to 127.0.0.1.")
-        line = f"{(fault.at - started_at) / 1e9:7.2f} s {fault.number:4}  {fault.kind}"
+        line = f"{(fault.at - test.started_at) / 1e9:7.2f} s {fault.number:4}  {fault.kind}"
         changed = f"; changed {', '.join(fault.changed_files)}" if fault.changed_files else ""
         print_progress(f"{line} {fault.detail}{changed}")
 
-    with UserServer(command, traced=not DISK_KINDS.isdisjoint(settings.kinds)) as server:
-        print_progress(f"seed {settings.seed}, port {server.port}, in {server.folder}")
-        test = ServerRun(server, settings, stop, on_fault)
-        test.run()
-        if ended_by:
-            raise StoppedBySignal(ended_by[0])
-        try:
-            if folder or test.verdict == "failed":
-                folder = folder or os.path.basename(mkdtemp(prefix="server.chaos-", dir="."))
-                _save(folder, test, server)
-        except OSError as error:
-            print_notice(f"The history and the log were not saved: {error}")
-            folder = ""
-    counts = test.workload.counts
+    folder = os.path.commonpath([*cluster.folders.values()])
+    print_progress(f"seed {settings.seed}, port {cluster.port}, in {folder}")
+    test = ServerRun(cluster, settings, stop, on_fault)
+    test.run()
+    if ended_by:
+        raise StoppedBySignal(ended_by[0])
+    return test
+
+
+def _result(test: ServerRun, count: int) -> dict[str, Any]:
+    from engine.testing.kill_tests.server_chaos.evidence import KEYS_SHOWN_MAX
+    from engine.testing.kill_tests.server_chaos.violations import RESENDING, likely_cause
+    from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
+
+    counts, first = test.workload.counts, next(iter(test.violations), None)
     return {
-        "verdict": test.verdict,
-        "seed": settings.seed,
-        "command": command,
-        "seconds": round((monotonic_ns() - started_at) / 1e9, 1),
+        "nodes": count,
+        "seconds": round((monotonic_ns() - test.started_at) / 1e9, 1),
         "faults": [fault._asdict() for fault in test.faults],
+        "outages": test.outages,
+        "left_out": f"partitions were not tested, since {test.left_out}" if test.left_out else None,
         "writes": counts[WRITE],
         "reads": counts[READ],
         "unknown": counts["unknown"],
         "keys": len(test.workload.history),
         "wrong_keys": len(test.violations),
         "violations": [one._asdict() for one in test.violations[:KEYS_SHOWN_MAX]],
-        "cause": _cause(test),
+        "cause": likely_cause(first, test.faults, count) if test.verdict == "failed" else None,
+        "other_cause": RESENDING if first and first.may_be_resent else None,
         "log": test.log_end,
-        "dir": folder or None,
-        "error": test.reason or None,
     }
 
 
-def _cause(test: ServerRun) -> str | None:
-    """Return the likely cause of a failure, if it follows crashes of one kind."""
-    if test.verdict != "failed":
-        return None
-    first = next(iter(test.violations), None)
-    faults = [test.faults[number - 1] for number in first.faults] if first else test.faults[-1:]
-    kinds = {fault.kind for fault in faults if fault.changed_files} or {KILL}
-    if first and first.kind == LOST_WRITE:
-        return CAUSES_OF_LOSS[kinds.pop()] if len(kinds) == 1 else None
-    return CAUSE_OF_DAMAGE if kinds == {TORN_WRITE} else None
+def _reason(test: ServerRun) -> str:
+    reason = test.reason or "the history is linearizable"
+    if test.left_out and test.verdict != "failed":
+        return f"{reason}; partitions were not tested, since {test.left_out}"
+    return reason
 
 
-def _save(folder: str, test: ServerRun, server: UserServer) -> None:
-    operations = sorted(chain(*test.workload.history.values()), key=lambda one: one.called)
-    with open(os.path.join(folder, "history.jsonl"), "x", encoding="utf-8") as file:
-        file.writelines(history_lines(operations))
-    shutil.copy(server.log_path, folder)
-    if test.violations:
-        results = {result.key: result for result in test.results}
-        shown = [results[one.key] for one in test.violations[:KEYS_SHOWN_MAX]]
-        with open(os.path.join(folder, "history.html"), "x", encoding="utf-8") as file:
-            file.write(render_page(shown, Register(), "history.jsonl"))
-    if test.verdict == "failed":
-        with suppress(shutil.Error):  # sockets and pipes cannot be copied
-            shutil.copytree(server.folder, os.path.join(folder, "data"), symlinks=True)
-
-
-def _lines(report: dict[str, Any], repetition: str) -> list[str]:
-    faults, verdict = report["faults"], report["verdict"]
+def _details(result: dict[str, Any]) -> Iterator[str]:
+    faults = result["faults"]
     kinds = Counter(fault["kind"] for fault in faults)
     counts = ", ".join(f"{count} {kind}" for kind, count in kinds.items())
     if DISK_KINDS.intersection(kinds):
         counts += f"; {sum(bool(fault['changed_files']) for fault in faults)} lost unsynced data"
-    lines = [
-        f"faults   {counts or 'none'}",
-        f"checked  {report['writes']} acknowledged writes, {report['unknown']} of unknown outcome "
-        f"and {report['reads']} reads, on {report['keys']} keys",
-        f"{verdict}: {report['error'] or 'the history is linearizable'}",
-    ]
-    if report["wrong_keys"] > 1:
-        lines.append(f"{report['wrong_keys']} keys are wrong")
-    if report["log"]:
-        lines += ["the end of its log:", *(f"  {line}" for line in report["log"])]
-    if report["cause"]:
-        lines.append(f"likely cause: {report['cause']}")
-    if folder := report["dir"]:
-        lines.append(f"saved in {folder}: {', '.join(sorted(os.listdir(folder)))}")
-    return lines + [Verbatim(f"repeat it: {repetition}")] * (verdict == "failed")
+    if result["outages"]:
+        counts += f"; during {len(result['outages'])} the other nodes wrote nothing"
+    yield f"faults   {counts or 'none'}"
+    yield (
+        f"checked  {result['writes']} acknowledged writes, {result['unknown']} of unknown outcome "
+        f"and {result['reads']} reads, on {result['keys']} keys"
+    )
+    if result["wrong_keys"] > 1:
+        yield f"wrong    {result['wrong_keys']} keys"
+    for violation in result["violations"][:1]:
+        yield from map(Verbatim, violation["story"])
+    if result["log"]:
+        yield "the end of its log:"
+        yield from (f"  {line}" for line in result["log"])
+    if result["cause"]:
+        yield f"likely cause: {result['cause']}"
+    if result["other_cause"]:
+        yield f"possible cause: {result['other_cause']}"

@@ -8,10 +8,11 @@ script (`static/history.js`) draws it from the data that are made here.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from engine.kernels.histories import NO_ARGUMENT
+from engine.record import Record
 from engine.verify.history import Operation, operation_args
 from engine.verify.linearizable import NOT_LINEARIZABLE, KeyResult, Model, blocked_operations
 
@@ -19,14 +20,41 @@ VALUE_CHARS_MAX = 60
 """Maximum length of a displayed value; longer ones are cut in the middle."""
 
 
-def render_page(results: Iterable[KeyResult], model: Model, name: str) -> str:
+class FaultPeriod(Record):
+    """A fault of some nodes, from `start` to `end` of the history's clock."""
+
+    label: str
+    description: str
+    nodes: Sequence[str]
+    start: int
+    end: int
+
+
+class Circumstances(Record):
+    """What a fault test knows besides the history. Each node gets a row with its faults. A story
+    is a sentence and further lines, by key."""
+
+    nodes: Sequence[str]
+    faults: Sequence[FaultPeriod]
+    stories: Mapping[str, Sequence[str]]
+
+
+NO_CIRCUMSTANCES = Circumstances((), (), {})
+
+
+def render_page(
+    results: Iterable[KeyResult],
+    model: Model,
+    name: str,
+    circumstances: Circumstances = NO_CIRCUMSTANCES,
+) -> str:
     """Return the HTML page for all keys that are not linearizable; `name` is the history's."""
     import html
 
     from engine.static_files import fill, read_static
 
     violations = [result for result in results if result.verdict == NOT_LINEARIZABLE]
-    data = json.dumps([key_data(result, model) for result in violations], ensure_ascii=True)
+    data = json.dumps([key_data(one, model, circumstances) for one in violations])
     for character in "<>&":  # no text may end the script element
         data = data.replace(character, f"\\u{ord(character):04x}")
     summary = "".join(f"<p>{html.escape(summarize(result))}</p>\n" for result in violations)
@@ -79,15 +107,19 @@ def format_value(value: Any) -> str:
     return f"{text[: VALUE_CHARS_MAX // 2]}…{text[-VALUE_CHARS_MAX // 2 :]} ({len(text)} letters)"
 
 
-def key_data(result: KeyResult, model: Model) -> dict[str, Any]:
+def key_data(
+    result: KeyResult, model: Model, circumstances: Circumstances = NO_CIRCUMSTANCES
+) -> dict[str, Any]:
     """Return one key's data for the page's script; times are replaced by their rank."""
     operations = result.operations
     times = sorted(
         {operation.called for operation in operations}
         | {operation.returned for operation in operations if operation.returned is not None}
     )
+    start, end = (times[0], times[-1]) if times else (0, 0)
+    faults = [fault for fault in circumstances.faults if fault.start <= end and fault.end >= start]
+    times = sorted({*times, *(time for fault in faults for time in (fault.start, fault.end))})
     ranks = {time: index for index, time in enumerate(times)}
-    start = times[0] if times else 0
     rows, names = _rows(operations)
     boxes = [
         {
@@ -112,6 +144,19 @@ def key_data(result: KeyResult, model: Model) -> dict[str, Any]:
     return {
         "key": format_value(result.key),
         "sentence": describe_violation(result),
+        "story": list(circumstances.stories.get(result.key, ())),
+        "nodes": list(circumstances.nodes),
+        "faults": [
+            {
+                "node": circumstances.nodes.index(node),
+                "label": fault.label,
+                "description": fault.description,
+                "from": ranks[fault.start],
+                "to": ranks[fault.end],
+            }
+            for fault in faults
+            for node in fault.nodes
+        ],
         "rows": names,
         "ranks": len(times) + 1,
         "boxes": boxes,

@@ -27,12 +27,13 @@ from support import (
     first_seed,
     in_soak,
     is_running,
+    run,
     status_after,
 )
 
+from engine.testing.kill_tests.server_chaos.cluster import RedisServer
 from engine.testing.kill_tests.server_chaos.faults import KINDS, FaultEvent
 from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
-from engine.testing.kill_tests.server_chaos.server import UserServer
 from engine_cmd import main as program
 
 pytestmark = pytest.mark.processes
@@ -93,7 +94,7 @@ def test_redis_with_everysec_loses_writes_in_a_power_loss() -> None:
 
 def test_correct_server_passes_all_faults_and_leaves_nothing() -> None:
     report = report_of("ok", ONE_ROUND, "--", *SERVER)
-    assert {fault["kind"] for fault in report["faults"]} == set(KINDS)
+    assert {fault["kind"] for fault in report["faults"]} == set(KINDS) - {"partition"}
     assert (report["dir"], report["error"], os.listdir()) == (None, None, [])
 
 
@@ -126,17 +127,22 @@ def test_planted_bug_is_found(bug: str, kinds: str, error: str) -> None:
     assert re.match(error, report["error"])
 
 
+def test_log_that_checks_only_the_ends_of_its_records_gives_a_damaged_value() -> None:
+    report = report_of("failed", UNTIL_FAILURE, "--only=torn-write", "--", *SERVER, "checks-ends")
+    assert re.match("damaged value", report["error"])
+
+
 def test_lost_write_is_explained_and_saved() -> None:
     ran = chaos(UNTIL_FAILURE, "--only=power-loss", "--", *SERVER, "no-sync")
     lost = re.search(r'failed: lost write: SET (\S+) "(v\d+)" was .* \(power-loss', ran.out)
     assert (ran.code, bool(lost)) == (1, True), ran
     assert "likely cause: the server replies before the write is synced" in ran.out
     (folder,) = Path().iterdir()
-    assert f"saved in {folder}: data, history.html, history.jsonl, server.log" in ran.out
+    assert f"evidence in {folder}: data, history.html, history.jsonl, server.log" in ran.out
     assert all(word in (folder / "history.html").read_text() for word in lost.groups())
     checked = engine("verify", folder / "history.jsonl", "--model=register")
     assert (checked.code, lost[1] in checked.out) == (1, True)
-    again = engine(*shlex.split(ran.out.partition("repeat it: engine")[2]))
+    again = run(shlex.split(ran.out.partition("repeat it: ")[2]))
     assert (again.code, "lost write" in again.out) == (1, True)
 
 
@@ -144,7 +150,7 @@ def test_server_that_does_not_start_again_shows_its_log() -> None:
     ran = chaos(UNTIL_FAILURE, "--only=torn-write", "--", *SERVER, "refuses-torn-end")
     assert ran.code == 1
     assert re.search(r"failed: the server did not start again after fault \d+ \(torn", ran.out)
-    assert "exited with code 1\nthe end of its log:\n  the log is damaged\nlikely" in ran.out
+    assert "the end of its log:\n  the log is damaged\nlikely" in ran.out
     assert "--only pause,kill,power-loss leaves these out" in ran.out
 
 
@@ -158,20 +164,22 @@ def test_data_outside_of_the_folder_is_undecided() -> None:
 
 def test_change_that_was_not_recorded_is_undecided() -> None:
     settings = ServerSettings(1, ["power-loss"], 0, 0, WATCHDOG)
-    with UserServer(SERVER, traced=True) as server:
-        test = ServerRun(server, settings, Event(), lambda _: Path(server.folder, "new").touch())
+    with RedisServer(SERVER, traced=True) as server:
+        test = ServerRun(
+            server, settings, Event(), lambda _: Path(server.folder, "data/new").touch()
+        )
         test.run()
     assert (test.verdict, "differs from the recording" in test.reason) == ("undecided", True)
 
 
-def run_briefly(server: UserServer) -> ServerRun:
+def run_briefly(server: RedisServer) -> ServerRun:
     test = ServerRun(server, ServerSettings(1, ["kill"], 0, 0, 0.5), Event(), print)
     test.run()
     return test
 
 
 def test_server_that_refuses_all_writes_is_undecided() -> None:
-    with UserServer([*SERVER, "read-only"], traced=False) as server:
+    with RedisServer([*SERVER, "read-only"], traced=False) as server:
         test = run_briefly(server)
     assert (test.verdict, test.faults) == ("undecided", [])
 
@@ -179,7 +187,7 @@ def test_server_that_refuses_all_writes_is_undecided() -> None:
 @pytest.mark.parametrize("command", [("sleep", "1000"), SERVER], ids=["waits", "exits"])
 def test_port_of_another_process_gets_no_connection(command: tuple[str, ...]) -> None:
     with (
-        UserServer(command, traced=False) as server,
+        RedisServer(command, traced=False) as server,
         socket.create_server(("127.0.0.1", server.port)) as other,
     ):
         test = run_briefly(server)
@@ -192,7 +200,10 @@ def test_port_of_another_process_gets_no_connection(command: tuple[str, ...]) ->
     [
         ([], "--server needs a command"),
         (["redis-server"], "the server's command follows --"),
-        (["--replicas=3", "--", "true"], "--server takes no --replicas"),
+        (["--replicas=3", "--", "true"], "--replicas is only valid in"),
+        (["--nodes=3", "--", "true"], "a command is one node"),
+        (["--only=partition", "--", "true"], "A partition needs several nodes"),
+        (["missing.py"], "There is no file missing.py"),
         (["--only=split", "--", "true"], "'split' is no fault for a server: use pause, kill,"),
         (["--", "no-such-server"], "is not an executable file"),
         (["--dir=..", "--", "true"], "is not empty"),
@@ -237,7 +248,7 @@ def test_pause_stops_the_server(traced: bool) -> None:
         )
         eventually(lambda: "stop" in process.status())
 
-    with UserServer(SERVER, traced=traced) as server:
+    with RedisServer(SERVER, traced=traced) as server:
         test = ServerRun(server, ServerSettings(1, ["pause"], 0, 0, WATCHDOG), Event(), on_fault)
         test.run()
     assert (test.verdict, len(test.faults)) == ("ok", 2)
@@ -248,15 +259,15 @@ def test_pause_stops_the_server(traced: bool) -> None:
 def test_signal_leaves_nothing_of_a_paused_daemon(number: int, kinds: str) -> None:
     flags = UNTIL_FAILURE, f"--only={kinds}", "--fault-seconds=600"
     command = engine_command(*CHAOS, *flags, "--", *SERVER, "daemon")
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as run:
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as test:
         try:
-            folder = Path(run.stderr.readline().partition(", in ")[2].strip())
-            assert "pause" in run.stderr.readline()
-            processes = psutil.Process(run.pid).children(recursive=True)
+            folder = Path(test.stderr.readline().partition(", in ")[2].strip())
+            assert "pause" in test.stderr.readline()
+            processes = psutil.Process(test.pid).children(recursive=True)
             assert (len(processes) >= 3, folder.is_dir()) == (True, True)
-            run.send_signal(number)
-            assert run.wait(WATCHDOG) in (status_after(number), -number)
+            test.send_signal(number)
+            assert test.wait(WATCHDOG) in (status_after(number), -number)
         finally:
-            run.kill()
+            test.kill()
     eventually(lambda: not any(map(is_running, processes)))
     assert (folder.parent.exists(), os.listdir()) == (False, [])

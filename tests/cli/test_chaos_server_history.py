@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
-from engine.redis.replies import CommandError, encode_reply
-from engine.testing.kill_tests.server_chaos.clients import InvalidReply, parse_reply
-from engine.testing.kill_tests.server_chaos.faults import FaultEvent
-from engine.testing.kill_tests.server_chaos.violations import explain
+from engine.redis.replies import encode_reply
+from engine.testing.kill_tests.server_chaos.clients import InvalidReply, RequestFailed
+from engine.testing.kill_tests.server_chaos.faults import FaultEvent, fault_round
+from engine.testing.kill_tests.server_chaos.redis_connection import parse_reply
+from engine.testing.kill_tests.server_chaos.violations import explain_all
 from engine.testing.kill_tests.server_chaos.workload import label_of, value_of
 from engine.verify.history import Operation
 from engine.verify.linearizable import NOT_LINEARIZABLE, check
@@ -37,7 +40,7 @@ def test_reply_counts_once_it_is_complete(sent: Operation, reply: bytes, result:
     "reply", [b"+QUEUED\r\n", b"$-1\r\n", b"+OK\n", b"+OK\r\n+OK\r\n", b"$2\r\nOKAY", b"-ERR\r\n"]
 )
 def test_other_reply_acknowledges_no_write(reply: bytes) -> None:
-    with pytest.raises(CommandError if reply.startswith(b"-") else InvalidReply):
+    with pytest.raises(RequestFailed if reply.startswith(b"-") else InvalidReply):
         parse_reply(SET, reply, 7)
 
 
@@ -74,6 +77,73 @@ def test_violation_names_the_write_and_the_crashes(
 ) -> None:
     events = [(1, "kill", 10), (2, "pause", 15), (3, "kill", 20)]
     (result,) = check(history, Register(), explain=True)
-    wrong = explain(result, [FaultEvent(*event, "") for event in events])
+    (wrong,) = explain_all([result], {"k": history}, [FaultEvent(*one, "") for one in events], 0)
     assert (result.verdict, wrong.kind, wrong.faults) == (NOT_LINEARIZABLE, kind, faults)
     assert text in wrong.what
+
+
+def through(node: str, operation: Operation) -> Operation:
+    return operation._replace(client=f"{node}/1")
+
+
+def cas(old: str, new: str, called: int, result: bool) -> Operation:
+    return Operation("n1/1", "cas", "k", (old, new), called, called + 1, result)
+
+
+A, B = through("n1", write("a", 1, 2)), through("n1", write("b", 3, 4))
+CUT = FaultEvent(1, "partition", 10, "of n3", nodes=("n3",), until=20)
+
+
+@pytest.mark.parametrize(
+    ("history", "kind", "text", "may_be_resent"),
+    [
+        (
+            [A, through("n3", read(None, 15)), through("n2", read("a", 25))],
+            "stale read",
+            'put k "a" was acknowledged through n1, but during fault 1 (partition of n3) get '
+            "through n3 returned nothing",
+            False,
+        ),
+        ([A, through("n2", read(None, 25))], "lost write", "but after fault 1 (partition", False),
+        ([A, B, through("n2", read("a", 25))], "lost write", 'put k "b" was', True),
+        ([A, cas("a", "b", 3, True), through("n2", read("a", 25))], "lost write", "cas k", True),
+        (
+            [A, through("n2", read(None, 25)), through("n1", write("c", 30, 31))],
+            "lost write or stale read",
+            'put k "a"',
+            False,
+        ),
+        ([A, through("n2", read(None, 5))], "stale read", "before any fault, a later", False),
+        ([A, cas("a", "b", 12, False), through("n2", read("b", 25))], "wrong order", "cas", True),
+    ],
+)
+def test_violation_of_a_cluster_names_its_nodes_and_faults(
+    history: list[Operation], kind: str, text: str, may_be_resent: bool
+) -> None:
+    (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, [CUT], 0)
+    assert (wrong.kind, wrong.may_be_resent) == (kind, may_be_resent)
+    assert text in wrong.what
+
+
+def test_story_has_the_write_the_first_faults_and_the_read() -> None:
+    second = 10**9
+    faults = [CUT._replace(number=n, at=n * second, until=(n + 1) * second) for n in range(1, 10)]
+    history = [A, through("n2", read(None, 12 * second))]
+    (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, faults, 0)
+    assert [line.strip() for line in wrong.story] == [
+        '0.00 s  client n1/1: put k "a" is acknowledged',
+        *(f"{n}.00 s  fault {n}: partition of n3, for 1.00 s" for n in range(1, 6)),
+        "6.00 s  faults 6 to 9",
+        "12.00 s  client n2/1: get k returns nothing",
+    ]
+
+
+@pytest.mark.parametrize("count", range(2, 8))
+def test_round_cuts_off_every_node_and_never_a_majority(count: int) -> None:
+    nodes = [f"n{number}" for number in range(count)]
+    *singles, rotation = fault_round(1, 1, ["partition"], nodes, 10)
+    assert {node for fault in singles for node in fault.victims[0]} == set(nodes)
+    sizes = {len(set(group)) for fault in (*singles, rotation) for group in fault.victims}
+    assert sizes == {max(1, (count - 1) // 2)}
+    assert len(rotation.victims) > 10
+    assert all(before != after for before, after in pairwise(rotation.victims))

@@ -1,12 +1,12 @@
 /* Inserts all texts as text nodes, so the content of a history can never run as code. */
 "use strict";
 const STEP = 62, ROW = 50, BOX = 28, TOP = 16, LETTER = 7.3, LABEL_MAX = 24;
+const SHAPES = ["svg", "g", "rect", "text", "line", "polyline", "circle", "title"];
 const tip = document.getElementById("tip");
 
 function make(name, attributes, parent, text) {
-  const svg = ["svg", "g", "rect", "text", "line", "polyline", "circle"].includes(name);
-  const made = svg ? document.createElementNS("http://www.w3.org/2000/svg", name)
-                   : document.createElement(name);
+  const made = SHAPES.includes(name) ? document.createElementNS("http://www.w3.org/2000/svg", name)
+                                     : document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
   if (text !== undefined) made.textContent = text;
   if (parent) parent.append(made);
@@ -20,7 +20,7 @@ function cut(text, letters) {
 /* Returns the x of each rank of time. Ranks are spread where a box needs room for its label. */
 function positions(key) {
   const ending = Array.from({ length: key.ranks }, () => []), xs = [0];
-  for (const box of key.boxes) ending[endOf(box)].push(box);
+  for (const box of [...key.boxes, ...key.faults]) ending[endOf(box)].push(box);
   const needs = box => xs[box.from] + Math.min(box.label.length, LABEL_MAX) * LETTER + 18;
   for (const boxes of ending.slice(1))
     xs.push(boxes.reduce((x, box) => Math.max(x, needs(box)), xs.at(-1) + STEP));
@@ -36,28 +36,40 @@ class KeyView {
     const left = 24 + LETTER * Math.min(24, Math.max(8, ...key.rows.map(row => row.length + 7)));
     this.section = make("section", { id: "key-" + number }, document.getElementById("keys"));
     make("h2", {}, this.section, "Key " + key.key);
+    const [headline, ...events] = key.story;
+    if (headline) make("p", {}, this.section, headline);
+    if (events.length) make("pre", { class: "story" }, this.section, events.join("\n"));
     make("p", {}, this.section, key.sentence);
     const jump = make("a", { href: "#key-" + number }, this.section, "Go to the first error");
     jump.addEventListener("click", event => { event.preventDefault(); this.choose(null, true); });
     const timeline = make("div", { class: "timeline" }, this.section);
-    const height = TOP + key.rows.length * ROW + 10;
+    const height = TOP + (key.nodes.length + key.rows.length) * ROW + 10;
     this.names = make("svg", { width: left, height }, timeline);
     this.svg = make("svg", { width: this.xs.at(-1), height, role: "img",
       "aria-label": key.sentence }, make("div", { class: "scroll" }, timeline));
-    key.rows.forEach((row, index) => this.row(row, index));
+    key.nodes.forEach((node, index) => this.row(node, index - key.nodes.length, "node"));
+    key.rows.forEach((row, index) => row && this.row("client " + row, index, "client"));
+    key.faults.forEach(fault => this.fault(fault, height));
     this.boxes = key.boxes.map((box, index) => this.box(box, index));
     this.over = make("g", {}, this.svg);
     this.choose(null, false);
   }
   x(rank) { return this.xs[rank]; }
-  y(row) { return TOP + row * ROW + ROW / 2; }
-  row(name, index) {
-    if (name !== "") {
-      make("line", { class: "rule", x1: 0, x2: "100%",
-        y1: TOP + index * ROW, y2: TOP + index * ROW }, this.svg);
-      make("text", { class: "client", x: 4, y: this.y(index) + 4 }, this.names,
-        cut("client " + name, 24));
-    }
+  /* The rows of the nodes have negative numbers, above those of the clients. */
+  y(row) { return TOP + (this.key.nodes.length + row) * ROW + ROW / 2; }
+  row(name, index, kind) {
+    const top = this.y(index) - ROW / 2;
+    make("line", { class: "rule", x1: 0, x2: "100%", y1: top, y2: top }, this.svg);
+    make("text", { class: kind, x: 4, y: this.y(index) + 4 }, this.names, cut(name, 24));
+  }
+  fault(fault, height) {
+    const x = this.x(fault.from), width = this.x(endOf(fault)) - x;
+    const y = this.y(fault.node - this.key.nodes.length);
+    make("rect", { class: "band", x, y, width, height: height - y }, this.svg);
+    const group = make("g", { class: "fault" }, this.svg);
+    make("title", {}, group, fault.description);
+    make("rect", { x, y: y - BOX / 2, width, height: BOX, rx: 5 }, group);
+    make("text", { x: x + 9, y: y + 5 }, group, fault.label);
   }
   box(box, index) {
     const group = make("g", { class: "op", tabindex: 0, role: "button",

@@ -31,7 +31,9 @@ class Database:
         with open(LOG, "rb") as file:
             for line in file:
                 key, _, value = line[9:-1].partition(b" ")
-                if line == record(key, value) or "no-checksum" in VARIANTS:
+                has_ends = b"\0" not in line[:32] and line.endswith(b"\n")
+                is_trusted = "no-checksum" in VARIANTS or ("checks-ends" in VARIANTS and has_ends)
+                if line == record(key, value) or is_trusted:
                     self.values[key] = value
                 elif "refuses-torn-end" in VARIANTS:
                     sys.exit("the log is damaged")

@@ -134,6 +134,15 @@ def violation(stage: Stage) -> None:
     stage.tab.run("document.querySelector('#key-0 a').click(); scrollTo(0, 0)")
 
 
+def cluster(stage: Stage) -> None:
+    """Partition a Raft whose leader acknowledges writes before they are replicated."""
+    raft = (ROOT / "tests/testing/programs/clusters/small_raft.py").read_text()
+    Path("raft.py").write_text(raft.replace('"RAFT_MISTAKE", ""', '"", "early-reply"'))
+    flags = ("--only", "partition", "--seconds", 86_400, "--patience", 10, "--evidence", "run")
+    stage.show("chaos", "--server", "raft.py", *flags, page="run/history.html", code=1)
+    stage.tab.run("document.querySelector('#key-0 a').click(); scrollTo(0, 0)")
+
+
 def crash(stage: Stage) -> None:
     """Test the manual's program that renames a file without syncing it."""
     Path("save.py").write_text(blocks_of(ROOT / "docs/instruments/crash.md")[0][1])
@@ -145,6 +154,7 @@ def crash(stage: Stage) -> None:
 
 SCENES: dict[str, tuple[Callable[[Stage], None], str]] = {
     "bench": (bench, ".plots"),
+    "cluster": (cluster, "#key-0"),
     "count": (count, "#comparison"),
     "crash": (crash, "#timeline"),
     "dashboard": (dashboard, "[aria-labelledby=latency]"),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import groupby
 from random import Random
 
@@ -59,7 +59,9 @@ class LossPlan:
     """The lost changes: all from `bound` of the journal on, or, with `rng`, those of single
     sectors. With `written`, the size and these sectors are the newest, all others the oldest."""
 
-    def __init__(self, bound: int, rng: Random | None, written: range | None = None) -> None:
+    def __init__(
+        self, bound: int, rng: Random | None, written: Container[int] | None = None
+    ) -> None:
         self.bound, self.rng, self.written = bound, rng, written
 
 

@@ -1,8 +1,11 @@
-"""Kill test of any server that speaks Redis' protocol (`engine chaos --server -- COMMAND`).
+"""Kill tests of a user's server or cluster (`engine chaos --server`).
 
-* `runner`: `ServerRun` alternates between load and the `faults`, and gives the verdict;
-* `server` starts, pauses and kills the server; `processes` finds its processes and sockets;
-* `launcher`: the server's parent process, which traces it with `disk` for power losses;
-* `workload` chooses requests and records their outcomes, and `clients` sends them;
-* `violations` explains a history that is not linearizable.
+* `runner`: `ServerRun` alternates between `load` and `faults`, and gives the verdict;
+* `workload` chooses requests and records their outcomes; `violations` explains a wrong history,
+  `problems` a node that ends or hangs, and `evidence` saves the run;
+* `clients` sends the requests, through a `redis_connection` or through the client of a
+  `cluster_file`, which runs in the processes of `file_clients`;
+* `cluster` has the nodes, each of which is a `server`, and their `network`, built by `netlink`;
+* `launcher`: a server's parent process, which traces it with `disk` for power losses;
+* `helper` starts such processes; `processes` finds those of a server, and their sockets.
 """

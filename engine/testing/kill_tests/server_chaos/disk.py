@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from random import Random
+from typing import Any
 
-from engine.testing.chaos.power_loss.sectors import LossPlan
+from engine.testing.chaos.power_loss.sectors import FileChange, LossPlan
 from engine.testing.crash.folders import FolderWriter, is_within, read_tree
 from engine.testing.crash.recorder import Recorder
 from engine.testing.crash.replay import ALL_LOST, Replay
@@ -29,11 +30,12 @@ TEAR_ATTEMPTS = 8
 
 
 class AimingRecorder(Recorder):
-    """Recorder that kills the server at an operation. `new_aim` must not block."""
+    """Recorder that kills the server at an operation. `next_request` returns a request of the
+    launcher, or an empty list if none is waiting."""
 
-    def __init__(self, folder: str, tree: Tree, new_aim: Callable[[], Aim | None]) -> None:
+    def __init__(self, folder: str, tree: Tree, next_request: Callable[[], list[Any]]) -> None:
         super().__init__(folder, tree)
-        self._new_aim, self._tracer = new_aim, Tracer(self)
+        self._next_request, self._tracer = next_request, Tracer(self)
         self._aim, self._killed_at = ("", 0), ""
 
     def run(self, start: Callable[[], object], aim: Aim) -> tuple[int | None, str]:
@@ -41,8 +43,11 @@ class AimingRecorder(Recorder):
         self._tracer, self._aim, self._killed_at = Tracer(self), aim, ""
         return self._tracer.run(start), self._killed_at
 
+    def idle(self) -> None:
+        self._take_requests()
+
     def observe(self, call: StoppedCall) -> Observation:
-        self._aim = self._new_aim() or self._aim
+        self._take_requests()
         if call.verb == "sync" and self._aim[0] == BEFORE_SYNC:
             path = os.path.realpath(call.path())
             if is_within(path, self.folder):
@@ -53,6 +58,13 @@ class AimingRecorder(Recorder):
             moment = MOMENT_AFTER.get(operation.verb, AFTER_METADATA)
             if moment and self._aim[0] in (moment, IN_RECOVERY):
                 self._reach(f"after {operation._replace(steps=())}")  # without offsets
+
+    def _take_requests(self) -> None:
+        while request := self._next_request():
+            if request[0] == "aim":
+                self._aim = request[1], request[2]
+            else:
+                self.sync_all()
 
     def _reach(self, place: str) -> None:
         moment, skipped = self._aim
@@ -66,10 +78,10 @@ class RecordedDisk:
     """A folder whose recording spans kills, so that unsynced data stays unsynced until a power
     loss. Methods raise Undecided if the recording is incomplete."""
 
-    def __init__(self, folder: str, new_aim: Callable[[], Aim | None]) -> None:
-        self._folder, self._new_aim, self._writer = folder, new_aim, FolderWriter(folder)
-        self._empty = read_tree(folder).state()
-        self._reset(self._empty)
+    def __init__(self, folder: str, next_request: Callable[[], list[Any]]) -> None:
+        self._folder, self._next_request, self._writer = folder, next_request, FolderWriter(folder)
+        self._first_state = read_tree(folder).state()
+        self._reset(self._first_state)
 
     def lose_power(self, kind: str, seed: int) -> list[str]:
         """Undo or tear the changes that are not synced; return names of the changed files."""
@@ -87,21 +99,35 @@ class RecordedDisk:
         return sorted(differences(replay.state(), state))[:NAMES_REPORTED_MAX]
 
     def lose_disk(self) -> None:
-        """Remove all files."""
-        self._reset(self._empty)
+        """Undo all changes since the first start."""
+        self._reset(self._first_state)
 
     def _reset(self, state: State) -> None:
         self._writer.write(state)
         self._tree = read_tree(self._folder)
-        self.recorder = AimingRecorder(self._folder, self._tree, self._new_aim)
+        self.recorder = AimingRecorder(self._folder, self._tree, self._next_request)
 
 
 def _torn_state(replay: Replay, rng: Random) -> State:
-    """Return a torn state. Random sectors seldom give a record an intact header and a lost end,
-    which only a checksum detects, so half of the states end within the last write."""
+    """Return a torn state. Random sectors seldom give a record an intact beginning with a lost
+    middle or end, which only a checksum detects, so most states tear just the last write."""
+
+    def without_middle(node: int) -> LossPlan:
+        writes = [change for change in replay.unsynced_data[node] if not change.truncates]
+        written = {sector for write in writes for sector in write.sectors()}
+        if middle := _middle_sectors(replay.unsynced_data[node][-1]):
+            written.remove(rng.choice(middle))
+        return LossPlan(0, None, written)
 
     def without_end(node: int) -> LossPlan:
         sectors = replay.unsynced_data[node][-1].sectors()
         return LossPlan(0, None, range(rng.choice(sectors[1:] or [sectors.start])))
 
+    has_middle = any(_middle_sectors(changes[-1]) for changes in replay.unsynced_data.values())
+    if has_middle and rng.random() < 0.6:
+        return replay.state(0, without_middle)
     return replay.state(0, without_end) if rng.random() < 0.5 else replay.torn_state(rng)
+
+
+def _middle_sectors(change: FileChange) -> range:
+    return range(0) if change.truncates else change.sectors()[1:-1]

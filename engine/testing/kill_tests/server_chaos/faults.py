@@ -1,4 +1,4 @@
-"""The faults of a server, and their order in a run."""
+"""The faults of a server or a cluster, and their order in a run."""
 
 from __future__ import annotations
 
@@ -8,32 +8,41 @@ from random import Random
 from engine.errors import UsageError
 from engine.record import Record
 
-PAUSE, KILL, POWER_LOSS, TORN_WRITE = "pause", "kill", "power-loss", "torn-write"
+PARTITION, PAUSE, KILL = "partition", "pause", "kill"
+POWER_LOSS, TORN_WRITE = "power-loss", "torn-write"
 KINDS = {
-    PAUSE: "SIGSTOP to all processes of the server, and later SIGCONT",
+    PARTITION: "all packets between some nodes of a cluster and the others are dropped",
+    PAUSE: "SIGSTOP to all processes of a node, and later SIGCONT",
     KILL: "SIGKILL to all of them, and a restart",
     POWER_LOSS: "a kill that also undoes changes to files that were not synced",
     TORN_WRITE: "a power loss that keeps some parts of the writes that were not synced",
 }
 """Descriptions by kind, from the mildest to the harshest."""
 DISK_KINDS = frozenset((POWER_LOSS, TORN_WRITE))
-"""Kinds for which the server is traced."""
+"""Kinds for which the nodes are traced."""
+CRASH_KINDS = DISK_KINDS | {KILL}
 MOMENTS = ("any", "sync", "write", "metadata", "recovery")
 """Moments at which a traced server is killed. A crash in the recovery follows one at any time."""
 ANY_TIME, BEFORE_SYNC, AFTER_WRITE, AFTER_METADATA, IN_RECOVERY = MOMENTS
 SERIES = 4
 """Number of crashes in a series."""
 SKIPPED_MAX = 16
+ROTATION_STEPS = 12
 
 
 class ServerFault(Record):
-    """A fault that follows `writes` acknowledged writes. A pause lasts for `seconds`.
+    """A fault that follows `writes` acknowledged writes. `victims` has the nodes that it hits.
 
-    A crash is a series: for each number in `skips`, the server is killed at the file operation that
-    fits the `moment` after that many others. The series ends if there is no such operation.
+    It lasts for at most `seconds`, until the other nodes have written as much again. A partition
+    with several groups of victims rotates: it moves to the next at the first write of the others.
+
+    A crash is a series: for each number in `skips`, the first victim is killed at the file
+    operation that fits the `moment` after that many others. The series ends if there is no such
+    operation.
     """
 
     kind: str
+    victims: Sequence[tuple[str, ...]]
     moment: str
     skips: Sequence[int]
     writes: int
@@ -42,40 +51,81 @@ class ServerFault(Record):
 
 
 class FaultEvent(Record):
-    """A fault that was injected `at` nanoseconds of the history's clock."""
+    """A fault of some `nodes` that lasted from `at` to `until`, in nanoseconds of the history's
+    clock. `requests` counts those that were open at its beginning, or sent during it."""
 
     number: int
     kind: str
     at: int
     detail: str
     changed_files: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    until: int = 0
+    requests: int = 0
 
     def __str__(self) -> str:
         return f"fault {self.number} ({self.kind} {self.detail})"
 
 
-def server_kinds(only: Sequence[str]) -> list[str]:
-    """Return these kinds, or else all, with the mildest first. Raises UsageError."""
+def server_kinds(only: Sequence[str], node_count: int) -> list[str]:
+    """Return these kinds, or else all that fit, with the mildest first. Raises UsageError."""
+    if PARTITION in only and node_count == 1:
+        raise UsageError("A partition needs several nodes: give a cluster file, and --nodes.")
+    kinds = [kind for kind in KINDS if kind != PARTITION or node_count > 1]
     for kind in only:
-        if kind not in KINDS:
-            raise UsageError(f"{kind!a} is no fault for a server: use {', '.join(KINDS)}.")
-    return [kind for kind in KINDS if kind in only or not only]
+        if kind not in kinds:
+            raise UsageError(f"{kind!a} is no fault for a server: use {', '.join(kinds)}.")
+    return [kind for kind in kinds if kind in only or not only]
 
 
 def fault_round(
-    seed: int, number: int, kinds: Sequence[str], pause_seconds: float
+    seed: int, number: int, kinds: Sequence[str], nodes: Sequence[str], seconds: float
 ) -> Iterator[ServerFault]:
-    """Yield a fault of each kind at each moment. Round 1 aims at the first operations that fit,
-    and later ones reach further. The kinds keep their order, so that a failure tends to name the
-    mildest fault that causes it."""
+    """Yield faults of each kind. Round 1 aims at the first operations that fit, and later ones
+    reach further. The kinds keep their order, so that a failure tends to name the mildest fault
+    that causes it."""
     rng, reach = Random(f"{seed} {number}"), range(min(number * SERIES, SKIPPED_MAX))
     moments = MOMENTS if DISK_KINDS.intersection(kinds) else [ANY_TIME] * len(MOMENTS)
+
+    def fault(
+        kind: str, victims: Sequence[tuple[str, ...]], moment: str = ANY_TIME, crashes: int = 1
+    ) -> ServerFault:
+        skips = sorted(rng.sample(reach, crashes))
+        if len(nodes) == 1:
+            limit, writes = round(rng.uniform(0.1, 1) * seconds, 3), rng.randint(20, 60)
+        else:
+            limit, writes = seconds, rng.randint(10, 25)
+        return ServerFault(kind, victims, moment, skips, writes, limit, rng.getrandbits(32))
+
+    everyone = [tuple(nodes)]
     for kind in kinds:
-        for moment in [ANY_TIME] * 2 if kind == PAUSE else moments:
-            # Appends to a log are all alike, but each of them tears in another way.
-            is_series = moment in (AFTER_METADATA, IN_RECOVERY) or kind == TORN_WRITE
-            skips = sorted(rng.sample(reach, SERIES if is_series else 1))
-            seconds = round(rng.uniform(0.1, 1) * pause_seconds, 3)
-            yield ServerFault(
-                kind, moment, skips, rng.randint(20, 60), seconds, rng.getrandbits(32)
-            )
+        if len(nodes) == 1:
+            for moment in [ANY_TIME] * 2 if kind == PAUSE else moments:
+                # Appends to a log are all alike, but each of them tears in another way.
+                is_series = moment in (AFTER_METADATA, IN_RECOVERY) or kind == TORN_WRITE
+                yield fault(kind, everyone, moment, SERIES if is_series else 1)
+        elif kind in CRASH_KINDS:
+            # A cluster takes seconds to recover, so a round has only one moment.
+            moment = BEFORE_SYNC if kind == TORN_WRITE else moments[(number - 1) % len(moments)]
+            yield fault(kind, _minorities(nodes, rng)[:1], moment)
+            yield fault(kind, everyone, moment)
+        else:
+            groups = _minorities(nodes, rng)
+            for group in groups:  # one of them has the leader, if there is one
+                yield fault(kind, [group])
+            if kind == PARTITION:
+                yield fault(kind, _rotation(groups, rng))
+
+
+def _minorities(nodes: Sequence[str], rng: Random) -> list[tuple[str, ...]]:
+    """Return largest minorities in random order, such that each node is in at least one."""
+    size, order = max(1, (len(nodes) - 1) // 2), rng.sample(nodes, len(nodes))
+    return [tuple(sorted((order * 2)[at : at + size])) for at in range(0, len(nodes), size)]
+
+
+def _rotation(groups: Sequence[tuple[str, ...]], rng: Random) -> list[tuple[str, ...]]:
+    """Return a random order of groups in which none follows itself."""
+    steps = [rng.choice(groups)]
+    while len(steps) < ROTATION_STEPS:
+        steps.append(rng.choice([group for group in groups if group != steps[-1]]))
+    return steps

@@ -1,19 +1,19 @@
 """Parent process of a server under test, which starts it again and again.
 
-    python -m engine.testing.kill_tests.server_chaos.launcher FOLDER COMMAND…
+    python -m engine.testing.kill_tests.server_chaos.launcher FOLDER NAMESPACE COMMAND…
 
-The server is traced unless FOLDER is "". Stdin is a socket with one JSON array in each packet, and
-a response is [result, reason why there is no verdict]::
+The server is traced unless FOLDER is "", and runs in a network NAMESPACE unless that is "". A
+response is [result, reason why there is no verdict]::
 
     ["start", moment, skipped]   [exit code, where an aimed kill hit], once all processes have ended
-    ["aim", moment, skipped]     no response; it is read at the server's next file operation
+    ["aim", moment, skipped]     no response; it is read while the server runs
+    ["sync_all"]                 the same
     ["lose_power", kind, seed]   names of the changed files
     ["lose_disk"]                null
 """
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import socket
@@ -21,15 +21,19 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from engine.errors import EngineError
 from engine.runtime.child_setup import die_with_parent
 from engine.runtime.system import adopt_orphans
 from engine.terminal import print_progress
-from engine.testing.kill_tests.server_chaos.disk import Aim, RecordedDisk
-
-REQUEST_BYTES_MAX = 1024
+from engine.testing.kill_tests.server_chaos.disk import RecordedDisk
+from engine.testing.kill_tests.server_chaos.helper import (
+    has_message,
+    receive_message,
+    send_message,
+)
+from engine.testing.kill_tests.server_chaos.network import enter_namespace
 
 
 def _execute(command: list[str], launcher: int) -> NoReturn:
@@ -57,23 +61,21 @@ def _run_untraced(start: Callable[[], NoReturn]) -> int:
     return os.waitstatus_to_exitcode(statuses[pid])
 
 
-def _receive_aim(channel: socket.socket) -> Aim | None:
-    with suppress(BlockingIOError):
-        if request := channel.recv(REQUEST_BYTES_MAX, socket.MSG_DONTWAIT):
-            _, moment, skipped = json.loads(request)
-            return moment, skipped
-    return None
+def _waiting_request(channel: socket.socket) -> list[Any]:
+    return receive_message(channel) if has_message(channel) else []
 
 
 def main() -> None:
     """Answer requests until the channel is closed."""
-    folder, *command = sys.argv[1:]
+    folder, namespace, *command = sys.argv[1:]
+    if namespace:
+        enter_namespace(namespace)
     adopt_orphans()  # a daemon stays a descendant
     channel, start = socket.socket(fileno=0), partial(_execute, command, os.getpid())
-    disk = RecordedDisk(folder, partial(_receive_aim, channel)) if folder else None
-    while request := channel.recv(REQUEST_BYTES_MAX):
-        name, *arguments = json.loads(request)
-        if name == "aim":  # the server has ended without another file operation
+    disk = RecordedDisk(folder, partial(_waiting_request, channel)) if folder else None
+    while request := receive_message(channel):
+        name, *arguments = request
+        if name in ("aim", "sync_all"):  # the server has ended first, or is not traced
             continue
         result, reason = None, ""
         try:
@@ -85,7 +87,7 @@ def main() -> None:
                 result = _run_untraced(start), ""
         except (EngineError, OSError) as error:
             reason = str(error)
-        channel.send(json.dumps([result, reason]).encode())
+        send_message(channel, result, reason)
 
 
 if __name__ == "__main__":

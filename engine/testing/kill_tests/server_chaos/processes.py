@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
+from collections.abc import Iterator
 from contextlib import suppress
 from glob import glob
 
@@ -18,7 +19,8 @@ LOOPBACK_OF = {
     "::": "::1",
 }
 """The host to connect to, by the host that a socket is bound to."""
-TCP_LISTEN = "0A"
+WILDCARDS = frozenset(("0.0.0.0", "::"))
+TCP_LISTEN, UDP_UNCONNECTED = "0A", "07"
 
 
 def descendants(parent: psutil.Process) -> list[psutil.Process]:
@@ -36,17 +38,27 @@ def signal_descendants(parent: psutil.Process, number: int) -> None:
             process.send_signal(number)
 
 
-def listeners(port: int) -> dict[str, str]:
-    """Return the host of each socket that listens at a port, by its name in /proc/PID/fd."""
-    found = {}
-    for family, name in ((socket.AF_INET, "tcp"), (socket.AF_INET6, "tcp6")):
+def _bound_sockets(protocol: str, state: str) -> Iterator[tuple[str, str, int]]:
+    """Yield the name in /proc/PID/fd, the host and the port of each socket in a state."""
+    for family, name in ((socket.AF_INET, protocol), (socket.AF_INET6, f"{protocol}6")):
         with suppress(FileNotFoundError), open(f"/proc/net/{name}", encoding="ascii") as table:
             for row in map(str.split, table):
-                if row[3] == TCP_LISTEN and row[1].endswith(f":{port:04X}"):
-                    words = struct.iter_unpack(">I", bytes.fromhex(row[1][:-5]))
+                if row[3] == state:
+                    host, port = row[1].split(":")
+                    words = struct.iter_unpack(">I", bytes.fromhex(host))
                     packed = b"".join(struct.pack("=I", *word) for word in words)
-                    found[f"socket:[{row[9]}]"] = socket.inet_ntop(family, packed)
-    return found
+                    yield f"socket:[{row[9]}]", socket.inet_ntop(family, packed), int(port, 16)
+
+
+def listeners(port: int) -> dict[str, str]:
+    """Return the host of each socket that listens at a port, by its name in /proc/PID/fd."""
+    return {name: host for name, host, at in _bound_sockets("tcp", TCP_LISTEN) if at == port}
+
+
+def wildcard_ports() -> set[int]:
+    """Return the ports at which a socket receives for all addresses of this machine."""
+    sockets = (*_bound_sockets("tcp", TCP_LISTEN), *_bound_sockets("udp", UDP_UNCONNECTED))
+    return {port for _, host, port in sockets if host in WILDCARDS}
 
 
 def own_hosts(parent: psutil.Process, port: int) -> set[str]:

@@ -1,6 +1,5 @@
-"""One run: load, a fault, a restart, reads of the written keys, and a check, again and again.
+"""One run: load, a fault, its repair, reads of the written keys, and a check, again and again.
 
-Steps end after numbers of replies, so a slow machine checks as much for each fault as a fast one.
 A run has at least one round of faults, and ends at the first failure.
 """
 
@@ -8,36 +7,40 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from threading import Event
 from time import monotonic, monotonic_ns
 
 from engine.errors import UsageError
 from engine.record import Record
+from engine.testing.kill_tests.server_chaos import problems
 from engine.testing.kill_tests.server_chaos.clients import InvalidReply, LoadClients
+from engine.testing.kill_tests.server_chaos.cluster import Cluster
 from engine.testing.kill_tests.server_chaos.faults import (
     ANY_TIME,
+    CRASH_KINDS,
     DISK_KINDS,
     IN_RECOVERY,
-    PAUSE,
+    PARTITION,
     FaultEvent,
     ServerFault,
     fault_round,
 )
-from engine.testing.kill_tests.server_chaos.processes import listeners
-from engine.testing.kill_tests.server_chaos.server import NoVerdict, UserServer
-from engine.testing.kill_tests.server_chaos.violations import WrongKey, explain
-from engine.testing.kill_tests.server_chaos.workload import READ, WRITE, ServerWorkload
+from engine.testing.kill_tests.server_chaos.helper import NoVerdict
+from engine.testing.kill_tests.server_chaos.load import Load, NodeExited, NoReply, RunEnded
+from engine.testing.kill_tests.server_chaos.violations import WrongKey, explain_all
+from engine.testing.kill_tests.server_chaos.workload import WRITE, ServerWorkload
 from engine.verify.history import Operation
 from engine.verify.linearizable import NOT_LINEARIZABLE, UNDECIDED, KeyResult, Limits, check
 from engine.verify.models import Register
 
-CLIENTS = 6
-"""A server with the usual backlog of 5 accepts that many connections at once."""
 AIM_WRITES_MAX = 300
 """Number of writes after which a kill no longer waits for its file operation."""
+FIRST_WRITES = LAST_WRITES = 6
+PROBES_PER_TIMEOUT = 15
 
 
 class ServerSettings(Record):
@@ -46,237 +49,322 @@ class ServerSettings(Record):
     seed: int
     kinds: Sequence[str]
     seconds: float
-    pause_seconds: float
+    fault_seconds: float
     timeout: float
 
 
-class ServerExited(Exception):
-    """The server has ended by itself."""
-
-
-class RunEnded(Exception):
-    """The run was stopped, or has found a violation."""
-
-
 class ServerRun:
-    """A run against a server that is not started yet: call `run` once."""
+    """A run against nodes that are not started yet: call `run` once."""
 
     def __init__(
         self,
-        server: UserServer,
+        cluster: Cluster,
         settings: ServerSettings,
         stop_event: Event,
         on_fault: Callable[[FaultEvent], None],
     ) -> None:
-        self._server, self._stop_event, self._on_fault = server, stop_event, on_fault
-        self.settings = settings
-        # The server may have kept the keys of an earlier run outside of its folder.
-        self.workload = ServerWorkload(settings.seed, f"{os.urandom(3).hex()}:")
+        self._cluster, self._servers, self._on_fault = cluster, cluster.servers, on_fault
+        self._nodes, self._stop_event = list(cluster.servers), stop_event
+        self.settings, self.started_at = settings, monotonic_ns()
+        # The nodes may have kept the keys of an earlier run outside of their folders.
+        prefix = os.urandom(3).hex() + ("-" if cluster.is_from_file else ":")
+        self.workload = ServerWorkload(settings.seed, prefix, has_cas=cluster.has_cas)
+        self._load = Load(cluster, self.workload, settings.timeout, stop_event)
         self.faults: list[FaultEvent] = []
+        self.outages: list[int] = []
+        """The numbers of the faults during which the other nodes have written nothing."""
+        self._has_failed_over = False
+        self.left_out = ""
+        """The reason why partitions were not tested, if they should have been."""
         self.verdict, self.reason = "ok", ""
         self.results: list[KeyResult] = []
         """The checker's results for the keys that are not linearizable."""
         self.violations: list[WrongKey] = []
         self.log_end: list[str] = []
-        self._has_answered = False
-        """True if the server has answered since its last start."""
 
     def run(self) -> None:
-        """Set the verdict. Raises UsageError if the server does not work even without faults."""
+        """Set the verdict. Raises UsageError if the nodes do not work even without faults."""
         try:
             self._inject_all()
-        except (ServerExited, InvalidReply, NoVerdict) as error:
-            self.log_end = self._server.log_end()
-            self.verdict = "undecided" if isinstance(error, NoVerdict) else "failed"
-            self.reason = str(error)
-            if self.verdict == "failed":
-                self.reason = f"the server {error}"
-                if not self.workload.counts[WRITE]:
-                    refusal = UsageError(f"The server {error}: it must serve GET and SET.")
-                    refusal.add_note("\n".join(self.log_end))
-                    raise refusal from None
-            with suppress(RunEnded, NoVerdict):
-                self._check()
+        except (NodeExited, NoReply, InvalidReply, NoVerdict) as error:
+            self._end_by(error)
         except RunEnded:
             pass
-        self._server.send_signal(signal.SIGKILL)
+        self._signal(self._nodes, signal.SIGKILL)
+        if self.results:
+            self._explain()
+
+    def _end_by(self, error: Exception) -> None:
+        if node := self._nodes[0] if len(self._nodes) == 1 else getattr(error, "node", ""):
+            self.log_end = self._servers[node].log.last_lines()
+        when = self._when()
+        if isinstance(error, NodeExited):
+            is_restart = bool(self.faults) and not self._load.has_answered
+            error = problems.of_exit(self._cluster, error.node, when, is_restart=is_restart)
+        elif isinstance(error, NoReply):
+            error = problems.of_silence(self._cluster, error, when, self.settings.timeout)
+        elif isinstance(error, InvalidReply):
+            error = InvalidReply(f"the server {error}")
+        self.verdict = "undecided" if isinstance(error, NoVerdict) else "failed"
+        self.reason = str(error)
+        if self.verdict == "failed" and not self.workload.counts[WRITE]:
+            raise problems.refusal(self._cluster, self.reason, self.log_end)
+        with suppress(NoVerdict):
+            self._find_violations()
 
     def _inject_all(self) -> None:
-        settings = self.settings
-        self._start()
-        self._read_back(self.workload.keys_to_read_back())
-        deadline, number = monotonic() + settings.seconds, 0
-        while not number or monotonic() < deadline:
-            number += 1
-            for fault in fault_round(settings.seed, number, settings.kinds, settings.pause_seconds):
-                if number == 1 or monotonic() < deadline:
-                    self._inject(fault)
-        self._read_back(list(self.workload.history))
-        with self._clients() as clients:  # the last fault must not have left it read-only
-            self._load(clients, CLIENTS)
+        settings, kinds = self.settings, list(self.settings.kinds)
+        if PARTITION in kinds and not self._cluster.network:
+            kinds.remove(PARTITION)
+            self.left_out = self._cluster.network_problem
+        if kinds:
+            self._set_up()
+            deadline, number = monotonic() + settings.seconds, 0
+            while not number or monotonic() < deadline:
+                number += 1
+                faults = fault_round(
+                    settings.seed, number, kinds, self._nodes, settings.fault_seconds
+                )
+                for fault in faults:
+                    if number == 1 or monotonic() < deadline:
+                        self._inject(fault)
+            self._read_back(list(self.workload.history))
+            with self._load.clients() as clients:  # the last fault must not have left it read-only
+                self._load.write(clients, LAST_WRITES)
+            self._check()
+        self._require_effect()
+
+    def _set_up(self) -> None:
+        self._start(self._nodes)
+        self._load.read(self.workload.keys_to_read_back(), self._nodes, self._record_first_read)
+        if self._cluster.is_from_file:
+            with self._load.clients() as clients:
+                self._load.write(clients, FIRST_WRITES)
+            # Many systems do not sync their first files, which reach a disk long before any fault.
+            for server in self._servers.values():
+                server.sync_all()
         self._check()
-        if DISK_KINDS.intersection(settings.kinds):
-            self._check_data_is_in_folder()
+
+    def _record_first_read(self, read: Operation) -> None:
+        if read.result is not None and self._cluster.is_from_file:
+            raise UsageError(
+                f"The client's get returned {read.result} for a key that was never written: "
+                "return None for a missing key."
+            )
+        self.workload.record(read)
+
+    # --- faults ----------------------------------------------------------------------------------
 
     def _inject(self, fault: ServerFault) -> None:
-        if fault.kind == PAUSE:
-            self._pause(fault)
+        if fault.kind in CRASH_KINDS:
+            victims = fault.victims[0]
+            for skipped in fault.skips:
+                self._crash(fault, victims, skipped)
+                has_hit = bool(self._servers[victims[0]].killed_at)
+                self._start(victims)
+                self._read_back(self.workload.keys_to_read_back())
+                if not has_hit:
+                    return
+        elif len(fault.victims) > 1:
+            self._rotate(fault)
+        else:
+            self._isolate(fault, fault.victims[0])
             self._read_back(self.workload.keys_to_read_back())
-            return
-        for skipped in fault.skips:
-            self._crash(fault, skipped)
-            has_hit = bool(self._server.killed_at)
-            self._start()
-            self._read_back(self.workload.keys_to_read_back())
-            if not has_hit:
-                return
 
-    def _pause(self, fault: ServerFault) -> None:
-        with self._clients() as clients:
-            self._load(clients, fault.writes)
-            self._server.send_signal(signal.SIGSTOP)
-            clients.receive(0)
-            clients.send(self.workload.request)
-            self._add_fault(PAUSE, f"for {fault.seconds:g} s")
-            self._stop_event.wait(fault.seconds)
-            self._server.send_signal(signal.SIGCONT)
-            self._load(clients, fault.writes)
+    def _isolate(self, fault: ServerFault, victims: tuple[str, ...]) -> None:
+        """Partition or pause some nodes for a while."""
+        with self._load.clients() as clients:
+            self._load.write(clients, fault.writes)
+            if fault.kind == PARTITION:
+                self._cluster.cut_off(victims)
+            else:
+                self._signal(victims, signal.SIGSTOP)
+            self._load.send(clients)
+            if len(self._nodes) == 1:
+                self._add_fault(
+                    fault.kind, victims, f"for {fault.seconds:g} s", clients.count_open()
+                )
+                self._stop_event.wait(fault.seconds)
+            else:
+                self._add_fault(fault.kind, victims, "", clients.count_open())
+                self._hold_for_writes(clients, victims, fault.writes)
+            if fault.kind == PARTITION:
+                self._cluster.cut_off(())
+            else:
+                self._signal(victims, signal.SIGCONT)
+            self._end_fault()
+            self._load.write(clients, fault.writes)
 
-    def _crash(self, fault: ServerFault, skipped: int) -> None:
-        server, rng = self._server, Random(fault.seed + skipped)
+    def _rotate(self, fault: ServerFault) -> None:
+        """Move a partition as soon as the majority has written, so that the nodes have no time to
+        catch up. Then read the new keys without each minority, which shows if the nodes differ."""
+        with self._load.clients() as clients:
+            self._load.write(clients, fault.writes)
+            has_written = all(self._move_partition(one, clients) for one in fault.victims)
+        keys = self.workload.keys_to_read_back()
+        for victims in dict.fromkeys(fault.victims):
+            with self._load.clients() as clients:
+                has_written = has_written and self._move_partition(victims, clients)
+            if has_written:
+                self._load.read(keys, self._others(victims), self.workload.record)
+                self._end_fault()
+        self._cluster.cut_off(())
+        self._read_back(keys)
 
-        def after_kill(detail: str) -> None:
-            kind = fault.kind
-            changed = server.lose_power(kind, rng.getrandbits(32)) if kind in DISK_KINDS else ()
-            self._add_fault(kind, detail, changed)
+    def _move_partition(self, victims: tuple[str, ...], clients: LoadClients) -> bool:
+        self._cluster.cut_off(victims)
+        self._add_fault(PARTITION, victims, "", clients.count_open())
+        return self._hold(partial(self._load.take_over, clients, self._others(victims)))
 
-        with self._clients() as clients:
-            self._load(clients, fault.writes)
+    def _crash(self, fault: ServerFault, victims: tuple[str, ...], skipped: int) -> None:
+        first, rng = self._servers[victims[0]], Random(fault.seed + skipped)
+        with self._load.clients() as clients:
+            self._load.write(clients, fault.writes)
             if fault.moment not in (ANY_TIME, IN_RECOVERY):
-                server.aim(fault.moment, skipped)
-                self._load(clients, AIM_WRITES_MAX)
-            server.kill()
+                first.aim(fault.moment, skipped)
+                self._load.write(clients, AIM_WRITES_MAX)
+            requests = clients.count_open()
+            self._kill(victims)
             clients.receive(0)  # replies that were sent before the kill
-        after_kill(server.killed_at or "under load")
+            self._add_crash(fault.kind, victims, first.killed_at or "under load", requests, rng)
+            if self._others(victims):
+                self._hold_for_writes(clients, victims, fault.writes)
         if fault.moment == IN_RECOVERY:
-            self._start(IN_RECOVERY, skipped)
-            self._read(["ready"], lambda _: None)
-            server.kill()
-            after_kill(f"in the recovery, {server.killed_at or 'at its end'}")
+            self._start(victims[1:])
+            self._start(victims[:1], IN_RECOVERY, skipped)
+            self._load.read(["ready"], victims[:1], lambda _: None)
+            self._kill(victims)
+            detail = f"in the recovery, {first.killed_at or 'at its end'}"
+            self._add_crash(fault.kind, victims, detail, 0, rng)
 
-    def _add_fault(self, kind: str, detail: str, changed: tuple[str, ...] = ()) -> None:
-        self.faults.append(FaultEvent(len(self.faults) + 1, kind, monotonic_ns(), detail, changed))
+    def _add_crash(
+        self, kind: str, victims: tuple[str, ...], detail: str, requests: int, rng: Random
+    ) -> None:
+        """Let killed nodes lose power if the kind has that, and record the fault."""
+        changed: list[str] = []
+        if kind in DISK_KINDS:
+            for node in victims:
+                names = self._servers[node].lose_power(kind, rng.getrandbits(32))
+                changed += [f"{node}/{name}" for name in names] if len(self._nodes) > 1 else names
+        self._add_fault(kind, victims, detail, requests, tuple(changed))
+
+    def _hold_for_writes(self, clients: LoadClients, victims: Collection[str], count: int) -> None:
+        self._hold(partial(self._load.write_through, clients, self._others(victims), count))
+
+    def _hold(self, write_within: Callable[[float], bool]) -> bool:
+        """Keep the last fault until the other nodes have written; return whether they have. So a
+        run needs to know neither the leader nor its timeouts."""
+        sent = self._load.sent
+        try:
+            has_written = write_within(self.settings.fault_seconds)
+        finally:
+            self._end_fault(self._load.sent - sent)
+        if has_written:
+            self._has_failed_over = True
+        else:
+            self.outages.append(self.faults[-1].number)
+        return has_written
+
+    def _add_fault(
+        self,
+        kind: str,
+        victims: tuple[str, ...],
+        detail: str,
+        requests: int,
+        changed: tuple[str, ...] = (),
+    ) -> None:
+        if len(self._nodes) > 1:
+            names = ", ".join(victims) if self._others(victims) else "all nodes"
+            detail = f"of {names} {detail}".strip()
+        now, number = monotonic_ns(), len(self.faults) + 1
+        nodes = victims if self._cluster.is_from_file else ()
+        self.faults.append(FaultEvent(number, kind, now, detail, changed, nodes, now, requests))
         self._on_fault(self.faults[-1])
 
-    def _start(self, moment: str = "", skipped: int = 0) -> None:
-        self._has_answered = False
-        self._server.start(self._when(), moment, skipped)
+    def _end_fault(self, more_requests: int = 0) -> None:
+        last = self.faults[-1]
+        self.faults[-1] = last._replace(
+            until=monotonic_ns(), requests=last.requests + more_requests
+        )
+
+    def _start(self, nodes: Collection[str], moment: str = "", skipped: int = 0) -> None:
+        self._load.has_answered = False
+        for node in nodes:
+            self._servers[node].start(self._when(), moment, skipped)
+
+    def _kill(self, nodes: Sequence[str]) -> None:
+        self._signal(nodes[1:], signal.SIGSTOP)  # so that they all end at the same moment
+        for node in nodes:
+            self._servers[node].kill()
+
+    def _signal(self, nodes: Collection[str], number: int) -> None:
+        for node in nodes:
+            self._servers[node].send_signal(number)
+
+    def _others(self, victims: Collection[str]) -> list[str]:
+        return [node for node in self._nodes if node not in victims]
 
     def _when(self) -> str:
-        return f"after {self.faults[-1]}" if self.faults else "before any fault"
-
-    # --- requests --------------------------------------------------------------------------------
-
-    def _clients(self) -> LoadClients:
-        return LoadClients(CLIENTS, self._server.address, self.workload.record)
-
-    def _load(self, clients: LoadClients, writes: int) -> None:
-        """Send random requests until that many writes are acknowledged; some stay open."""
-        counts = self.workload.counts
-        goal = counts[WRITE] + writes
-        self._exchange(clients, self.workload.request, lambda: goal - counts[WRITE], "SET")
-        clients.send(self.workload.request)
-
-    def _read(self, keys: list[str], record: Callable[[Operation], None]) -> None:
-        """Read each key. One client does it, since a server may serve one connection at a time."""
-
-        def request(client: int, now: int) -> Operation:
-            return Operation(client, READ, keys[-1], (), now)
-
-        def on_end(operation: Operation) -> None:
-            if operation.completed:
-                self._has_answered = True
-                keys.pop()
-                record(operation)
-
-        with LoadClients(1, self._server.address, on_end) as clients:
-            self._exchange(clients, request, lambda: len(keys), "GET")
-
-    def _exchange(
-        self,
-        clients: LoadClients,
-        source: Callable[[int, int], Operation],
-        missing: Callable[[], int],
-        command: str,
-    ) -> None:
-        """Run clients until no reply to a command is missing, or an aimed kill has hit."""
-        before, deadline = 0, 0.0
-        while (count := missing()) > 0:
-            if self._stop_event.is_set():
-                raise RunEnded
-            if self._server.has_ended():
-                if self._server.killed_at:
-                    return
-                raise self._exit_error()
-            if count != before:
-                before, deadline = count, monotonic() + self.settings.timeout
-            elif monotonic() > deadline:
-                raise self._timeout_error(command, clients.last_error)
-            clients.send(source)
-            clients.receive()
-
-    def _exit_error(self) -> Exception:
-        port, code = self._server.port, self._server.exit_code or 0
-        if listeners(port):
-            return NoVerdict(f"a process that engine did not start listens at port {port}")
-        end = f"was ended by signal {-code}" if code < 0 else f"exited with code {code}"
-        if self.faults and not self._has_answered:
-            return ServerExited(f"did not start again {self._when()}: it {end}")
-        return ServerExited(f"{end} {self._when()}")
-
-    def _timeout_error(self, command: str, last_error: str) -> NoVerdict:
-        problem, advice = f"completed no {command}", "if it is only slow, raise --patience"
-        if not self._server.address():
-            problem = f"did not listen at 127.0.0.1:{self._server.port}"
-            if listeners(self._server.port):
-                advice = "the port is bound at another host, or by a process engine did not start"
-            elif not self.faults:
-                advice = "pass it {port}, or let it read $ENGINE_SERVER_PORT"
-        elif last_error:
-            advice = f"the last error was {last_error!r}"
-        seconds = self.settings.timeout
-        return NoVerdict(f"the server {problem} for {seconds:g} s {self._when()}: {advice}")
+        return f"after {self.faults[-1]}" if self.faults else problems.BEFORE_FAULTS
 
     # --- checks ----------------------------------------------------------------------------------
 
     def _read_back(self, keys: list[str]) -> None:
-        self._read(keys, self.workload.record)
+        self._load.read(keys, self._nodes, self.workload.record)
         self._check()
 
     def _check(self) -> None:
         """Check the keys that were used since the last check; no request may be open."""
+        self._find_violations()
+        if not self.results:
+            return
+        if len(self._nodes) > 1:  # if some node still has a write, it was not lost
+            keys = [result.key for result in self.results]
+            with suppress(NodeExited, NoReply):
+                for node in self._nodes:
+                    self._load.read(keys, [node], self.workload.record)
+        raise RunEnded
+
+    def _find_violations(self) -> None:
         results = check(self.workload.take_unchecked(), Register(), Limits(), explain=True)
         self.results = [one for one in results if one.verdict == NOT_LINEARIZABLE]
-        if self.results:
-            violations = (explain(result, self.faults) for result in self.results)
-            self.violations = sorted(violations, key=lambda one: len(one.faults) != 1)
-            first = self.violations[0]
-            self.verdict, self.reason = "failed", f"{first.kind}: {first.what}"
-            raise RunEnded
         for result in results:
-            if result.verdict == UNDECIDED:
+            if result.verdict == UNDECIDED and not self.results:
                 raise NoVerdict(f"{result.key} has too many writes of unknown outcome to check it")
 
-    def _check_data_is_in_folder(self) -> None:
-        """Raise NoVerdict if keys survive the loss of the folder: no power loss reached them."""
-        self._server.kill()
-        self._server.lose_disk()
-        self._server.start("with an empty folder, in which it must find no key")
-        reads: list[Operation] = []
-        with suppress(ServerExited):  # it misses its files
-            self._read(self.workload.keys_to_read_back(), reads.append)
-        if any(read.result is not None for read in reads):
+    def _explain(self) -> None:
+        history = self.workload.history
+        self.violations = explain_all(self.results, history, self.faults, self.started_at)
+        first = self.violations[0]
+        self.verdict, self.reason = "failed", f"{first.kind}: {first.what}"
+
+    def _require_effect(self) -> None:
+        """Raise NoVerdict if the faults cannot have shown a bug."""
+        network, faults = self._cluster.network, self.faults
+        if network and PARTITION in self.settings.kinds and not network.forwarded_packets:
+            self.left_out = "no packet passed between the nodes: let them talk through node.host"
+            faults = [fault for fault in faults if fault.kind != PARTITION]
+        if not any(fault.requests for fault in faults):
+            raise NoVerdict("no fault has met a request")
+        if len(self._nodes) > 2 and not self._has_failed_over:
+            raise problems.of_outages(self.settings.fault_seconds)
+        self._kill(self._nodes)
+        seconds = self.settings.timeout / PROBES_PER_TIMEOUT
+        if self._cluster.is_from_file and self._load.can_write("unreachable", seconds):
             raise NoVerdict(
-                "the server keeps its data outside of the folder that loses power: pass it {dir}, "
-                "or let it read $ENGINE_SERVER_DIR"
+                "no fault has met a request, since put succeeds while all nodes are down: let it "
+                "wait for a node's reply, and raise an exception without one"
             )
+        if DISK_KINDS.intersection(self.settings.kinds):
+            self._require_data_in_folders()
+
+    def _require_data_in_folders(self) -> None:
+        """Raise NoVerdict if keys survive the loss of the folders: no power loss reached them."""
+        for server in self._servers.values():
+            server.lose_disk()
+            server.start("with an empty folder, in which it must find no key")
+        reads: list[Operation] = []
+        with suppress(NodeExited):  # it misses its files
+            self._load.read(self.workload.keys_to_read_back(), self._nodes, reads.append)
+        if any(read.result is not None for read in reads):
+            raise problems.of_data_elsewhere(self._cluster)

@@ -1,80 +1,213 @@
-"""Explanation of a key whose history is not linearizable, in terms of writes and faults."""
+"""Explanation of a key whose history is not linearizable, in terms of writes, nodes and faults."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
 
 from engine.record import Record
-from engine.testing.kill_tests.server_chaos.faults import PAUSE, FaultEvent
-from engine.testing.kill_tests.server_chaos.workload import READ, WRITE
+from engine.testing.kill_tests.server_chaos.faults import (
+    CRASH_KINDS,
+    KILL,
+    POWER_LOSS,
+    TORN_WRITE,
+    FaultEvent,
+)
+from engine.testing.kill_tests.server_chaos.workload import CAS, READ, WRITE, value_after
 from engine.verify.history import Operation
 from engine.verify.linearizable import KeyResult
 from engine.verify.visualization import format_value, summarize
 
-LOST_WRITE = "lost write"
+LOST_WRITE, STALE_READ, DAMAGED_VALUE = "lost write", "stale read", "damaged value"
+LOST_OR_STALE, WRONG_ORDER = "lost write or stale read", "wrong order"
+CLEAREST_FIRST = (LOST_WRITE, STALE_READ, DAMAGED_VALUE, LOST_OR_STALE, WRONG_ORDER)
+STORY_FAULTS_MAX = 6
+CAUSES_OF_LOSS = {
+    KILL: "the server replies before the write is in a file, or does not recover all of its files",
+    POWER_LOSS: "the server replies before the write is synced, or does not sync a new file or "
+    "its folder",
+    TORN_WRITE: "the server replies before the write is synced, or loses other records with a torn "
+    "one",
+}
+CAUSE_OF_DAMAGE = (
+    "the server does not recover from a torn write; --only pause,kill,power-loss leaves these out"
+)
+CAUSE_IN_FAILOVER = (
+    "a write is acknowledged before a majority has it, or a node that lacks it takes over"
+)
+CAUSE_OF_STALENESS = "a node answers from its own copy without making sure that it is up to date"
+RESENDING = (
+    "if the client or its library sends a write again after an error, the write may have been "
+    "applied twice; switch retries off, or let the servers detect duplicates"
+)
 
 
 class WrongKey(Record):
-    """A violation, and the numbers of the crashes that may have caused it."""
+    """A violation, the numbers of the faults that may have caused it, and its events in order."""
 
     key: str
     kind: str
     what: str
     faults: tuple[int, ...] = ()
+    story: tuple[str, ...] = ()
+    may_be_resent: bool = False
+    """True if a write that is applied twice explains it too."""
 
 
-def explain(result: KeyResult, faults: Sequence[FaultEvent]) -> WrongKey:
+def node_of(operation: Operation) -> str:
+    """Return the node of a file's client, such as n1 for n1/2, or "" for the built-in client."""
+    return operation.client.partition("/")[0] if isinstance(operation.client, str) else ""
+
+
+def explain_all(
+    results: Sequence[KeyResult],
+    history: Mapping[str, Sequence[Operation]],
+    faults: Sequence[FaultEvent],
+    started_at: int,
+) -> list[WrongKey]:
+    """Explain the results, the most telling first. `history` may have later reads than they."""
+    violations = [
+        explain(result._replace(operations=tuple(history[result.key])), faults, started_at)
+        or WrongKey(result.key, WRONG_ORDER, summarize(result), may_be_resent=bool(faults))
+        for result in results
+    ]
+    return sorted(
+        violations,
+        key=lambda one: (one.may_be_resent, CLEAREST_FIRST.index(one.kind), len(one.faults)),
+    )
+
+
+def explain(result: KeyResult, faults: Sequence[FaultEvent], started_at: int) -> WrongKey | None:
     """Describe the first read of a value that was never written, or was already replaced."""
     key, operations = result.key, sorted(result.operations, key=_end)
-    written = {one.argument for one in operations if one.kind == WRITE}
+    sent = {one.argument for one in operations if one.kind == WRITE}
+    sent.update(one.argument[1] for one in operations if one.kind == CAS)
+    # A compare-and-set that has failed says nothing certain about the value.
+    operations = [one for one in operations if not (one.kind == CAS and one.result is False)]
     for read in (one for one in operations if one.kind == READ):
-        got = f"GET returned {format_value(read.result)}"
-        if read.result is not None and read.result not in written:
+        got = f"{_call(read)}{_through(read)} returned {format_value(read.result)}"
+        if read.result is not None and read.result not in sent:
             since = max((one.called for one in operations if one.called < read.called), default=0)
-            numbers, when = _crashes_between(faults, since, read.called)
-            what = f"{when} {got}, which was never written to {key}"
-            return WrongKey(key, "damaged value", what, numbers)
+            between = _faults_between(faults, since, read)
+            what = f"{_when(between, read)} {got}, which was never written to {key}"
+            story = _story([read], between, started_at)
+            return WrongKey(key, DAMAGED_VALUE, what, _numbers(between), story)
         if not (proofs := _proofs_of_newer_value(operations, read)):
             continue
-        last, value = proofs[-1], _value(proofs[-1])
-        is_acknowledged = any(one.argument == value and one.completed for one in operations)
-        was = "acknowledged" if is_acknowledged else "visible to a GET"
-        write = f"SET {key} {format_value(value)} was {was}"
+        value = value_after(proofs[-1])
+        writes = (one for one in operations if one.kind != READ and value_after(one) == value)
+        if not (write := next(writes, None)):
+            return None
         # A reply may be received after the kill, so the call counts.
-        numbers, when = _crashes_between(faults, last.called, read.called)
-        kind = LOST_WRITE if numbers else "stale read"
-        return WrongKey(key, kind, f"{write}, but {when} {got}", numbers)
-    return WrongKey(key, "wrong order", summarize(result))
+        between = _faults_between(faults, proofs[-1].called, read)
+        was = f"acknowledged{_through(write)}"
+        if not write.completed:
+            was = f"visible to a {_call(read)}{_through(proofs[-1])}"
+        what = f"{_call(write)} {key} {format_value(value)} was {was}, but {_when(between, read)}"
+        kind = _kind(operations, value, read, between)
+        story = _story([*dict.fromkeys((write, proofs[-1], read))], between, started_at)
+        may_be_resent = bool(node_of(read) and faults) and read.result is not None
+        return WrongKey(key, kind, f"{what} {got}", _numbers(between), story, may_be_resent)
+    return None
 
 
-def _crashes_between(
-    faults: Sequence[FaultEvent], start: int, end: int
-) -> tuple[tuple[int, ...], str]:
-    """Return the numbers of the crashes in a period, and a phrase that names them."""
-    crashes = [one for one in faults if one.kind != PAUSE and start < one.at < end]
-    numbers = tuple(one.number for one in crashes)
-    if len(crashes) > 2:
-        return numbers, f"after faults {numbers[0]} to {numbers[-1]}"
-    if crashes:
-        return numbers, f"after {' and '.join(map(str, crashes))}"
-    return numbers, "without a crash, a later"
+def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: int) -> str | None:
+    """Return the likely cause of a violation, or without one that of a node's end."""
+    before = [faults[number - 1] for number in first.faults] if first else faults[-1:]
+    kinds = {fault.kind for fault in before if fault.changed_files} or {KILL}
+    if first and first.kind == STALE_READ and nodes > 1:
+        return CAUSE_OF_STALENESS
+    if first and first.kind == LOST_WRITE:
+        if not any(fault.kind in CRASH_KINDS for fault in before):
+            return CAUSE_IN_FAILOVER
+        return CAUSES_OF_LOSS[kinds.pop()] if len(kinds) == 1 else None
+    return CAUSE_OF_DAMAGE if kinds == {TORN_WRITE} else None
+
+
+def _kind(
+    operations: Sequence[Operation], value: object, read: Operation, between: Sequence[FaultEvent]
+) -> str:
+    """Return whether a value that a read has missed was gone, or only hidden from that read."""
+    if not between:
+        return STALE_READ
+    if not node_of(read):
+        return LOST_WRITE
+    later = [one for one in operations if one.completed and _end(one) > read.called]
+    if any(value_after(one) == value for one in later):
+        return STALE_READ
+    last = operations[[one.completed for one in operations].count(True) - 1]
+    return LOST_WRITE if value_after(last) == read.result else LOST_OR_STALE
+
+
+def _faults_between(faults: Sequence[FaultEvent], start: int, read: Operation) -> list[FaultEvent]:
+    """Return the faults since a time that may have changed a read. A lone server is the same after
+    a pause. A cluster may have another leader, and may still recover from the fault before."""
+    if not node_of(read):
+        return [one for one in faults if one.kind in CRASH_KINDS and start < one.at < read.called]
+    earlier = [one for one in faults if one.at < _end(read)]
+    return [one for one in earlier if one.until > start] or earlier[-1:]
+
+
+def _when(faults: Sequence[FaultEvent], read: Operation) -> str:
+    if not faults:
+        return "before any fault, a later" if node_of(read) else "without a crash, a later"
+    if len(faults) > 2:
+        return f"after faults {faults[0].number} to {faults[-1].number}"
+    word = "during" if faults[0].until > read.called else "after"
+    return f"{word} {' and '.join(map(str, faults))}"
+
+
+def _story(
+    operations: Sequence[Operation], faults: Sequence[FaultEvent], started_at: int
+) -> tuple[str, ...]:
+    """Return a line for each operation and fault, in the order of time."""
+    events = [(one.returned or one.called, _event(one)) for one in operations]
+    shown = faults if len(faults) <= STORY_FAULTS_MAX else faults[: STORY_FAULTS_MAX - 1]
+    for fault in shown:
+        seconds = (fault.until - fault.at) / 1e9
+        text = f"fault {fault.number}: {fault.kind} {fault.detail}"
+        if fault.nodes and seconds >= 0.005:
+            text += f", for {seconds:.2f} s"
+        if fault.changed_files:
+            text += f"; changed {', '.join(fault.changed_files)}"
+        events.append((fault.at, text))
+    if rest := faults[len(shown) :]:
+        events.append((rest[0].at, f"faults {rest[0].number} to {rest[-1].number}"))
+    return tuple(f"{(at - started_at) / 1e9:7.2f} s  {text}" for at, text in sorted(events))
+
+
+def _event(operation: Operation) -> str:
+    call = f"client {operation.client}: {_call(operation)} {operation.key}"
+    value = format_value(value_after(operation))
+    if operation.kind == READ:
+        return f"{call} returns {value}"
+    return f"{call} {value} is {'acknowledged' if operation.completed else 'sent'}"
+
+
+def _call(operation: Operation) -> str:
+    if node_of(operation):
+        return {READ: "get", WRITE: "put", CAS: "cas"}[operation.kind]
+    return "GET" if operation.kind == READ else "SET"
+
+
+def _through(operation: Operation) -> str:
+    return f" through {node_of(operation)}" if node_of(operation) else ""
+
+
+def _numbers(faults: Sequence[FaultEvent]) -> tuple[int, ...]:
+    return tuple(fault.number for fault in faults)
 
 
 def _proofs_of_newer_value(operations: Sequence[Operation], read: Operation) -> list[Operation]:
     """Return the operations with another value between the write of a read's value and the read."""
     written_by = -inf
     if read.result is not None:
-        written_by = min(_end(one) for one in operations if _value(one) == read.result)
+        written_by = min(_end(one) for one in operations if value_after(one) == read.result)
     return [
         one
         for one in operations
-        if _value(one) != read.result and written_by < one.called and _end(one) < read.called
+        if value_after(one) != read.result and written_by < one.called and _end(one) < read.called
     ]
-
-
-def _value(operation: Operation) -> object:
-    return operation.argument if operation.kind == WRITE else operation.result
 
 
 def _end(operation: Operation) -> float:

@@ -1,0 +1,170 @@
+"""The nodes under test, with their ports, their temporary folders and the way to reach them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, suppress
+from random import SystemRandom
+
+from engine.closeable import Closeable
+from engine.errors import NotFoundError, RefusedError, UsageError
+from engine.runtime.tcp_ports import bind_socket
+from engine.testing.chaos.keeper import Keeper
+from engine.testing.kill_tests.server_chaos.clients import Connection
+from engine.testing.kill_tests.server_chaos.file_clients import NO_PROXY, FileClients
+from engine.testing.kill_tests.server_chaos.helper import Log
+from engine.testing.kill_tests.server_chaos.network import NamespacesForbidden, Network
+from engine.testing.kill_tests.server_chaos.processes import (
+    LOOPBACK_OF,
+    WILDCARDS,
+    listeners,
+    own_hosts,
+)
+from engine.testing.kill_tests.server_chaos.redis_connection import RedisConnection
+from engine.testing.kill_tests.server_chaos.server import UserServer
+
+PORTS = range(12_000, 22_000)
+"""Ports that the kernel does not assign, so that no connection takes ours during a restart."""
+
+
+class Cluster(Closeable):
+    """Nodes that are not started yet. Nothing of them remains after `close` or the end of this
+    process. If they are `traced`, they can lose power."""
+
+    has_cas = False
+    is_from_file = False
+
+    def __init__(self, cleanup: ExitStack, *, traced: bool) -> None:
+        self.servers: dict[str, UserServer] = {}
+        self.folders: dict[str, str] = {}
+        self.logs: list[Log] = []
+        self.network: Network | None = None
+        self.network_problem = ""
+        """The reason why there is no network that can be partitioned, and the cure."""
+        self._cleanup, self._is_traced = cleanup, traced
+        self.port = self._claim_port()
+        self._keeper = cleanup.enter_context(Keeper(()))
+        self.folder = os.path.realpath(self._keeper.folder)
+
+    def close(self) -> None:
+        self._cleanup.close()
+
+    def connect(self, node: str) -> Connection | None:
+        """Begin to connect a client to a node, or return None if it is known not to listen."""
+        raise NotImplementedError
+
+    def is_exposed(self) -> bool:
+        """Return whether a node is known to have listened at all addresses of the machine."""
+        return False
+
+    def cut_off(self, nodes: Collection[str]) -> None:
+        """Partition these nodes from the others, and end any earlier partition."""
+        assert self.network
+        hosts = dict(zip(self.servers, self.network.hosts, strict=True))
+        self.network.cut_off([hosts[node] for node in nodes])
+
+    def _new_folder(self, name: str) -> str:
+        os.mkdir(path := os.path.join(self.folder, name))
+        return path
+
+    def _new_log(self, name: str) -> Log:
+        self.logs.append(self._cleanup.enter_context(Log(f"{self.folder}/{name}.log")))
+        return self.logs[-1]
+
+    def _add_server(self, node: str, command: Sequence[str], log: str, namespace: str) -> None:
+        folder = self.folders[node]
+        variables = {"ENGINE_SERVER_PORT": str(self.port), "ENGINE_SERVER_DIR": folder}
+        if self.is_from_file:
+            variables |= NO_PROXY
+        recorded = folder if self._is_traced else ""
+        server = UserServer(
+            self._keeper, command, variables, self._new_log(log), recorded, namespace
+        )
+        self.servers[node] = self._cleanup.enter_context(server)
+
+    def _claim_port(self) -> int:
+        """Return a free port, which no other run chooses until `close`."""
+        claim = self._cleanup.enter_context(socket.socket(socket.AF_UNIX))
+        for port in SystemRandom().sample(PORTS, 100):
+            with suppress(RefusedError, OSError), bind_socket(("127.0.0.1", port), "clients"):
+                claim.bind(f"\0engine-server-{port}")
+                return port
+        raise UsageError(f"No port from {PORTS[0]} to {PORTS[-1]} is free at 127.0.0.1.")
+
+
+class RedisServer(Cluster):
+    """The one node of a command, which the built-in client reaches at a loopback address."""
+
+    NODE = "the server"
+
+    def __init__(self, command: Sequence[str], *, traced: bool) -> None:
+        self._hosts: set[str] = set()
+        """Hosts at which the server has listened."""
+        with ExitStack() as cleanup:
+            super().__init__(cleanup, traced=traced)
+            folder = self.folders[self.NODE] = self._new_folder("data")
+            port = str(self.port)
+            words = [one.replace("{port}", port).replace("{dir}", folder) for one in command]
+            self._add_server(self.NODE, words, "server", "")
+            self._cleanup = cleanup.pop_all()
+
+    def connect(self, node: str) -> Connection | None:
+        address = self.address()
+        return RedisConnection(address, self.address) if address else None
+
+    def address(self) -> tuple[str, int] | None:
+        """Return a loopback address if the server listens there, and no other process does."""
+        hosts = own_hosts(self.servers[self.NODE].parent, self.port)
+        self._hosts |= hosts
+        return next(((way, self.port) for host, way in LOOPBACK_OF.items() if host in hosts), None)
+
+    def is_exposed(self) -> bool:
+        return bool(self._hosts & WILDCARDS)
+
+    def is_port_in_use(self) -> bool:
+        return bool(listeners(self.port))
+
+
+class FileCluster(Cluster):
+    """The nodes of a cluster file, each in a network namespace if these are allowed, and else at a
+    loopback address of its own. Raises EngineError for a mistake in the file."""
+
+    is_from_file = True
+
+    def __init__(self, path: str, count: int, timeout: float, *, traced: bool) -> None:
+        with ExitStack() as cleanup:
+            super().__init__(cleanup, traced=traced)
+            log = self._new_log("clients")
+            try:
+                self.network = cleanup.enter_context(Network(self._keeper, count, log))
+                hosts, namespaces = self.network.hosts, self.network.namespaces
+            except NamespacesForbidden as error:
+                self.network_problem = str(error)
+                hosts, namespaces = _loopback_hosts(self.port, count), [""] * count
+            ports, shared, nodes = (self.port, self._claim_port()), self._new_folder("shared"), []
+            for number, host in enumerate(hosts, 1):
+                folder = self.folders[f"n{number}"] = self._new_folder(f"n{number}")
+                nodes.append((number, host, *ports, folder, shared))
+            self._clients = FileClients(self._keeper, path, nodes, log, timeout)
+            cleanup.enter_context(self._clients)
+            self.has_cas = self._clients.has_cas
+            self._namespaces = dict(zip(self.folders, namespaces, strict=True))
+            for node, command in zip(self.folders, self._clients.commands, strict=True):
+                if not shutil.which(command[0]):
+                    raise NotFoundError(
+                        f"{command[0]!r}, the program of {node} in {path}, is not an executable "
+                        "file, nor a program in PATH: install it, or give its path."
+                    )
+                self._add_server(node, command, node, self._namespaces[node])
+            self._cleanup = cleanup.pop_all()
+
+    def connect(self, node: str) -> Connection:
+        return self._clients.connect(list(self.servers).index(node), self._namespaces[node])
+
+
+def _loopback_hosts(port: int, count: int) -> list[str]:
+    """Return addresses that no run with another claimed port has, so that fixed ports work too."""
+    return [f"127.{port >> 8}.{port & 255}.{number}" for number in range(1, count + 1)]

@@ -1,0 +1,135 @@
+"""The user's Python file that describes a cluster: `command(node)`, and a class `Client`."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+import traceback
+from types import ModuleType
+from typing import Any
+
+from engine.errors import UsageError
+from engine.testing.kill_tests.server_chaos.workload import CAS, READ, label_of, value_of
+
+SIGNATURES = {"get": ("key",), "put": ("key", "value"), "cas": ("key", "old", "new")}
+MODULE = "cluster_file"
+ERROR_CHARS_MAX = 200
+
+
+class Node:
+    """What the file knows of a node. All nodes have the same two free ports, and `shared_dir`."""
+
+    def __init__(
+        self, number: int, host: str, port: int, peer_port: int, folder: str, shared_dir: str
+    ) -> None:
+        self.number, self.name = number, f"n{number}"
+        self.host, self.port, self.peer_port = host, port, peer_port
+        self.dir, self.shared_dir = folder, shared_dir
+        self.cluster: list[Node] = []
+        """All nodes in the order of their numbers, which begin at 1."""
+
+    def __repr__(self) -> str:
+        return f"<node {self.name}>"
+
+
+class WrongUse(BaseException):
+    """A mistake of the client that no fault can cause. Its own handlers do not catch this."""
+
+
+class ClusterFile:
+    """A loaded file. The constructor and `command` raise UsageError for a mistake in it."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._module = sys.modules[MODULE] = ModuleType(MODULE)
+        self._module.__file__ = self._real_path = os.path.abspath(path)
+        sys.argv = [path]
+        # At the end, so that a file named redis.py does not hide the library.
+        sys.path.append(os.path.dirname(self._real_path))
+        try:
+            with open(path, "rb") as file:
+                exec(compile(file.read(), self._real_path, "exec"), vars(self._module))
+        except (Exception, SystemExit) as error:
+            raise self._mistake(error, "cannot be loaded") from None
+        self._require(getattr(self._module, "command", None), "def command(node)", 1)
+        self.client_class: Any = getattr(self._module, "Client", None)
+        self._require(self.client_class, "class Client, with __init__(self, node)", 1)
+        self.has_cas = hasattr(self.client_class, "cas")
+        for name, parameters in SIGNATURES.items():
+            if name != "cas" or self.has_cas:
+                form = f"def {name}(self, {', '.join(parameters)}) in its class Client"
+                self._require(getattr(self.client_class, name, None), form, 1 + len(parameters))
+
+    def command(self, node: Node) -> list[str]:
+        """Return the program of a node, with its arguments."""
+        try:
+            command = self._module.command(node)
+        except (Exception, SystemExit) as error:
+            raise self._mistake(error, f"has no command for {node.name}") from None
+        if isinstance(command, str) and command.strip():
+            return ["sh", "-c", command]
+        words = command if isinstance(command, list | tuple) else ()
+        if words and all(isinstance(word, str | int | float | os.PathLike) for word in words):
+            return [*map(str, words)]
+        raise UsageError(
+            f"command(node) of {self._path} returned {command!r:.{ERROR_CHARS_MAX}}: return a list "
+            "of a program and its arguments, or a line for the shell."
+        )
+
+    def describe(self, error: BaseException) -> str:
+        """Return an exception as one line, with the last line of this file that has led to it."""
+        lines = [
+            line
+            for frame, line in traceback.walk_tb(error.__traceback__)
+            if frame.f_code.co_filename == self._real_path
+        ]
+        message = str(error)
+        if isinstance(error, SyntaxError) and error.filename == self._real_path and error.lineno:
+            lines, message = [error.lineno], error.msg
+        if isinstance(error, AttributeError) and isinstance(error.obj, Node):
+            message = f"a node has no {error.name}, but {', '.join(vars(error.obj))}"
+        if not isinstance(error, WrongUse):
+            message = f"{type(error).__name__}: {message}".removesuffix(": ")
+        place = f" ({self._path}:{lines[-1]})" if lines else ""
+        return " ".join(message.split())[:ERROR_CHARS_MAX] + place
+
+    def _mistake(self, error: BaseException, problem: str) -> UsageError:
+        return UsageError(f"{self._path} {problem}: {self.describe(error)}.")
+
+    def _require(self, function: Any, form: str, argument_count: int) -> None:
+        if inspect.iscoroutinefunction(function):
+            raise UsageError(
+                f"{self._path} has `async def {function.__name__}`: write a plain function, which "
+                "calls run_until_complete of an event loop."
+            )
+        try:
+            inspect.signature(function).bind(*range(argument_count))
+        except (TypeError, ValueError):
+            raise UsageError(f"{self._path} needs `{form}`: add or correct it.") from None
+
+
+def execute(client: Any, kind: str, key: str, argument: Any) -> object:
+    """Run an operation of the workload, and return its result for the history. Raises WrongUse, and
+    whatever the client raises."""
+    if kind == READ:
+        value = client.get(key)
+        if isinstance(value, str):
+            value = value.encode(errors="replace")
+        if not isinstance(value, bytes | bytearray | None):
+            raise WrongUse(f"get returned {value!r:.60} instead of a text, bytes or None")
+        return None if value is None else label_of(bytes(value))
+    if kind == CAS:
+        result = client.cas(key, *(value_of(label).decode() for label in argument))
+        if result not in (True, False):
+            raise WrongUse(f"cas returned {result!r:.60} instead of True or False")
+        return bool(result)
+    if client.put(key, value_of(argument).decode()) is False:
+        raise RuntimeError("put returned False")
+    return None
+
+
+def looks_like_mistake(error: BaseException) -> bool:
+    """Return whether an error points to wrong code. A None may come from a reply during a fault."""
+    is_about_code = isinstance(error, NameError | ImportError | AttributeError | TypeError)
+    return is_about_code and "NoneType" not in str(error)

@@ -1,0 +1,223 @@
+"""The processes that run the code of a cluster file, and the run's connection to each of them.
+
+    python -m engine.testing.kill_tests.server_chaos.file_clients FILE
+
+This process loads the file once, and forks a process for each client, which is killed if it hangs::
+
+    [[arguments of a `Node`, …]]         first; the response is [commands, has cas, mistake]
+    [client, node's index, namespace]    with the client's channel: start it; no response
+    [client]                             kill it; no response
+
+On its own channel a client gets [kind, key, argument]. It sends [READY], [DONE, result], or
+[FAILED or SUSPECT or WRONG, error]; after an error it makes a new `Client`, and is READY again.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+import signal
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from time import monotonic_ns
+from typing import Any
+
+from engine.closeable import Closeable
+from engine.errors import UsageError
+from engine.runtime.child_setup import die_with_parent
+from engine.runtime.packets import receive_with_descriptors
+from engine.runtime.system import signal_group
+from engine.testing.chaos.keeper import Keeper
+from engine.testing.chaos.keeper_process import exit_after
+from engine.testing.kill_tests.server_chaos.clients import RequestFailed
+from engine.testing.kill_tests.server_chaos.cluster_file import (
+    ClusterFile,
+    Node,
+    WrongUse,
+    execute,
+    looks_like_mistake,
+)
+from engine.testing.kill_tests.server_chaos.helper import (
+    Helper,
+    Log,
+    has_message,
+    receive_message,
+    send_message,
+)
+from engine.testing.kill_tests.server_chaos.network import enter_namespace
+from engine.testing.kill_tests.server_chaos.processes import wildcard_ports
+from engine.verify.history import Operation
+from engine.waiting import pause
+
+READY, DONE, FAILED, SUSPECT, WRONG = "ready", "done", "failed", "suspect", "wrong"
+RECONNECT_SECONDS = 0.05
+NO_PROXY = {"no_proxy": "*", "NO_PROXY": "*"}
+"""Variables that keep HTTP libraries from sending the requests for a node to a proxy."""
+
+# --- in the process of the run -------------------------------------------------------------------
+
+
+class FileClients(Closeable):
+    """The process of a file. Raises UsageError for a mistake in it, or if it does not load within
+    `timeout` seconds. `nodes` has the arguments of each `Node`."""
+
+    def __init__(
+        self, keeper: Keeper, path: str, nodes: Sequence[Sequence[object]], log: Log, timeout: float
+    ) -> None:
+        self.path = path
+        self.working_calls: set[str] = set()
+        """The kinds of operations that have succeeded, and "" once a `Client` was made."""
+        self._numbers = count()
+        self._process = Helper(keeper, "file_clients", [path], NO_PROXY, log)
+        send_message(self._process.channel, nodes)
+        self.commands: list[list[str]] = []
+        mistake = (
+            f"{path} did not load within {timeout:g} s: if it is also the server, start that only "
+            'under `if __name__ == "__main__"`.'
+        )
+        if has_message(self._process.channel, timeout):
+            self.commands, self.has_cas, mistake = self._process.receive()
+        if mistake:
+            self.close()
+            error = UsageError(mistake)
+            if printed := log.last_lines():
+                error.add_note("\n".join(printed))
+            raise error
+
+    def close(self) -> None:
+        self._process.close()
+
+    def connect(self, index: int, namespace: str) -> FileConnection:
+        """Start a client of a node."""
+        if has_message(self._process.channel):
+            self._process.receive()  # raises, since only its end is sent unasked
+        number, (ours, theirs) = next(self._numbers), socket.socketpair()
+        with theirs:
+            send_message(self._process.channel, number, index, namespace, fds=[theirs.fileno()])
+        return FileConnection(self, number, ours)
+
+    def kill(self, number: int) -> None:
+        send_message(self._process.channel, number)
+
+
+class FileConnection:
+    """A `Connection` to the process of one client."""
+
+    event = selectors.EVENT_READ
+
+    def __init__(self, clients: FileClients, number: int, channel: socket.socket) -> None:
+        self._clients, self._number, self.socket = clients, number, channel
+        self.is_ready = False
+
+    def send(self, request: Operation) -> None:
+        send_message(self.socket, request.kind, request.key, request.argument)
+
+    def advance(self, request: Operation | None) -> Operation | None:
+        if not (message := receive_message(self.socket)):
+            raise ConnectionError("the client's process has ended")
+        outcome, result = message
+        call, working_calls = request.kind if request else "", self._clients.working_calls
+        self.is_ready = outcome in (READY, DONE)
+        if self.is_ready:
+            working_calls.add(call)
+            return request and request._replace(returned=monotonic_ns(), result=result)
+        if outcome == WRONG or (outcome == SUSPECT and call not in working_calls):
+            raise UsageError(f"The client of {self._clients.path} has a mistake: {result}.")
+        raise RequestFailed(result)
+
+    def close(self) -> None:
+        self._clients.kill(self._number)
+        self.socket.close()
+
+
+# --- in the process of the file ------------------------------------------------------------------
+
+
+def _refuse_other_servers(
+    hosts: set[str], taken_ports: set[int], event: str, arguments: tuple[Any, ...]
+) -> None:
+    """Audit hook for a client that shares the machine's network, and could reach any server."""
+    if event in ("socket.connect", "socket.sendto", "socket.sendmsg"):
+        address = arguments[1]
+        if isinstance(address, tuple) and (address[0] not in hosts or address[1] in taken_ports):
+            raise WrongUse(
+                f"it connects to port {address[1]} of {address[0]}, where engine has started no "
+                "server; use node.host and node.port"
+            )
+
+
+def _serve(file: ClusterFile, node: Node, channel: socket.socket) -> None:
+    """Run requests until the channel is closed. After an error a late reply may still arrive, so
+    the `Client` is replaced."""
+    while True:
+        client = None
+        try:
+            client = file.client_class(node)
+            send_message(channel, READY, None)
+            while request := receive_message(channel):
+                send_message(channel, DONE, execute(client, *request))
+            return
+        except WrongUse as error:
+            send_message(channel, WRONG, file.describe(error))
+        except BaseException as error:  # some libraries raise asyncio's CancelledError
+            outcome = SUSPECT if looks_like_mistake(error) else FAILED
+            send_message(channel, outcome, file.describe(error))
+        with suppress(Exception):  # it is optional, and may fail as the request did
+            client.close()  # type: ignore[union-attr]
+        pause(RECONNECT_SECONDS)
+
+
+def _fork_client(
+    file: ClusterFile, node: Node, namespace: str, fd: int, taken_ports: set[int]
+) -> int:
+    parent = os.getpid()
+
+    def run() -> None:
+        os.setpgid(0, 0)
+        if namespace:
+            enter_namespace(namespace)
+        else:
+            hosts = {one.host for one in node.cluster}
+            sys.addaudithook(partial(_refuse_other_servers, hosts, taken_ports))
+        die_with_parent(parent)
+        os.set_inheritable(fd, False)
+        _serve(file, node, socket.socket(fileno=fd))
+
+    if not (pid := os.fork()):
+        exit_after(run)
+    os.close(fd)
+    return pid
+
+
+def main() -> None:
+    """Load the file, and answer requests until the channel is closed."""
+    channel = socket.socket(fileno=os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    nodes = [Node(*arguments) for arguments in receive_message(channel)[0]]
+    for node in nodes:
+        node.cluster = nodes
+    try:
+        file = ClusterFile(sys.argv[1])
+        taken_ports = wildcard_ports()
+        send_message(channel, [*map(file.command, nodes)], file.has_cas, "")
+    except UsageError as error:
+        send_message(channel, [], False, str(error))
+        return
+    clients: dict[int, int] = {}
+    while (received := receive_with_descriptors(channel))[0]:
+        (number, *place), fds = json.loads(received[0]), received[1]
+        if place:
+            clients[number] = _fork_client(file, nodes[place[0]], place[1], fds[0], taken_ports)
+        else:
+            os.kill(pid := clients.pop(number), signal.SIGKILL)
+            signal_group(pid, signal.SIGKILL)  # the programs that it has started
+            os.waitpid(pid, 0)
+
+
+if __name__ == "__main__":
+    main()

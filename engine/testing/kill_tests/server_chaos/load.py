@@ -1,0 +1,243 @@
+"""Requests to the nodes, and waits for their replies.
+
+Steps end after numbers of replies, so a slow machine checks as much for each fault as a fast one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from statistics import median
+from threading import Event
+from time import monotonic, monotonic_ns
+
+from engine.testing.kill_tests.server_chaos.clients import LoadClient, LoadClients
+from engine.testing.kill_tests.server_chaos.cluster import Cluster
+from engine.testing.kill_tests.server_chaos.workload import READ, WRITE, ServerWorkload
+from engine.verify.history import Operation
+
+CLIENTS_OF_ONE_NODE = 6
+"""A server with the usual backlog of 5 accepts that many connections at once."""
+CLIENTS_PER_NODE = 4
+PAUSE_SECONDS = 0.02
+"""Mean pause of a cluster's clients, which leaves processor time to a node that starts."""
+CALLS_PER_TIMEOUT = 6
+"""Number of calls of a file's client that may hang, one after the other, within a run's timeout."""
+HASTY_SECONDS_MIN, HASTY_LATENCIES, HASTY_SHARE = 0.15, 10, 0.2
+"""A hasty client waits that long, that many usual latencies, or that share of the step so far."""
+LATENCIES_KEPT = 100
+
+
+class RunEnded(Exception):
+    """The run was stopped, or has found a violation."""
+
+
+class NodeExited(Exception):
+    """A node has ended by itself."""
+
+    def __init__(self, node: str) -> None:
+        self.node = node
+
+
+class NoReply(Exception):
+    """No request of this kind to the node has succeeded within the timeout."""
+
+    def __init__(self, node: str, kind: str, last_error: str) -> None:
+        self.node, self.kind, self.last_error = node, kind, last_error
+
+
+class Load:
+    """Sender of a workload's requests. Its waits raise RunEnded, NodeExited and InvalidReply, and
+    NoReply after `timeout` seconds without progress. They return early after an aimed kill."""
+
+    def __init__(
+        self, cluster: Cluster, workload: ServerWorkload, timeout: float, stop_event: Event
+    ) -> None:
+        self._cluster, self._workload = cluster, workload
+        self._timeout, self._stop_event = timeout, stop_event
+        self._call_timeout = timeout / CALLS_PER_TIMEOUT
+        self._latencies: deque[int] = deque(maxlen=LATENCIES_KEPT)
+        self._step_began = 0
+        self._written: defaultdict[str, list[str]] = defaultdict(list)
+        """The keys that each node's clients have written since the current step began."""
+        self._unread: set[str] = set()
+        """The keys that `take_over` has yet to read."""
+        self.sent = 0
+        """The number of random requests so far."""
+        self.has_answered = False
+        """True once a read has succeeded. The caller may reset it."""
+
+    def clients(self) -> LoadClients:
+        """Return new clients of all nodes, which record their operations in the workload."""
+        clients = [one for node in self._cluster.servers for one in self._clients_of(node)]
+        return LoadClients(clients, self._cluster.connect, self._record)
+
+    def write(self, clients: LoadClients, count: int) -> None:
+        """Send random requests until that many new writes are acknowledged, and one through each
+        node. Some requests stay open."""
+        self._begin_step()
+
+        def silent_nodes() -> list[str]:
+            return [node for node in self._cluster.servers if not self._written[node]]
+
+        def missing() -> int:
+            return max(0, count - self._count_writes(self._cluster.servers)) + len(silent_nodes())
+
+        if not self._exchange(clients, self._request, missing, self._timeout):
+            node = next(iter(silent_nodes() or self._cluster.servers))
+            raise NoReply(node, WRITE, clients.last_errors.get(node, ""))
+        self.send(clients)
+
+    def write_through(
+        self, clients: LoadClients, nodes: Collection[str], count: int, seconds: float
+    ) -> bool:
+        """Send random requests for at most `seconds`, until that many new writes through these
+        nodes are acknowledged. Return whether any is."""
+        self._begin_step()
+        self._exchange(
+            clients, self._request, lambda: int(self._count_writes(nodes) < count), seconds
+        )
+        return self._count_writes(nodes) > 0
+
+    def take_over(self, clients: LoadClients, nodes: Collection[str], seconds: float) -> bool:
+        """Let these nodes read the last keys of the step before, and then write one new key, within
+        `seconds`; return whether they have.
+
+        They get few requests, and the others many. So a leader that was cut off gets a longer log
+        than its successor, which tests the elections that follow.
+        """
+        self._unread = {keys[-1] for keys in self._written.values() if keys}
+        self._begin_step()
+
+        def request(client: LoadClient, now: int) -> Operation:
+            if client.node not in nodes:
+                return self._request(client, now)
+            if self._unread:
+                return Operation(client.name, READ, min(self._unread), (), now)
+            return self._workload.first_write(client.name, now)
+
+        active = {client.node: client for client in clients.clients if not client.only_reads}
+        for client in clients.clients:
+            client.is_idle = client.node in nodes and client is not active[client.node]
+        self._exchange(clients, request, lambda: int(not self._count_writes(nodes)), seconds)
+        return self._count_writes(nodes) > 0
+
+    def send(self, clients: LoadClients) -> None:
+        """Take the replies that have arrived, and let the idle clients send random requests."""
+        clients.receive(0)
+        clients.send(self._request)
+
+    def read(
+        self, keys: Iterable[str], nodes: Collection[str], record: Callable[[Operation], None]
+    ) -> None:
+        """Read each key through one of these nodes."""
+        waiting = deque(keys)
+        self._begin_step()
+
+        def request(client: LoadClient, now: int) -> Operation:
+            waiting.rotate(-1)  # a key gets its turn again, in case that this client hangs
+            return Operation(client.name, READ, waiting[-1], (), now)
+
+        def on_end(_: LoadClient, operation: Operation) -> None:
+            if operation.completed:
+                self.has_answered = True
+                record(operation)
+                if operation.key in waiting:
+                    waiting.remove(operation.key)
+
+        readers = [one for node in nodes for one in self._clients_of(node)]
+        for reader in readers:
+            reader.pause = 0.0
+        if len(self._cluster.servers) == 1:  # it may serve one connection at a time
+            readers = readers[-1:]
+        with LoadClients(readers, self._cluster.connect, on_end) as clients:
+            if not self._exchange(clients, request, waiting.__len__, self._timeout):
+                raise NoReply(readers[0].node, READ, clients.last_errors.get(readers[0].node, ""))
+
+    def can_write(self, key: str, seconds: float) -> bool:
+        """Return whether one write, which is not recorded, succeeds within `seconds`."""
+        ended: list[Operation] = []
+
+        def request(client: LoadClient, now: int) -> Operation:
+            return Operation(client.name, WRITE, key, "v0", now)
+
+        client = self._clients_of(next(iter(self._cluster.servers)))[0]
+        with LoadClients([client], self._cluster.connect, lambda _, one: ended.append(one)) as one:
+            self._exchange(one, request, lambda: int(not (ended or one.last_errors)), seconds)
+        return any(operation.completed for operation in ended)
+
+    def _clients_of(self, node: str) -> list[LoadClient]:
+        """Return the clients of a node. Of a file's, the first is patient, and so gets the reply
+        to a request that a fault has delayed. The others are hasty, and so notice at once when the
+        node works again. In a cluster the last only reads, and so goes on where writes hang."""
+        if not self._cluster.is_from_file:
+            return [LoadClient(number + 1, node) for number in range(CLIENTS_OF_ONE_NODE)]
+        is_alone = len(self._cluster.servers) == 1
+        count, pause = (CLIENTS_OF_ONE_NODE, 0.0) if is_alone else (CLIENTS_PER_NODE, PAUSE_SECONDS)
+        clients = [LoadClient(f"{node}/{number + 1}", node, pause) for number in range(count)]
+        for client in clients:
+            client.request_timeout = partial(self._request_timeout, client is clients[0])
+            client.connect_timeout = self._call_timeout
+        clients[-1].only_reads = not is_alone
+        return clients
+
+    def _request_timeout(self, is_patient: bool) -> float:
+        if is_patient:
+            return self._call_timeout
+        # It grows while a step lasts, in case that the nodes have become slower.
+        step_nanos = monotonic_ns() - self._step_began
+        latency = median(self._latencies or [0])
+        seconds = max(HASTY_LATENCIES * latency, step_nanos * HASTY_SHARE) / 1e9
+        return min(self._call_timeout, max(HASTY_SECONDS_MIN, seconds))
+
+    def _request(self, client: LoadClient, now: int) -> Operation:
+        self.sent += 1
+        if client.only_reads:
+            return self._workload.recent_read(client.name, now)
+        return self._workload.request(client.name, now)
+
+    def _record(self, client: LoadClient, operation: Operation) -> None:
+        self._workload.record(operation)
+        if operation.returned is None:
+            return
+        if operation.kind == WRITE:
+            self._latencies.append(operation.returned - operation.called)
+        if operation.called >= self._step_began:
+            if operation.kind == WRITE:
+                self._written[client.node].append(operation.key)
+            elif not client.only_reads:
+                self._unread.discard(operation.key)
+
+    def _begin_step(self) -> None:
+        self._step_began = monotonic_ns()
+        self._written.clear()
+
+    def _count_writes(self, nodes: Collection[str]) -> int:
+        return sum(len(self._written[node]) for node in nodes)
+
+    def _exchange(
+        self,
+        clients: LoadClients,
+        source: Callable[[LoadClient, int], Operation],
+        missing: Callable[[], int],
+        timeout: float,
+    ) -> bool:
+        """Run clients until no reply is missing, or an aimed kill has hit. Return False if the
+        number of missing replies stays the same for `timeout` seconds."""
+        before, deadline = 0, 0.0
+        while (count := missing()) > 0:
+            if self._stop_event.is_set():
+                raise RunEnded
+            for node, server in self._cluster.servers.items():
+                if not server.is_down and server.has_ended():
+                    if server.killed_at:
+                        return True
+                    raise NodeExited(node)
+            if count != before:
+                before, deadline = count, monotonic() + timeout
+            elif monotonic() > deadline:
+                return False
+            clients.send(source)
+            clients.receive()
+        return True
