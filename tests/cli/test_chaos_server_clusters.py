@@ -158,9 +158,9 @@ def test_mistake_of_a_raft_is_found(
     assert report["violations"] or "exited with code 1" in report["error"]
 
 
-def test_client_that_resends_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RAFT_RESEND", "0.005")
-    ran = chaos(RAFT, UNTIL_FAILURE, "--only=pause")
+def test_client_that_resends_is_named() -> None:
+    put = '        self.call("put", key, value)\n'
+    ran = chaos(changed(RAFT, put, put * 5), UNTIL_FAILURE, "--only=pause")
     assert ran.code == 1, ran
     assert "possible cause: if the client or its library sends a write again" in ran.out
 

@@ -48,7 +48,7 @@ class UserServer(Closeable):
 
     def start(self, occasion: str, moment: str = "", skipped: int = 0) -> None:
         """Start the server, with a kill aimed as by `aim`, and note the occasion in the log."""
-        self.log.begin_section(f"engine starts the server {occasion}")
+        self.log.begin_section(f"start {occasion}")
         self.exit_code, self.killed_at, self.is_down = None, "", False
         self._send("start", moment, skipped)
 

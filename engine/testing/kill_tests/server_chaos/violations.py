@@ -66,20 +66,24 @@ def explain_all(
     started_at: int,
 ) -> list[WrongKey]:
     """Explain the results, the most telling first. `history` may have later reads than they."""
-    violations = [
-        explain(result._replace(operations=tuple(history[result.key])), faults, started_at)
-        or WrongKey(result.key, WRONG_ORDER, summarize(result), may_be_resent=bool(faults))
-        for result in results
-    ]
+    violations = []
+    for result in results:
+        wrong = _explain(result.key, history[result.key], faults, started_at)
+        may_be_resent = bool(node_of(result.operations[0]))
+        violations.append(
+            wrong or WrongKey(result.key, WRONG_ORDER, summarize(result), (), (), may_be_resent)
+        )
     return sorted(
         violations,
         key=lambda one: (one.may_be_resent, CLEAREST_FIRST.index(one.kind), len(one.faults)),
     )
 
 
-def explain(result: KeyResult, faults: Sequence[FaultEvent], started_at: int) -> WrongKey | None:
+def _explain(
+    key: str, history: Sequence[Operation], faults: Sequence[FaultEvent], started_at: int
+) -> WrongKey | None:
     """Describe the first read of a value that was never written, or was already replaced."""
-    key, operations = result.key, sorted(result.operations, key=_end)
+    operations = sorted(history, key=_end)
     sent = {one.argument for one in operations if one.kind == WRITE}
     sent.update(one.argument[1] for one in operations if one.kind == CAS)
     # A compare-and-set that has failed says nothing certain about the value.
@@ -106,7 +110,7 @@ def explain(result: KeyResult, faults: Sequence[FaultEvent], started_at: int) ->
         what = f"{_call(write)} {key} {format_value(value)} was {was}, but {_when(between, read)}"
         kind = _kind(operations, value, read, between)
         story = _story([*dict.fromkeys((write, proofs[-1], read))], between, started_at)
-        may_be_resent = bool(node_of(read) and faults) and read.result is not None
+        may_be_resent = bool(node_of(read)) and read.result is not None
         return WrongKey(key, kind, f"{what} {got}", _numbers(between), story, may_be_resent)
     return None
 
@@ -132,11 +136,10 @@ def _kind(
         return STALE_READ
     if not node_of(read):
         return LOST_WRITE
-    later = [one for one in operations if one.completed and _end(one) > read.called]
+    later = [one for one in operations if one.completed and _end(one) >= read.called]
     if any(value_after(one) == value for one in later):
         return STALE_READ
-    last = operations[[one.completed for one in operations].count(True) - 1]
-    return LOST_WRITE if value_after(last) == read.result else LOST_OR_STALE
+    return LOST_WRITE if value_after(later[-1]) == read.result else LOST_OR_STALE
 
 
 def _faults_between(faults: Sequence[FaultEvent], start: int, read: Operation) -> list[FaultEvent]:

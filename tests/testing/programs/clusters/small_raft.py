@@ -1,7 +1,6 @@
 """A small Raft over UDP, as a student would write it: both a cluster file and its node.
 
-$RAFT_MISTAKE plants one of `MISTAKES`. With $RAFT_RESEND its client sends a request again after
-that many seconds, although the nodes do not detect duplicates.
+$RAFT_MISTAKE plants one of `MISTAKES`.
 """
 
 import json
@@ -39,23 +38,15 @@ class Client:
     def __init__(self, node):
         self.socket = socket.socket(type=socket.SOCK_DGRAM)
         self.address = node.host, node.port
-        self.attempts = 20 if "RAFT_RESEND" in os.environ else 1
-        self.socket.settimeout(float(os.environ.get("RAFT_RESEND", 3)))
+        self.socket.settimeout(3)
 
     def call(self, *operation):
-        tag = os.urandom(8).hex()
-        request = json.dumps({"type": "request", "operation": operation, "tag": tag}).encode()
-        for _ in range(self.attempts):
-            self.socket.sendto(request, self.address)
-            try:
-                while (reply := json.loads(self.socket.recv(1 << 16)))["tag"] != tag:
-                    pass
-            except TimeoutError:
-                continue
-            if "result" not in reply:
-                raise ConnectionError("no leader")
-            return reply["result"]
-        raise TimeoutError
+        request = {"type": "request", "operation": operation}
+        self.socket.sendto(json.dumps(request).encode(), self.address)
+        reply = json.loads(self.socket.recv(1 << 16))
+        if "result" not in reply:
+            raise ConnectionError("no leader")
+        return reply["result"]
 
     def get(self, key):
         return self.call("get", key)
@@ -225,21 +216,21 @@ class Raft(Storage):
 
     # --- clients ---------------------------------------------------------------------------------
 
-    def on_request(self, client, sender, operation, tag=None):
+    def on_request(self, client, sender, operation):
         """A follower forwards a request to the leader, who replies to the client."""
         is_forwarded, client = client is not None, client or sender
         if self.leader != self.host:
             if self.leader and not is_forwarded:
-                self.send(self.leader, "request", client=client, operation=operation, tag=tag)
+                self.send(self.leader, "request", client=client, operation=operation)
             else:
-                self.send_to(client, tag=tag)
+                self.send_to(client)
         elif operation[0] == "get" and MISTAKE == "local-read":
-            self.send_to(client, tag=tag, result=self.values.get(operation[1]))
+            self.send_to(client, result=self.values.get(operation[1]))
         else:
             if operation[0] == "put" and MISTAKE == "early-reply":
-                self.send_to(client, tag=tag, result=True)
+                self.send_to(client, result=True)
             else:
-                self.waiters[len(self.log)] = self.term, client, tag, operation[0]
+                self.waiters[len(self.log)] = self.term, client, operation[0]
             self.log.append([self.term, operation])
             self.save(len(self.log) - 1)
             self.commit()
@@ -255,11 +246,11 @@ class Raft(Storage):
                 if result:
                     self.values[key] = values[-1]
             if waiter := self.waiters.pop(self.applied, None):
-                waiter_term, client, tag, waiter_kind = waiter
+                waiter_term, client, waiter_kind = waiter
                 if waiter_term == term or (MISTAKE == "wrong-waiter" and waiter_kind == kind):
-                    self.send_to(client, tag=tag, result=result)
+                    self.send_to(client, result=result)
                 else:
-                    self.send_to(client, tag=tag)
+                    self.send_to(client)
 
 
 if __name__ == "__main__":
