@@ -7,7 +7,7 @@ import re
 import shutil
 from contextlib import suppress
 
-from engine.errors import NotFoundError, RefusedError, UsageError
+from engine.errors import NotFoundError, UsageError
 
 
 def require_program(command: list[str], verb: str) -> None:
@@ -27,16 +27,6 @@ def require_program(command: list[str], verb: str) -> None:
                 f"The interpreter {os.fsdecode(line[1])!r} does not exist: correct the first line "
                 f"of {path}."
             )
-
-
-def create_folder(path: str) -> None:
-    """Create a folder for evidence, or accept an empty one. Raises EngineError."""
-    try:
-        os.makedirs(path, exist_ok=True)
-        if os.listdir(path):
-            raise RefusedError(f"{path} is not empty: name a new folder.")
-    except OSError as error:
-        raise UsageError(f"{path} cannot be created: {error.strerror}.") from None
 
 
 def require_page_path(path: str, head: str, subject: str, advice: str) -> None:

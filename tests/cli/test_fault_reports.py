@@ -45,6 +45,12 @@ FAILURES = {
         "history.jsonl",
     ),
     "client": ("chaos", """--patience 30 -- sh -c 'test "$0" != "a  b"' 'a  b'""", "replicas.log"),
+    "server": (
+        "chaos",
+        "--server --seconds 86400 --only power-loss --patience 10 -- "
+        + shlex.join([sys.executable, f"{TESTS}/testing/programs/resp_server.py", "no-sync"]),
+        "history.jsonl",
+    ),
     "job": ("mr chaos", "'my job.py' lines.txt --reducers 1 --no-experiments", "undisturbed"),
     "files": ("crash", "--dir data --check 'test -s data/a' -- sh -c 'echo 2 > data/a'", "crash-*"),
 }
