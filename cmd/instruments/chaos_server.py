@@ -10,7 +10,7 @@ from threading import Event
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any
 
-from engine.errors import NotFoundError, UsageError
+from engine.errors import EngineError, NotFoundError, UsageError
 from engine.runtime.system import IS_LINUX
 from engine.terminal import Verbatim, print_lines, print_notice, print_progress
 from engine.testing.fault_report import EvidenceFolder, FaultReport
@@ -113,12 +113,12 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
         else RedisServer(command, traced=traced) as cluster,
     ):
         test = _test(cluster, settings)
+        folder = ""
         try:
             if folder := evidence.keep(test.verdict == "failed"):
                 save_evidence(folder, test, cluster)
-        except (OSError, UsageError) as error:
-            print_notice(f"The history and the logs were not saved: {error}")
-            folder = ""
+        except (OSError, EngineError) as error:
+            print_notice(f"Not all evidence was saved: {error}")
     result = _result(test, count) | {"command": command, "file": flags.file, "dir": folder or None}
     repeat = repeat_command(parser, argv, seed=settings.seed)
     details = [*_details(result)]

@@ -120,6 +120,7 @@ def test_etcd_with_serializable_reads_fails_as_the_manual_shows() -> None:
     files = SESSION.partition("evidence in ")[2].splitlines()[0].partition(": ")[2]
     assert f"evidence in {folder}: {files}\n" in ran.out
     assert sorted(os.listdir(folder / "data")) == ["n1", "n2", "n3"]
+    assert sum(path.stat().st_blocks for path in folder.rglob("*")) * 512 < 50e6  # of 380 MB
 
 
 def test_example_for_a_students_raft_finds_a_lost_write(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,7 +161,11 @@ def test_mistake_of_a_raft_is_found(
 
 def test_client_that_resends_is_named() -> None:
     put = '        self.call("put", key, value)\n'
-    ran = chaos(changed(RAFT, put, put * 5), UNTIL_FAILURE, "--only=pause")
+    ran = chaos(
+        changed(RAFT, put, f"{put}        time.sleep(0.05)  # as for a timeout\n{put}"),
+        UNTIL_FAILURE,
+        "--only=pause",
+    )
     assert ran.code == 1, ran
     assert "possible cause: if the client or its library sends a write again" in ran.out
 
@@ -250,6 +255,12 @@ def test_cluster_that_needs_all_its_nodes_is_undecided() -> None:
     code = changed(RAFT, "len(hosts) // 2 + 1", "len(hosts)")
     report = report_of("undecided", code, ONE_ROUND, "--only=kill", "--fault-seconds=0.2")
     assert "the majority of the nodes wrote nothing" in report["error"]
+
+
+def test_cas_that_always_raises_is_undecided() -> None:
+    code = changed(RAFT, 'self.call("cas", key, old, new)', "{}[key]")
+    error = report_of("undecided", code, ONE_ROUND, "--only=pause")["error"]
+    assert re.match(r"no cas has returned.*KeyError.*\(cluster.py:\d+\)", error)
 
 
 def test_data_outside_of_the_nodes_folders_is_undecided() -> None:

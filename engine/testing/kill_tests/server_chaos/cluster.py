@@ -25,6 +25,7 @@ from engine.testing.kill_tests.server_chaos.processes import (
 )
 from engine.testing.kill_tests.server_chaos.redis_connection import RedisConnection
 from engine.testing.kill_tests.server_chaos.server import UserServer
+from engine.testing.kill_tests.server_chaos.workload import CAS
 
 PORTS = range(12_000, 22_000)
 """Ports that the kernel does not assign, so that no connection takes ours during a restart."""
@@ -55,6 +56,10 @@ class Cluster(Closeable):
     def connect(self, node: str) -> Connection | None:
         """Begin to connect a client to a node, or return None if it is known not to listen."""
         raise NotImplementedError
+
+    def cas_problem(self) -> str:
+        """Return why no compare-and-set has ever returned, or "" if one has or there are none."""
+        return ""
 
     def is_exposed(self) -> bool:
         """Return whether a node is known to have listened at all addresses of the machine."""
@@ -163,6 +168,11 @@ class FileCluster(Cluster):
 
     def connect(self, node: str) -> Connection:
         return self._clients.connect(list(self.servers).index(node), self._namespaces[node])
+
+    def cas_problem(self) -> str:
+        if not self.has_cas or CAS in self._clients.working_calls:
+            return ""
+        return self._clients.last_errors.get(CAS, "it hangs")
 
 
 def _loopback_hosts(port: int, count: int) -> list[str]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
 from itertools import chain
 
 from engine.testing.kill_tests.server_chaos.cluster import Cluster
+from engine.testing.crash.folders import FolderWriter, read_tree
 from engine.testing.kill_tests.server_chaos.runner import ServerRun
 from engine.verify.history import history_lines
 from engine.verify.models import Register
@@ -17,7 +17,7 @@ KEYS_SHOWN_MAX = 10
 
 
 def save_evidence(folder: str, run: ServerRun, cluster: Cluster) -> None:
-    """Fill a folder after a run. Raises OSError."""
+    """Fill a folder after a run. Raises OSError, and RefusedError if a node has too much data."""
     operations = sorted(chain(*run.workload.history.values()), key=lambda one: one.called)
     with open(os.path.join(folder, "history.jsonl"), "x", encoding="utf-8") as file:
         file.writelines(history_lines(operations))
@@ -29,9 +29,10 @@ def save_evidence(folder: str, run: ServerRun, cluster: Cluster) -> None:
             file.write(_page(run, [*cluster.servers]))
     if run.verdict == "failed":
         for node, source in cluster.folders.items():
-            target = os.path.join(folder, "data", node if len(cluster.folders) > 1 else "")
-            with suppress(shutil.Error):  # sockets and pipes cannot be copied
-                shutil.copytree(source, target, symlinks=True)
+            target = f"{folder}/data/{node}" if len(cluster.folders) > 1 else f"{folder}/data"
+            os.makedirs(target)
+            # Unlike a plain copy, this leaves holes for the zeros of preallocated files.
+            FolderWriter(target).write(read_tree(source).state())
 
 
 def _page(run: ServerRun, nodes: list[str]) -> str:

@@ -72,6 +72,7 @@ class FileClients(Closeable):
         self.path = path
         self.working_calls: set[str] = set()
         """The kinds of operations that have succeeded, and "" once a `Client` was made."""
+        self.last_errors: dict[str, str] = {}
         self._numbers = count()
         self._process = Helper(keeper, "file_clients", [path], NO_PROXY, log)
         send_message(self._process.channel, nodes)
@@ -128,6 +129,7 @@ class FileConnection:
             return request and request._replace(returned=monotonic_ns(), result=result)
         if outcome == WRONG or (outcome == SUSPECT and call not in working_calls):
             raise UsageError(f"The client of {self._clients.path} has a mistake: {result}.")
+        self._clients.last_errors[call] = result
         raise RequestFailed(result)
 
     def close(self) -> None:

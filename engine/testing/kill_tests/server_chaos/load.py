@@ -65,8 +65,8 @@ class Load:
         """The keys that `take_over` has yet to read."""
         self.sent = 0
         """The number of random requests so far."""
-        self.has_answered = False
-        """True once a read has succeeded. The caller may reset it."""
+        self.starting: set[str] = set()
+        """The nodes through which no request has succeeded since the caller has added them."""
 
     def clients(self) -> LoadClients:
         """Return new clients of all nodes, which record their operations in the workload."""
@@ -139,9 +139,9 @@ class Load:
             waiting.rotate(-1)  # a key gets its turn again, in case that this client hangs
             return Operation(client.name, READ, waiting[-1], (), now)
 
-        def on_end(_: LoadClient, operation: Operation) -> None:
+        def on_end(client: LoadClient, operation: Operation) -> None:
             if operation.completed:
-                self.has_answered = True
+                self.starting.discard(client.node)
                 record(operation)
                 if operation.key in waiting:
                     waiting.remove(operation.key)
@@ -201,6 +201,7 @@ class Load:
         self._workload.record(operation)
         if operation.returned is None:
             return
+        self.starting.discard(client.node)
         if operation.kind == WRITE:
             self._latencies.append(operation.returned - operation.called)
         if operation.called >= self._step_began:

@@ -91,6 +91,9 @@ class ServerRun:
         except RunEnded:
             pass
         self._signal(self._nodes, signal.SIGKILL)
+        for server in self._servers.values():  # so that their files no longer change
+            with suppress(NoVerdict):
+                server.kill()
         if self.results:
             self._explain()
 
@@ -99,7 +102,7 @@ class ServerRun:
             self.log_end = self._servers[node].log.last_lines()
         when = self._when()
         if isinstance(error, NodeExited):
-            is_restart = bool(self.faults) and not self._load.has_answered
+            is_restart = bool(self.faults) and error.node in self._load.starting
             error = problems.of_exit(self._cluster, error.node, when, is_restart=is_restart)
         elif isinstance(error, NoReply):
             error = problems.of_silence(self._cluster, error, when, self.settings.timeout)
@@ -288,7 +291,7 @@ class ServerRun:
         )
 
     def _start(self, nodes: Collection[str], moment: str = "", skipped: int = 0) -> None:
-        self._load.has_answered = False
+        self._load.starting.update(nodes)
         for node in nodes:
             self._servers[node].start(self._when(), moment, skipped)
 
@@ -320,7 +323,7 @@ class ServerRun:
             return
         if len(self._nodes) > 1:  # if some node still has a write, it was not lost
             keys = [result.key for result in self.results]
-            with suppress(NodeExited, NoReply):
+            with suppress(NodeExited, NoReply, NoVerdict):
                 for node in self._nodes:
                     self._load.read(keys, [node], self.workload.record)
         raise RunEnded
@@ -346,6 +349,8 @@ class ServerRun:
             faults = [fault for fault in faults if fault.kind != PARTITION]
         if not any(fault.requests for fault in faults):
             raise NoVerdict("no fault has met a request")
+        if problem := self._cluster.cas_problem():
+            raise NoVerdict(f"no cas has returned, so correct or remove it: {problem}")
         if len(self._nodes) > 2 and not self._has_failed_over:
             raise problems.of_outages(self.settings.fault_seconds)
         self._kill(self._nodes)

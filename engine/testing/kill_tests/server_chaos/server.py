@@ -63,6 +63,7 @@ class UserServer(Closeable):
     def has_ended(self, seconds: float = 0.0) -> bool:
         """Return whether all processes of the server have ended, or do so within `seconds`."""
         if self.exit_code is None and has_message(self._launcher.channel, seconds):
+            self.exit_code = -signal.SIGKILL  # in case that the recording has failed
             self.exit_code, self.killed_at = self._receive()
         return self.exit_code is not None
 
@@ -72,10 +73,11 @@ class UserServer(Closeable):
 
     def kill(self) -> None:
         """Kill all processes of the server, including those that it forks meanwhile."""
-        self.is_down = True
-        self.send_signal(signal.SIGKILL)
-        while not self.has_ended(0.02):
+        if not self.is_down:
+            self.is_down = True
             self.send_signal(signal.SIGKILL)
+            while not self.has_ended(0.02):
+                self.send_signal(signal.SIGKILL)
 
     def lose_power(self, kind: str, seed: int) -> list[str]:
         """Apply a power loss to the folder of the killed server; return names of changed files."""
