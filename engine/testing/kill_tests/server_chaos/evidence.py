@@ -6,8 +6,8 @@ import os
 import shutil
 from itertools import chain
 
-from engine.testing.kill_tests.server_chaos.cluster import Cluster
 from engine.testing.crash.folders import FolderWriter, read_tree
+from engine.testing.kill_tests.server_chaos.cluster import Cluster
 from engine.testing.kill_tests.server_chaos.runner import ServerRun
 from engine.verify.history import history_lines
 from engine.verify.models import Register
