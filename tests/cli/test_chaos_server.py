@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 from threading import Event
 from typing import Any
 
@@ -31,7 +32,13 @@ from support import (
     status_after,
 )
 
+from engine.testing.chaos.power_loss.journal import WRITE
+from engine.testing.crash.contents import Contents
+from engine.testing.crash.folders import read_tree
+from engine.testing.crash.replay import Replay
+from engine.testing.crash.tree import ROOT, FileOperation
 from engine.testing.kill_tests.server_chaos.cluster import RedisServer
+from engine.testing.kill_tests.server_chaos.disk import _torn_state
 from engine.testing.kill_tests.server_chaos.faults import KINDS, FaultEvent
 from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 from engine_cmd import main as program
@@ -130,6 +137,20 @@ def test_planted_bug_is_found(bug: str, kinds: str, error: str) -> None:
 def test_log_that_checks_only_the_ends_of_its_records_gives_a_damaged_value() -> None:
     report = report_of("failed", UNTIL_FAILURE, "--only=torn-write", "--", *SERVER, "checks-ends")
     assert re.match("damaged value", report["error"])
+
+
+def test_torn_write_often_loses_only_the_middle_of_a_record(tmp_path: Path) -> None:
+    record, without_middle = b"x" * 1536, b"x" * 512 + bytes(512) + b"x" * 512
+    (log := tmp_path / "log").touch()
+    tree = read_tree(str(tmp_path))
+    node = tree.entries[ROOT][log.name]
+    write = FileOperation(
+        "write", node, "log", "", [(WRITE, node, (0, Contents.of(record)))], (0, 0)
+    )
+    replay = Replay(tree, [write])
+    replay.advance(1)
+    states = [bytes(_torn_state(replay, Random(seed))["log"][2]) for seed in range(100)]
+    assert 40 < states.count(without_middle) < 90
 
 
 def test_lost_write_is_explained_and_saved() -> None:

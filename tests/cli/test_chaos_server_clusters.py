@@ -159,6 +159,11 @@ def test_mistake_of_a_raft_is_found(
     assert report["violations"] or "exited with code 1" in report["error"]
 
 
+def test_files_of_the_set_up_survive_a_power_loss_without_a_sync_of_their_folder() -> None:
+    code = changed(RAFT, "        os.fsync(os.open(folder, os.O_RDONLY))\n", "")
+    report_of("ok", code, ONE_ROUND, "--only=power-loss")
+
+
 def test_client_that_resends_is_named() -> None:
     put = '        self.call("put", key, value)\n'
     ran = chaos(

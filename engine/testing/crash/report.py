@@ -103,7 +103,13 @@ class CrashReport:
         ]
 
     def text(self) -> str:
-        return "\n".join(map(printable, self.fault_report().lines()))
+        return "\n".join(map(printable, self.lines()))
+
+    def lines(self) -> list[str]:
+        return self.fault_report().lines()
+
+    def to_json(self) -> dict[str, object]:
+        return self.fault_report().to_json()
 
     def fault_report(self, repeat: str = "", **more_keys: object) -> FaultReport:
         """Return the result in the form of all fault tests; `repeat` is a line for a shell."""
