@@ -159,9 +159,14 @@ def test_mistake_of_a_raft_is_found(
     assert report["violations"] or "exited with code 1" in report["error"]
 
 
-def test_files_of_the_set_up_survive_a_power_loss_without_a_sync_of_their_folder() -> None:
-    code = changed(RAFT, "        os.fsync(os.open(folder, os.O_RDONLY))\n", "")
-    report_of("ok", code, ONE_ROUND, "--only=power-loss")
+def test_unsynced_file_of_the_set_up_survives_a_power_loss() -> None:
+    start = "    Raft(*sys.argv[1:]).serve()"
+    needs_identity = """\
+    if not os.path.exists(f"{sys.argv[1]}/log"):
+        open(f"{sys.argv[1]}/identity", "wb", 0).write(b"node")
+    assert open(f"{sys.argv[1]}/identity").read() == "node"
+"""
+    report_of("ok", changed(RAFT, start, needs_identity + start), ONE_ROUND, "--only=power-loss")
 
 
 def test_client_that_resends_is_named() -> None:
