@@ -16,6 +16,7 @@ A command uses them with three functions of `engine_cmd.instruments.reporting`:
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -50,7 +51,7 @@ class FaultReport(Record):
         """Return the details, and the last lines that all tests have in common."""
         lines = [*self.details, f"{self.verdict}: {self.reason}"]
         if self.evidence:
-            names = sorted(os.listdir(self.evidence))
+            names = sorted(os.listdir(self.evidence), key=_with_padded_numbers)
             if len(names) > FILES_SHOWN_MAX:
                 names[FILES_SHOWN_MAX:] = ["…"]
             listing = ", ".join(names) or "no files"
@@ -120,6 +121,10 @@ class EvidenceFolder:
         elif error_type and self._is_new:
             with suppress(OSError):  # it has files: only a run that could not start leaves nothing
                 os.rmdir(self._path)
+
+
+def _with_padded_numbers(name: str) -> str:
+    return re.sub(r"\d+", lambda number: number[0].zfill(20), name)
 
 
 def _cannot_create(path: str, error: OSError) -> UsageError:

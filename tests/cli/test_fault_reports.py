@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from support import WATCHDOG, engine, run
 
-from engine.testing.fault_report import EvidenceFolder
+from engine.testing.fault_report import EvidenceFolder, FaultReport
 from engine.testing.kill_tests.temporary_store import TemporaryStore
 from engine_cmd import main as program
 from engine_cmd.instruments import chaos_command
@@ -151,3 +151,10 @@ def test_each_mode_has_its_own_help(
 def test_patience_reaches_the_timeouts_of_a_temporary_store() -> None:
     with TemporaryStore(1, patience=3) as store:
         assert store.groups[1].factor == 3
+
+
+def test_evidence_is_listed_in_the_order_of_its_numbers(tmp_path):
+    for number in (10, 19, 7):
+        (tmp_path / f"crash-{number}").mkdir()
+    report = FaultReport("failed", "a reason", 0, [], str(tmp_path), "", {})
+    assert report.lines()[-1].endswith(": crash-7, crash-10, crash-19")
