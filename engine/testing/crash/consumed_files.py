@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from engine.testing.crash.folders import is_within
 from engine.testing.crash.isolation import MountBorder, real_name
-from engine.testing.crash.saved_copies import MARK, MOVED, copy_to
+from engine.testing.crash.saved_copies import MARK, MOVED, ORIGIN, copy_to, is_empty_folder
 from engine.testing.crash.tracer import Observation, StoppedCall
 from engine.testing.crash.tree import Undecided
 
@@ -49,27 +49,39 @@ class ConsumedFiles:
             if call.verb == "rename":
                 self._save(old, MOVES)
                 self._save(new, MOVES if call.number("flags") else REMOVES)  # flags: an exchange
-                self._mark_if_new(new)
+                self._mark_move(old, new)
             elif is_within(new, self._folder):  # a write to the new name would change it
                 self._save(old)
 
-    def _mark_if_new(self, path: str) -> None:
-        if self._is_outside(path) and not os.path.lexists(path) and not self._is_marked(path):
+    def _mark_if_new(self, path: str) -> bool:
+        is_new = self._is_outside(path) and not os.path.lexists(path)
+        if is_new:
             os.makedirs(self._store, exist_ok=True)
             with suppress(FileExistsError):
                 os.symlink(path, self._copy_of(path) + MARK)
+        return is_new
+
+    def _mark_move(self, old: str, new: str) -> None:
+        """Link a new name to the saved copy of what is moved there, also after earlier moves."""
+        if self._mark_if_new(new) and (marked := self._nearest_mark(old)):
+            copy, link = self._copy_of(marked), self._copy_of(new) + ORIGIN
+            with suppress(FileNotFoundError):
+                copy = os.readlink(copy + ORIGIN)
+            with suppress(FileNotFoundError):
+                os.unlink(link)
+            with suppress(FileExistsError):
+                os.symlink(copy + old.removeprefix(marked), link)
 
     def _save(self, path: str, danger: str = OVERWRITES) -> None:
         """Copy a file, unless it is marked. Before a removal, a hard link is enough."""
-        is_data = os.path.isfile(path) or (danger == MOVES and os.path.isdir(path))
-        if not is_data or not self._is_outside(path):
+        if not self._is_outside(path) or not _is_endangered(path, danger):
             return
         copy = self._copy_of(path)
         try:
             os.makedirs(self._store, exist_ok=True)
             with open(f"{self._store}/lock", "ab") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)  # other checks wait until the copy is complete
-                if not self._is_marked(path):
+                if not self._nearest_mark(path):
                     if not (danger == REMOVES and _link(path, copy)):
                         copy_to(path, copy)
                     os.symlink(path, copy + MARK)
@@ -89,10 +101,11 @@ class ConsumedFiles:
     def _is_outside(self, path: str) -> bool:
         return not any(is_within(path, one) or is_within(one, path) for one in self._exempt)
 
-    def _is_marked(self, path: str) -> bool:
+    def _nearest_mark(self, path: str) -> str:
+        """Return the path or the nearest folder above it that is marked, or else ""."""
         while path != "/" and not os.path.lexists(self._copy_of(path) + MARK):
             path = os.path.dirname(path)
-        return path != "/"
+        return "" if path == "/" else path
 
     def _copy_of(self, path: str) -> str:
         return f"{self._store}/{hashlib.sha256(os.fsencode(path)).hexdigest()}"
@@ -111,6 +124,12 @@ class ConsumptionObserver(MountBorder):
         self._consumed.before(call)
         if call.verb in MountBorder.verbs:
             yield from self.execute(call)
+
+
+def _is_endangered(path: str, danger: str) -> bool:
+    if os.path.isfile(path) or os.path.islink(path):
+        return True
+    return os.path.isdir(path) if danger == MOVES else danger == REMOVES and is_empty_folder(path)
 
 
 def _may_overwrite(flags: int) -> bool:

@@ -37,7 +37,7 @@ from engine.testing.crash.injector import Injector
 from engine.testing.crash.isolation import MountBorder, mount_privately, real_name
 from engine.testing.crash.python_site import sitecustomize
 from engine.testing.crash.recorder import Recorder
-from engine.testing.crash.saved_copies import lost_files, restore_inputs, store_of
+from engine.testing.crash.saved_copies import is_empty_folder, lost_files, restore_inputs, store_of
 from engine.testing.crash.settings import (
     EXIT_CODE_VARIABLE,
     STREAM_VARIABLES,
@@ -209,13 +209,15 @@ class Sandbox:
         notes = []
         if tracer.has_expired and code is not None:
             notes.append(f"processes that outlived the program by {GRACE_SECONDS:g} s were killed")
-        outside = sorted(path for path in recorder.written_outside if self._is_users_file(path))
+        lost = lost_files(self._store)
+        unsaved = recorder.written_outside - {one.path for one in lost}
+        outside = sorted(filter(self._is_users_file, unsaved))
         if outside:
             more = f" and {len(outside) - 1:,} more" * (len(outside) > 1)
             notes.append(f"files outside the folder are not tested or restored: {outside[0]}{more}")
         if not self._settings.check and code == 0:
-            for path, _, place in lost_files(self._store):
-                if place == path and not os.path.lexists(path):
+            for path, copy, place in lost:
+                if place == path and not os.path.lexists(path) and not is_empty_folder(copy):
                     raise Undecided(
                         f"the program consumes a file outside the folder, put back as {path}: "
                         "test a folder that contains both"

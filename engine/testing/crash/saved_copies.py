@@ -2,7 +2,7 @@
 
 A store is a folder. A path that is saved there, or that the test has created, has a mark: a
 symbolic link to it, named like its copy with `MARK` at the end. A file that was saved before it
-lost its name has a second mark with `MOVED`.
+lost its name has a second mark with `MOVED`, and its new name a link to the copy with `ORIGIN`.
 """
 
 from __future__ import annotations
@@ -20,13 +20,16 @@ from engine.record import Record
 from engine.storage.files import read_at, write_at
 from engine.terminal import print_notice
 from engine.testing.crash.contents import data_chunks
+from engine.testing.crash.folders import is_within
 
-MARK, MOVED = ".from", ".moved"
+MARK, MOVED, ORIGIN = ".from", ".moved", ".origin"
+RESTORED = "restored"
+"""The file of a store that lists the paths that were put back between runs."""
 NAMES_NOTED_MAX = 5
 
 
 class LostFile(Record):
-    """A file or folder whose data is no longer at its path."""
+    """A file or folder whose data, or a folder whose mode, is no longer at its path."""
 
     path: str
     copy: str
@@ -39,6 +42,12 @@ def store_of(work: str) -> str:
     return f"{work}/consumed"
 
 
+def is_empty_folder(path: str) -> bool:
+    with suppress(OSError), os.scandir(path) as entries:
+        return not any(entries)
+    return False
+
+
 def copy_to(path: str, copy: str) -> None:
     """Copy a link, a folder, or a file with its holes. Raises OSError, also if the file would take
     half of the free space."""
@@ -46,7 +55,7 @@ def copy_to(path: str, copy: str) -> None:
     if stat.S_ISLNK(stats.st_mode):
         os.symlink(os.readlink(path), copy)
     elif stat.S_ISDIR(stats.st_mode):
-        os.mkdir(copy)
+        os.mkdir(copy, 0o700)
         for name in os.listdir(path):
             copy_to(f"{path}/{name}", f"{copy}/{name}")
     elif not stat.S_ISREG(stats.st_mode):
@@ -64,42 +73,58 @@ def copy_to(path: str, copy: str) -> None:
 
 def lost_files(store: str) -> list[LostFile]:
     """Return the files to put back, with folders before their files."""
-    names = os.listdir(store) if os.path.isdir(store) else []
-    copies = [f"{store}/{name.removesuffix(MARK)}" for name in names if name.endswith(MARK)]
-    saved = sorted((os.readlink(copy + MARK), copy) for copy in copies if os.path.lexists(copy))
-    return [
-        lost
-        for path, copy in saved
-        for lost in _lost_parts(path, copy, os.path.lexists(copy + MOVED))
-    ]
+    lost, displaced = list[LostFile](), list[LostFile]()
+    for path, copy in _marked(store, ""):
+        if folder := next((one for one in displaced if is_within(path, one.path)), None):
+            lost.append(LostFile(path, copy, folder.place + path.removeprefix(folder.path)))
+            continue
+        parts = list(_lost_parts(path, copy, os.path.lexists(copy + MOVED)))
+        lost += parts
+        displaced += [one for one in parts if one.place != one.path and os.path.isdir(one.copy)]
+    return lost
 
 
 def notes_on_lost_files(store: str) -> list[str]:
-    """Return the report's note on the files that will be put back, if there are any."""
-    names = [path if path == to else f"{path} as {to}" for path, _, to in lost_files(store)]
-    if not names:
-        return []
-    if len(names) > NAMES_NOTED_MAX:
-        names[NAMES_NOTED_MAX:] = [f"and {len(names) - NAMES_NOTED_MAX:,} more"]
-    return [f"outside files that were removed or overwritten are put back: {', '.join(names)}"]
+    """Return the report's notes on the files that were or will be put back."""
+    places = {}
+    with suppress(FileNotFoundError), open(f"{store}/{RESTORED}", "rb") as file:
+        places = {path: path for path in os.fsdecode(file.read()).split("\0")[:-1]}
+    places |= {path: place for path, _, place in lost_files(store)}
+    back = [path for path, place in places.items() if path == place]
+    beside = [f"the old data of {path} is in {to}" for path, to in places.items() if path != to]
+    notes = []
+    for text, names in (
+        ("that were removed or emptied are put back", back),
+        ("were overwritten", beside),
+    ):
+        if len(names) > NAMES_NOTED_MAX:
+            names[NAMES_NOTED_MAX:] = [f"and {len(names) - NAMES_NOTED_MAX:,} more"]
+        if names:
+            notes.append(f"outside files {text}: {', '.join(names)}")
+    return notes
 
 
 def restore_inputs(store: str) -> None:
-    """Let another run find the files that were removed or emptied. Their copies stay."""
+    """Let another run find the files that were moved, removed or emptied. Their copies stay."""
+    for path, copy in reversed(_marked(store, ORIGIN)):
+        if (origin := os.readlink(copy + ORIGIN)) != copy:  # else it was moved back
+            _remove_duplicates(path, origin)
+        os.unlink(copy + ORIGIN)
     for path, copy, place in lost_files(store):
         if place == path:
-            os.makedirs(os.path.dirname(path), exist_ok=True)
-            copy_to(copy, path)
+            with open(f"{store}/{RESTORED}", "ab") as file:
+                file.write(os.fsencode(f"{path}\0"))
+            _copy_back(copy, path)
 
 
 def put_back(store: str) -> None:
     """Move each lost file to its place, or if that fails to a new temporary folder."""
     for path, copy, place in lost_files(store):
         try:
-            os.makedirs(os.path.dirname(place), exist_ok=True)
             if os.path.lexists(place):  # the emptied file may be open, or have other names
-                copy_to(copy, place)
+                _copy_back(copy, place)
             else:
+                os.makedirs(os.path.dirname(place), exist_ok=True)
                 shutil.move(copy, place, copy_to)
         except OSError as error:
             kept = f"{tempfile.mkdtemp(prefix='saved-by-engine-')}/{os.path.basename(path)}"
@@ -107,9 +132,38 @@ def put_back(store: str) -> None:
             print_notice(f"{place} cannot be written ({error.strerror}): its data is in {kept}.")
 
 
+def _marked(store: str, suffix: str) -> list[tuple[str, str]]:
+    """Return the sorted paths and copies of the marks for which the copy with a suffix exists."""
+    names = os.listdir(store) if os.path.isdir(store) else []
+    copies = [f"{store}/{name.removesuffix(MARK)}" for name in names if name.endswith(MARK)]
+    return sorted((os.readlink(one + MARK), one) for one in copies if os.path.lexists(one + suffix))
+
+
+def _copy_back(copy: str, place: str) -> None:
+    if _kind(copy) == _kind(place) == stat.S_IFDIR:  # its files are put back one by one
+        with suppress(PermissionError):
+            shutil.copymode(copy, place)
+    else:
+        os.makedirs(os.path.dirname(place), exist_ok=True)
+        copy_to(copy, place)
+
+
+def _remove_duplicates(path: str, copy: str) -> None:
+    """Remove the files at a path whose data is all in the copy, and folders that become empty."""
+    with suppress(OSError):
+        if _kind(path) == _kind(copy) == stat.S_IFDIR:
+            for name in os.listdir(copy):
+                _remove_duplicates(f"{path}/{name}", f"{copy}/{name}")
+            os.rmdir(path)
+        elif _holds(copy, path):
+            os.unlink(path)
+
+
 def _lost_parts(path: str, copy: str, was_moved: bool) -> Iterator[LostFile]:
     kinds = _kind(path), _kind(copy)
     if kinds == (stat.S_IFDIR, stat.S_IFDIR):
+        if os.stat(path).st_mode != os.stat(copy).st_mode:
+            yield LostFile(path, copy, path)
         for name in sorted(os.listdir(copy)):
             yield from _lost_parts(f"{path}/{name}", f"{copy}/{name}", was_moved)
         return

@@ -40,7 +40,7 @@ def inbox(data):
 def assert_kept(report, place):
     assert Path(place).read_text() == PRECIOUS
     assert sorted(os.listdir()) == sorted({"data", "inbox", place})
-    assert "put back" in report["notes"][0]
+    assert ("put back" if place == "inbox" else "overwritten") in report["notes"][0]
     assert report["notes"][0].endswith(os.path.abspath(place))
 
 
@@ -82,7 +82,7 @@ def test_parallel_checks_keep_only_the_users_data():
 )
 def test_file_that_still_has_its_data_gets_no_copy(harmless):
     report = crash(f"{SAFE_RENAME}; {harmless}", "cat data/f")
-    assert not any("put back" in note for note in report["notes"])
+    assert not any("put back" in note or "overwritten" in note for note in report["notes"])
     assert sorted(os.listdir()) == ["data", "inbox"]
 
 
@@ -117,3 +117,68 @@ def test_each_run_with_a_failure_finds_the_input(damage):
     assert Path("seen").read_text() == PRECIOUS * (report["runs"] + 2)
     assert sorted(os.listdir()) == ["data", "inbox", "own", "seen"]
     assert Path("inbox").read_text() == PRECIOUS
+
+
+def test_removed_folders_come_back_with_their_modes_and_links():
+    for name in ("out", "out/empty", "out/secret"):
+        os.mkdir(name, 0o700)
+    os.rename("inbox", "out/secret/a")
+    os.symlink("secret", "out/link")
+    for program in ("rm -r out", "rm -r out; mkdir -m 755 out"):
+        assert causes(crash(f"echo x >> data/f; {program}", "cat data/f")) == []
+        assert {os.stat(f"out/{name}").st_mode & 0o777 for name in ("", "empty", "link")} == {0o700}
+        assert Path("out/link/a").read_text() == PRECIOUS
+
+
+def test_each_run_finds_the_empty_folder_that_the_first_removed():
+    os.mkdir("empty")
+    assert causes(crash("rmdir empty; echo x >> data/f", "cat data/f", "--failures", "eio")) == []
+    assert os.listdir("empty") == []
+
+
+def test_removal_of_an_empty_folder_needs_no_check():
+    os.mkdir("empty")
+    assert causes(crash(f"rm -rf empty; {SAFE_RENAME}")) == []
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "cat in/a >> data/f; mv in done",
+        "mv in done; cat done/a >> data/f",
+        "mv in work; mv work/a b; cat b >> data/f; mv b work/a; mv work done",
+    ],
+)
+def test_each_run_starts_without_what_an_earlier_one_moved(program):
+    os.renames("inbox", "in/a")
+    report = crash(f"test ! -e done; {program}", "cat data/f", "--failures")
+    assert (causes(report), report["places_hit"]) == ([], report["places"])
+    assert Path("in/a").read_text() == PRECIOUS
+    assert not Path("done/in").exists()
+
+
+def test_moved_file_with_new_data_is_not_removed():
+    program = "test -e done || { mv inbox done; echo $$ | tee pid >> done; }; echo x >> data/f"
+    assert causes(crash(program, "cat data/f", "--failures", "eio")) == []
+    assert Path("done").read_text() == PRECIOUS + Path("pid").read_text()
+    assert Path("inbox").read_text() == PRECIOUS
+
+
+@pytest.mark.parametrize("damage", [": > inbox", "rm inbox"])
+def test_file_is_named_although_the_last_run_did_not_reach_it(damage):
+    assert_kept(crash(f"echo x >> data/f; {damage}", "cat data/f", "--failures", "eio"), "inbox")
+
+
+def test_overwritten_file_has_one_note():
+    path = os.path.abspath("inbox")
+    assert crash("echo x >> data/f; echo new > inbox", "cat data/f")["notes"] == [
+        f"outside files were overwritten: the old data of {path} is in {path}.saved"
+    ]
+
+
+def test_folder_that_a_file_has_replaced_is_put_beside_it():
+    os.renames("inbox", "sub/deep/c")
+    report = crash("rm -r sub; echo file > sub; echo x >> data/f", "cat data/f")
+    assert Path("sub.saved/deep/c").read_text() == PRECIOUS
+    [note] = report["notes"]
+    assert note.endswith(f"sub/deep/c is in {os.path.abspath('sub.saved/deep/c')}")
