@@ -26,7 +26,7 @@ from engine.testing.crash.findings import FailureGroup
 from engine.testing.crash.report import CrashFinding, CrashReport, source_text
 from engine.testing.crash.sandbox import CheckOutcome, RecordedRun
 from engine.testing.crash.sandbox_pool import SandboxPool
-from engine.testing.crash.settings import SHORT_WRITE
+from engine.testing.crash.settings import FAILURE_KINDS, KILL, SHORT_WRITE
 from engine.testing.crash.tree import Tree, Undecided, counted, differences
 
 WAIT_SECONDS, WAIT_FACTOR = 10, 3
@@ -45,6 +45,8 @@ class FailureRun(Record):
     outcome: CheckOutcome
     problem: str
     """The reason why the state is wrong, or "" if it is right."""
+    like_kill: int | None
+    """The point of the kill that it equals, if it failed without any further operation."""
 
 
 class FailureRuns:
@@ -93,14 +95,27 @@ class FailureRuns:
             self._checker.require(self._checker.check_alone(left), "the check", circumstance)
         return run
 
-    def findings(self, progress: Callable[[int], None]) -> list[CrashFinding]:
-        """Make the runs, count them in the report, and return one finding for a cause and file."""
+    def findings(
+        self, known: list[CrashFinding], progress: Callable[[int], None]
+    ) -> list[CrashFinding]:
+        """Make the runs, count them in the report, and return one finding for a cause and file.
+        A run that ends like a kill joins the `known` finding of that kill."""
+        groups = {number: one.group for one in known for number in one.group.states}
+        kills: dict[int | None, FailureGroup] = {
+            crash.point: groups[number]
+            for crash, (number, _) in self._report.crashes.items()
+            if crash.kind == KILL and not crash.cuts_write and number in groups
+        }
         found: dict[tuple[str, str], CrashFinding] = {}
         is_stable = True
         for run in self._runs():
             progress(self._report.states + self._report.runs)
             self._report.crashes[run.crash] = run.number, bool(run.problem)
             if not run.problem:
+                continue
+            if run.like_kill in kills:
+                kills[run.like_kill].states.append(run.number)
+                self._report.failed_runs += 1
                 continue
             cause, (_, name) = _cause(run), run.injection.call
             if (cause, name) not in found:
@@ -180,10 +195,17 @@ class FailureRuns:
             for path in sorted(wrong.keys() & (self._expected.keys() | self._tree.state().keys())):
                 problem = problem or f"{path} {wrong[path]}"
         crash = Crash(point, (len(run.printed[0]), len(run.printed[1])), failure.kind, failure.text)
-        return FailureRun(number, injection, crash, code is not None, left, outcome, problem)
+        later = run.operations[run.hit.point if failure.error else run.hit.point + 1 :]
+        like_kill = None if later or code == 0 else point if failure.signal else point - 1
+        has_ended = code is not None
+        return FailureRun(number, injection, crash, has_ended, left, outcome, problem, like_kill)
 
     def _require_a_hit(self) -> None:
         if not self.plan:
+            if not any(planned_injections(self._report.operations, (), FAILURE_KINDS, 0)):
+                raise Undecided(
+                    "the program makes no call that can be made to fail: leave out --failures"
+                )
             kinds = ", ".join(self._settings.failures)
             raise Undecided(f"the program makes no call for {kinds}: choose other --failures")
         if not self._report.runs:

@@ -76,7 +76,7 @@ CAUSES = {
     ),
     "error-ignored": (
         "the program succeeded although a change of {path} had failed",
-        "test the result of each write, flush, close and rename; in a shell, use set -e",
+        "test each write, rename, and last flush or close; a shell needs pipefail besides set -e",
     ),
     "short-write-ignored": (
         "the program succeeded although a write to {path} was short",
@@ -96,6 +96,11 @@ CAUSES = {
     ),
 }
 """The explanation and the cure for each cause."""
+CURES_FOR_MAPPINGS = {
+    "reported-before-sync": "msync the mapping, and then report it",
+    "data-not-synced": "msync the mapping before that step",
+    "torn-write": "msync between stores that need an order, and let recovery discard a torn one",
+}
 NAME_IS_USUALLY_KEPT = (
     "unlikely on ext4, XFS and btrfs: in tests there, fsync of a new file also kept its name"
 )
@@ -109,7 +114,7 @@ class FailureGroup:
         self.cause, self.operation, self.path, self.crash = cause, operation, path, crash
         self.states: list[int] = []
         self.other_paths: list[str] = []
-        self.remark = ""
+        self.cure, self.remark = CAUSES[cause][1], ""
 
 
 class Diagnosis:
@@ -257,6 +262,8 @@ class Diagnosis:
         keys += [] if operation.source.file else [(cause, operation.source.program)]
         group = next(filter(None, map(self._by_key.get, keys)), None)
         group = group or FailureGroup(cause, number, path, crash)
+        if group.operation == number and operation.verb == "store into":
+            group.cure = CURES_FOR_MAPPINGS.get(group.cause, group.cure)
         is_other_file = operation.node not in self._blamed_nodes[group]
         if is_other_file and path != group.path and path not in group.other_paths:
             group.other_paths.append(path)

@@ -33,7 +33,7 @@ class CrashFinding(Record):
 
     @property
     def cure(self) -> str:
-        return CAUSES[self.group.cause][1]
+        return self.group.cure
 
 
 def crash_text(crash: Crash) -> str:

@@ -101,10 +101,10 @@ class _CrashTest:
             self._require_evidence(is_stable)
         if self._settings.failures and not checker.has_hung:
             try:
-                findings += self._failure_runs().findings(self._progress)
+                findings += self._failure_runs().findings(findings, self._progress)
             except Undecided as reason:
                 if not findings:
-                    raise
+                    raise Undecided(f"no crash state failed, but {reason}") from None
                 report.notes.append(f"--failures has no result: {reason}")
         if not is_stable:
             report.notes.append(f"{checker.subject} both failed and passed in one state")

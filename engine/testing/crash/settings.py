@@ -57,6 +57,8 @@ class CrashSettings(Record):
             raise UsageError(
                 f"{self.folder} cannot be tested: name the folder of the program's data."
             )
+        for kind in set(self.only) & set(FAILURE_KINDS):
+            raise UsageError(f"{kind} is a failure, not a crash: use --failures {kind}.")
         for kind in set(self.only) - set(KINDS):
             raise UsageError(f"There is no crash {kind!r}: choose from {', '.join(KINDS)}.")
         for kind in set(self.failures) - set(FAILURE_KINDS):

@@ -68,7 +68,13 @@ class FileOperation(Record):
             return f"{text} to {self.new_path}"
         if writes := [detail for kind, _, detail in self.steps if kind == WRITE]:
             size = sum(len(data) for _, data in writes)
-            return f"{text} ({counted(size, 'byte')} at {writes[0][0]:,})"
+            ends = {offset + len(data) for offset, data in writes if len(data)}
+            starts = [f"{offset:,}" for offset, _ in writes if offset not in ends]
+            where = f"at {starts[0]}"
+            if len(starts) > 1:
+                between = " and " if len(starts) == 2 else ", …, "
+                where = f"in {len(starts):,} ranges, {where}{between}{starts[-1]}"
+            return f"{text} ({counted(size, 'byte')} {where})"
         return text
 
 

@@ -341,3 +341,33 @@ def test_fixture_interrupts_a_function(engine_crash):
     assert engine_crash("data", script, NEW_AFTER_SUCCESS, failures=True, max_runs=3).runs == 3
     with pytest.raises(pytest.fail.Exception, match="printed KeyboardInterrupt"):
         engine_crash("data", names["save"], OLD_OR_NEW, only="kill", failures="sigint")
+
+
+def test_failure_without_any_cleanup_joins_the_finding_of_the_kill():
+    program = """import os
+lock = os.open("data/lock", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+os.write(lock, b"%d" % os.getpid())
+try:
+    os.mkdir("data/new")
+finally:
+    os.remove("data/lock")"""
+    report = failures(quick(program), "test ! -e data/lock", "enospc,short-write,sigterm")
+    assert (causes(report), report["failed_runs"]) == (["left-behind"], 4)
+
+
+def test_cure_of_an_error_in_a_pipeline_names_pipefail():
+    program = "(echo new > data/t) | cat; mv data/t data/f"
+    [finding] = failures(program, OLD_OR_NEW, "eio")["findings"]
+    assert "pipefail" in finding["cure"]
+
+
+def test_program_without_any_call_that_can_fail_is_told_so():
+    program = quick("import mmap, os\nmmap.mmap(os.open('data/f', os.O_RDWR), 0)[:3] = b'new'")
+    summary = reason(failures(program, OLD_OR_NEW, "eio"))
+    assert summary.startswith("no crash state failed, but")
+    assert summary.endswith("leave out --failures")
+
+
+def test_failure_among_the_kinds_of_crashes_points_to_its_flag():
+    ran = engine("crash", "--dir", "data", "--only", "eio", "--", "true")
+    assert "--failures eio" in ran.err

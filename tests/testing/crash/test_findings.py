@@ -180,3 +180,14 @@ def test_library_that_only_forwards_to_compiled_code_is_not_blamed(call, file):
     program = python(f"{start}\n{call}\nopen('data/f', 'a').write('new')", "bin/tool")
     [finding] = crash(program, OLD_OR_NEW, "--only=kill")["findings"]
     assert finding["source"]["file"].endswith(file)
+
+
+def test_store_into_separate_pages_names_both_and_msync():
+    Path("data/f").write_bytes(b"a" * 3 * 4096)
+    program = """import mmap, os
+pages = mmap.mmap(os.open("data/f", os.O_RDWR), 0)
+pages[0] = pages[8192] = ord("b")"""
+    check = "data = open('data/f', 'rb').read(); assert data[0] == data[8192]"
+    [finding] = crash(python(program), python_check(check))["findings"]
+    assert finding["operation"]["text"] == "store into f (8,192 bytes in 2 ranges, at 0 and 8,192)"
+    assert finding["cure"].startswith("msync")
