@@ -35,7 +35,7 @@ from harness.workload import (
 ROOT, FILES = Path(__file__).parents[2], Path(__file__).with_name("cluster_files")
 RAFT = ROOT / "tests/testing/programs/clusters/small_raft.py"
 MISTAKES = [*runpy.run_path(str(RAFT))["MISTAKES"]]
-FOUND_SECONDS_MAX, MISTAKE_ROUNDS = 120, 3
+FOUND_SECONDS_MAX, RAFT_ROUNDS = 120, 3
 
 
 class System(NamedTuple):
@@ -127,7 +127,7 @@ def main() -> int:
             pool.submit(one_run, name, known[name], work)
             for number in range(options.rounds)
             for name in options.systems
-            if name not in MISTAKES or number < MISTAKE_ROUNDS
+            if name not in ("raft", *MISTAKES) or number < RAFT_ROUNDS
         ]
         results, machine = [one.result() for one in started], describe(work)
     runs = {name: [one for one in results if one["system"] == name] for name in options.systems}

@@ -50,6 +50,8 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     """Test a class, print the report, and return its exit code."""
     if flags.list:
         return chaos_store.print_list(flags.json)
+    if flags.name.endswith(".py"):
+        parser.error("name a class as FILE.py:Class, or add --server for the file of a cluster")
     from engine.replicated.definition import load_class
     from engine.replicated.fingerprint import ReachedCode
     from engine.testing.chaos.fault_plan import Fault

@@ -115,7 +115,7 @@ def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
         test = _test(cluster, settings)
         folder = ""
         try:
-            if folder := evidence.keep(test.verdict == "failed"):
+            if folder := evidence.keep(test.verdict == "failed" or test.has_stalled):
                 save_evidence(folder, test, cluster)
         except (OSError, EngineError) as error:
             print_notice(f"Not all evidence was saved: {error}")

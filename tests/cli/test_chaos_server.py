@@ -39,6 +39,7 @@ from engine.testing.crash.replay import Replay
 from engine.testing.crash.tree import ROOT, FileOperation
 from engine.testing.kill_tests.server_chaos.cluster import RedisServer
 from engine.testing.kill_tests.server_chaos.disk import _torn_state
+from engine.testing.kill_tests.server_chaos.evidence import save_evidence
 from engine.testing.kill_tests.server_chaos.faults import KINDS, FaultEvent
 from engine.testing.kill_tests.server_chaos.runner import ServerRun, ServerSettings
 from engine_cmd import main as program
@@ -203,6 +204,21 @@ def test_server_that_refuses_all_writes_is_undecided() -> None:
     with RedisServer([*SERVER, "read-only"], traced=False) as server:
         test = run_briefly(server)
     assert (test.verdict, test.faults) == ("undecided", [])
+
+
+def test_server_that_hangs_in_its_recovery_is_undecided_and_leaves_its_data() -> None:
+    def lose_patience(_: FaultEvent) -> None:
+        test._load._timeout = 0.1
+
+    script = f"[ -e {{dir}}/log ] && exec sleep 100000; exec {shlex.join(SERVER)}"
+    with RedisServer(["sh", "-c", script], traced=False) as server:
+        test = ServerRun(
+            server, ServerSettings(1, ["kill"], 0, 0, WATCHDOG), Event(), lose_patience
+        )
+        test.run()
+        save_evidence(".", test, server)
+    assert (test.verdict, "after fault 1 (kill" in test.reason) == ("undecided", True)
+    assert os.listdir("data") == ["log"]
 
 
 @pytest.mark.parametrize("command", [("sleep", "1000"), SERVER], ids=["waits", "exits"])

@@ -286,9 +286,9 @@ def test_data_outside_of_the_nodes_folders_is_undecided() -> None:
         ("import os", "import no_library", r"No module named 'no_library' \(cluster.py:2\)"),
         ("import os", "raise SystemExit(3)", r"cannot be loaded: SystemExit: 3"),
         ("def command", "def start", r"needs `def command\(node\)`"),
-        ("Client:", "Store:", "needs `class Client, with"),
-        ("(self, node)", "(self)", "needs `class Client, with"),
-        ("def put(self, key, value)", "def put(self, key)", r"`def put\(self, key, value\) in"),
+        ("Client:", "Store:", "needs a class Client with"),
+        ("(self, node)", "(self)", "needs a class Client with"),
+        ("def put(self, key, value)", "def put(self, key)", r"`def put\(self, key, value\)` in"),
         ("def get", "async def get", "has `async def get`: write a plain function"),
         ('"sleep 100000"', "None", r"command\(node\) of cluster.py returned None"),
         ('"sleep 100000"', "node.ip", r"a node has no ip, but number, name, .*cluster.py:5"),
@@ -298,6 +298,7 @@ def test_data_outside_of_the_nodes_folders_is_undecided() -> None:
         ("os.rename", "os.renamed", r"has a mistake: AttributeError: .* \(cluster.py:18\)"),
         ("else None", "else {}", "get returned {} instead of a text, bytes or None"),
         ("else None", "else ''", "for a key that was never written: return None"),
+        ("return open(path)", "open(path)", "None for all keys that were just written"),
         ("    def get", "    def cas(self, *_): pass\n    def get", "cas returned None instead"),
     ],
 )
@@ -316,3 +317,10 @@ def test_file_named_like_its_library_imports_that_library() -> None:
     Path("files").mkdir()
     Path("files/csv.py").write_text("import csv\nraise NameError(csv.reader.__name__)")
     assert "NameError: reader" in engine("chaos", "--server", "files/csv.py").err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_file_as_windows_saves_it_is_read_or_refused_with_the_cause(encoding: str) -> None:
+    Path("cluster.py").write_text("raise NameError('né')\n", encoding, newline="\r\n")
+    message = "save it as UTF-8" if encoding == "utf-16" else "NameError: né"
+    assert message in engine(*CHAOS).err

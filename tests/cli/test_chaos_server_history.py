@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
 from engine.redis.replies import encode_reply
 from engine.testing.kill_tests.server_chaos.clients import InvalidReply, RequestFailed
 from engine.testing.kill_tests.server_chaos.faults import FaultEvent, fault_round
+from engine.testing.kill_tests.server_chaos.load import NoReply
+from engine.testing.kill_tests.server_chaos.problems import BEFORE_FAULTS, of_silence
 from engine.testing.kill_tests.server_chaos.redis_connection import parse_reply
-from engine.testing.kill_tests.server_chaos.violations import explain_all
+from engine.testing.kill_tests.server_chaos.violations import explain_all, likely_cause
 from engine.testing.kill_tests.server_chaos.workload import label_of, value_of
 from engine.verify.history import Operation
 from engine.verify.linearizable import NOT_LINEARIZABLE, check
@@ -147,3 +151,40 @@ def test_round_cuts_off_every_node_and_never_a_majority(count: int) -> None:
     assert sizes == {max(1, (count - 1) // 2)}
     assert len(rotation.victims) > 10
     assert all(before != after for before, after in pairwise(rotation.victims))
+
+
+def test_story_shows_when_the_older_value_was_written() -> None:
+    history = [A, B, through("n2", read("a", 25))]
+    (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, [CUT], 0)
+    assert [re.findall('"."', line) for line in wrong.story] == [['"a"'], ['"b"'], [], ['"a"']]
+
+
+@pytest.mark.parametrize(
+    ("history", "cause"),
+    [
+        ([A, through("n2", read(None, 25))], "before a majority has it"),
+        ([A, through("n2", read(None, 15)), through("n1", read("a", 25))], "its own copy"),
+        ([A, cas("a", "b", 12, False)], "cas is not atomic"),
+        (
+            [A._replace(returned=None), through("n1", read("a", 5)), through("n2", read(None, 25))],
+            "a read returns a value that a majority does not have",
+        ),
+    ],
+)
+def test_likely_cause_fits_the_violation(history: list[Operation], cause: str) -> None:
+    (wrong,) = explain_all(check(history, Register(), explain=True), {"k": history}, [CUT], 0)
+    assert cause in likely_cause(wrong, [CUT], 3)
+
+
+@pytest.mark.parametrize(
+    ("error", "when", "text"),
+    [
+        (NoReply("n1", "read", "ConnectionRefusedError"), BEFORE_FAULTS, "listen at node.host"),
+        (NoReply("n1", "read", "KeyError"), BEFORE_FAULTS, "None for a missing key"),
+        (NoReply("n2", "write", "no leader"), BEFORE_FAULTS, "must find the leader"),
+        (NoReply("n1", "read", "500", "k"), "after fault 1", "k, unlike others, could not be read"),
+    ],
+)
+def test_silent_node_gets_advice(error: NoReply, when: str, text: str) -> None:
+    cluster = SimpleNamespace(servers={"n1", "n2", "n3"})
+    assert text in str(of_silence(cluster, error, when, 30))

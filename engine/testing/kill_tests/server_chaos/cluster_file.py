@@ -6,6 +6,7 @@ import inspect
 import os
 import sys
 import traceback
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from types import ModuleType
 from typing import Any
 
@@ -49,16 +50,18 @@ class ClusterFile:
         sys.path.append(os.path.dirname(self._real_path))
         try:
             with open(path, "rb") as file:
-                exec(compile(file.read(), self._real_path, "exec"), vars(self._module))
+                if (code := file.read()).startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+                    raise UnicodeError("it is in UTF-16; save it as UTF-8")
+            exec(compile(code, self._real_path, "exec"), vars(self._module))
         except (Exception, SystemExit) as error:
             raise self._mistake(error, "cannot be loaded") from None
-        self._require(getattr(self._module, "command", None), "def command(node)", 1)
+        self._require(getattr(self._module, "command", None), "`def command(node)`", 1)
         self.client_class: Any = getattr(self._module, "Client", None)
-        self._require(self.client_class, "class Client, with __init__(self, node)", 1)
+        self._require(self.client_class, "a class Client with `def __init__(self, node)`", 1)
         self.has_cas = hasattr(self.client_class, "cas")
         for name, parameters in SIGNATURES.items():
             if name != "cas" or self.has_cas:
-                form = f"def {name}(self, {', '.join(parameters)}) in its class Client"
+                form = f"`def {name}(self, {', '.join(parameters)})` in its class Client"
                 self._require(getattr(self.client_class, name, None), form, 1 + len(parameters))
 
     def command(self, node: Node) -> list[str]:
@@ -106,7 +109,7 @@ class ClusterFile:
         try:
             inspect.signature(function).bind(*range(argument_count))
         except (TypeError, ValueError):
-            raise UsageError(f"{self._path} needs `{form}`: add or correct it.") from None
+            raise UsageError(f"{self._path} needs {form}: add or correct it.") from None
 
 
 def execute(client: Any, kind: str, key: str, argument: Any) -> object:

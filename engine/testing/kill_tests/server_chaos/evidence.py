@@ -27,7 +27,7 @@ def save_evidence(folder: str, run: ServerRun, cluster: Cluster) -> None:
     if run.violations:
         with open(os.path.join(folder, "history.html"), "x", encoding="utf-8") as file:
             file.write(_page(run, [*cluster.servers]))
-    if run.verdict == "failed":
+    if run.verdict == "failed" or run.has_stalled:
         for node, source in cluster.folders.items():
             target = f"{folder}/data/{node}" if len(cluster.folders) > 1 else f"{folder}/data"
             os.makedirs(target)

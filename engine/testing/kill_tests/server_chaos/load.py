@@ -41,10 +41,11 @@ class NodeExited(Exception):
 
 
 class NoReply(Exception):
-    """No request of this kind to the node has succeeded within the timeout."""
+    """No request of this kind to the node has succeeded within the timeout. `key` is one that could
+    not be read, although others could."""
 
-    def __init__(self, node: str, kind: str, last_error: str) -> None:
-        self.node, self.kind, self.last_error = node, kind, last_error
+    def __init__(self, node: str, kind: str, last_error: str, key: str = "") -> None:
+        self.node, self.kind, self.last_error, self.key = node, kind, last_error, key
 
 
 class Load:
@@ -133,6 +134,7 @@ class Load:
     ) -> None:
         """Read each key through one of these nodes."""
         waiting = deque(keys)
+        count = len(waiting)
         self._begin_step()
 
         def request(client: LoadClient, now: int) -> Operation:
@@ -153,7 +155,8 @@ class Load:
             readers = readers[-1:]
         with LoadClients(readers, self._cluster.connect, on_end) as clients:
             if not self._exchange(clients, request, waiting.__len__, self._timeout):
-                raise NoReply(readers[0].node, READ, clients.last_errors.get(readers[0].node, ""))
+                node, key = readers[0].node, min(waiting) if len(waiting) < count else ""
+                raise NoReply(node, READ, clients.last_errors.get(node, ""), key)
 
     def can_write(self, key: str, seconds: float) -> bool:
         """Return whether one write, which is not recorded, succeeds within `seconds`."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from engine.errors import UsageError
 from engine.testing.kill_tests.server_chaos.cluster import Cluster, RedisServer
 from engine.testing.kill_tests.server_chaos.helper import NoVerdict
@@ -30,23 +32,33 @@ def of_exit(cluster: Cluster, node: str, when: str, *, is_restart: bool) -> Exce
 def of_silence(cluster: Cluster, error: NoReply, when: str, seconds: float) -> NoVerdict:
     """Return the reason for a node through which no request has succeeded."""
     advice = "if it is only slow, raise --patience"
-    if isinstance(cluster, RedisServer):
-        problem = f"the server completed no {'GET' if error.kind == READ else 'SET'}"
-        if not cluster.address():
-            problem = f"the server did not listen at 127.0.0.1:{cluster.port}"
-            if cluster.is_port_in_use():
-                advice = "the port is bound at another host, or by a process engine did not start"
-            elif when == BEFORE_FAULTS:
-                advice = "pass it {port}, or let it read $ENGINE_SERVER_PORT"
-        elif error.last_error:
-            advice = f"the last error was {error.last_error!r}"
-    else:
+    if error.last_error:
+        advice = f"the last error was {error.last_error}"
+    if error.key:
+        problem = f"the key {error.key}, unlike others, could not be read"
+    elif not isinstance(cluster, RedisServer):
         problem = f"no {'get' if error.kind == READ else 'put'} through {error.node} succeeded"
-        if error.last_error:
-            advice = f"the last error was {error.last_error}"
-        if when == BEFORE_FAULTS and error.kind != READ and len(cluster.servers) > 1:
-            advice += "; if a node does not forward requests, its client must find the leader"
+        if when == BEFORE_FAULTS:
+            advice += f"; {_advice_for_a_file(cluster, error)}"
+    elif cluster.address():
+        problem = f"the server completed no {'GET' if error.kind == READ else 'SET'}"
+    else:
+        problem = f"the server did not listen at 127.0.0.1:{cluster.port}"
+        if cluster.is_port_in_use():
+            advice = "the port is bound at another host, or by a process engine did not start"
+        elif when == BEFORE_FAULTS:
+            advice = "pass it {port}, or let it read $ENGINE_SERVER_PORT"
     return NoVerdict(f"{problem} for {seconds:g} s {when}: {advice}")
+
+
+def _advice_for_a_file(cluster: Cluster, error: NoReply) -> str:
+    if error.kind == READ and re.search("refused|did not return", error.last_error, re.IGNORECASE):
+        return "a node must listen at node.host, and not at 127.0.0.1"
+    if error.kind == READ:
+        return "get must return None for a missing key"
+    if len(cluster.servers) > 1:
+        return "if a node does not forward requests, its client must find the leader"
+    return "put must return without an exception"
 
 
 def of_outages(seconds: float) -> NoVerdict:

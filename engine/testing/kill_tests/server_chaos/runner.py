@@ -81,6 +81,8 @@ class ServerRun:
         """The checker's results for the keys that are not linearizable."""
         self.violations: list[WrongKey] = []
         self.log_end: list[str] = []
+        self.has_stalled = False
+        """True if requests have stopped succeeding after a fault, which may well be a bug."""
 
     def run(self) -> None:
         """Set the verdict. Raises UsageError if the nodes do not work even without faults."""
@@ -105,6 +107,7 @@ class ServerRun:
             is_restart = bool(self.faults) and error.node in self._load.starting
             error = problems.of_exit(self._cluster, error.node, when, is_restart=is_restart)
         elif isinstance(error, NoReply):
+            self.has_stalled = bool(self.faults)
             error = problems.of_silence(self._cluster, error, when, self.settings.timeout)
         elif isinstance(error, InvalidReply):
             error = InvalidReply(f"the server {error}")
@@ -143,16 +146,29 @@ class ServerRun:
         if self._cluster.is_from_file:
             with self._load.clients() as clients:
                 self._load.write(clients, FIRST_WRITES)
+            self._require_a_value()
             # Many systems do not sync their first files, which reach a disk long before any fault.
             for server in self._servers.values():
                 server.sync_all()
         self._check()
 
+    def _require_a_value(self) -> None:
+        """Raise UsageError if no node returns any written value, which is a fault of the client."""
+        keys, reads = self.workload.keys_to_read_back(), list[Operation]()
+        for node in self._nodes:
+            self._load.read(keys, [node], reads.append)
+            if any(read.result is not None for read in reads):
+                return
+        raise UsageError(
+            "The client's get returned None for all keys that were just written: let get return "
+            "the value, and put write it."
+        )
+
     def _record_first_read(self, read: Operation) -> None:
         if read.result is not None and self._cluster.is_from_file:
             raise UsageError(
-                f"The client's get returned {read.result} for a key that was never written: "
-                "return None for a missing key."
+                f"The client's get returned a value ({read.result!r}) for a key that was never "
+                "written: return None, and not a text, for a missing key."
             )
         self.workload.record(read)
 

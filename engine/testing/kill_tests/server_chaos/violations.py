@@ -36,6 +36,8 @@ CAUSE_IN_FAILOVER = (
     "a write is acknowledged before a majority has it, or a node that lacks it takes over"
 )
 CAUSE_OF_STALENESS = "a node answers from its own copy without making sure that it is up to date"
+CAUSE_OF_EARLY_READ = "a read returns a value that a majority does not have yet"
+CAUSE_OF_WRONG_CAS = "cas is not atomic, compares with a stale value, or returns a wrong result"
 RESENDING = (
     "if the client or its library sends a write again after an error, the write may have been "
     "applied twice; switch retries off, or let the servers detect duplicates"
@@ -52,6 +54,8 @@ class WrongKey(Record):
     story: tuple[str, ...] = ()
     may_be_resent: bool = False
     """True if a write that is applied twice explains it too."""
+    was_acknowledged: bool = True
+    """False if the missed write was only seen by another read."""
 
 
 def node_of(operation: Operation) -> str:
@@ -109,9 +113,13 @@ def _explain(
             was = f"visible to a {_call(read)}{_through(proofs[-1])}"
         what = f"{_call(write)} {key} {format_value(value)} was {was}, but {_when(between, read)}"
         kind = _kind(operations, value, read, between)
-        story = _story([*dict.fromkeys((write, proofs[-1], read))], between, started_at)
+        events = [write, proofs[-1], read]
+        if read.result is not None:  # it shows that the value of the read is the older one
+            events.append(next(one for one in operations if value_after(one) == read.result))
+        story = _story([*dict.fromkeys(events)], between, started_at)
         may_be_resent = bool(node_of(read)) and read.result is not None
-        return WrongKey(key, kind, f"{what} {got}", _numbers(between), story, may_be_resent)
+        numbers = _numbers(between)
+        return WrongKey(key, kind, f"{what} {got}", numbers, story, may_be_resent, write.completed)
     return None
 
 
@@ -119,6 +127,10 @@ def likely_cause(first: WrongKey | None, faults: Sequence[FaultEvent], nodes: in
     """Return the likely cause of a violation, or without one that of a node's end."""
     before = [faults[number - 1] for number in first.faults] if first else faults[-1:]
     kinds = {fault.kind for fault in before if fault.changed_files} or {KILL}
+    if first and first.kind == WRONG_ORDER and " cas " in first.what:
+        return CAUSE_OF_WRONG_CAS
+    if first and not first.was_acknowledged and kinds == {KILL} and nodes > 1:
+        return CAUSE_OF_EARLY_READ
     if first and first.kind == STALE_READ and nodes > 1:
         return CAUSE_OF_STALENESS
     if first and first.kind == LOST_WRITE:
