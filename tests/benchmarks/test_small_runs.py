@@ -165,3 +165,10 @@ def test_crash_benchmark_checks_the_states_of_all_saves(tmp_path):
     completed = benchmark("crash", tmp_path, "--rounds", "1")
     assert completed.code == 0, completed.err
     assert json.loads((tmp_path / "crash.json").read_text())["rounds"][0]["states"] > 100
+
+
+def test_cluster_benchmark_reports_a_verdict_and_the_memory_of_the_recorders(tmp_path):
+    completed = benchmark("clusters", tmp_path, "--rounds", "1", "--systems", "early-reply")
+    assert completed.code == 0, completed.err
+    (one,) = json.loads((tmp_path / "clusters.json").read_text())["runs"]
+    assert (one["verdict"], one["recorder_mb"] > 10) == ("failed", True)
