@@ -9,7 +9,6 @@ import struct
 from collections.abc import Callable
 from time import monotonic_ns
 
-from engine.redis.replies import encode_reply
 from engine.testing.kill_tests.server_chaos.clients import InvalidReply, RequestFailed
 from engine.testing.kill_tests.server_chaos.workload import READ, label_of, value_of
 from engine.verify.history import Operation
@@ -55,11 +54,12 @@ class RedisConnection:
         self._is_listening, self._received = is_listening, b""
 
     def send(self, request: Operation) -> None:
-        words: list[str | bytes] = ["GET", request.key]
+        words = [b"GET", request.key.encode()]
         if request.kind != READ:
-            words = ["SET", request.key, value_of(request.argument)]
+            words = [b"SET", request.key.encode(), value_of(request.argument)]
+        strings = b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
         self._received = b""
-        self.socket.sendall(encode_reply(words, resp3=False))  # a command is an array too
+        self.socket.sendall(b"*%d\r\n%b" % (len(words), strings))
 
     def advance(self, request: Operation | None) -> Operation | None:
         if not self.is_ready:
