@@ -89,21 +89,21 @@ def parser() -> Parser:
     parser.option("--fault-seconds", "S", help_text, type=float_between(0.1, 600))
     evidence_flag(parser, Old("--dir"), "the history and the logs")
     patience_flag(parser)
-    parser.flag("--list", "print all faults")
+    parser.flag("--list", "print the faults of one server, or those of the cluster of a FILE")
     parser.flag("--json", "print one JSON object, also for errors")
     return parser
 
 
 def run(parser: Parser, flags: Namespace, argv: list[str]) -> int:
     """Test a server or a cluster, print the report, and return its exit code."""
+    count = (flags.nodes or NODES) if flags.file else 1
     if flags.list:
-        return _list(flags.json)
+        return _list(server_kinds((), count), flags.json)
     command = argv[argv.index("--") + 1 :] if "--" in argv else []
     _check_subject(parser, flags, command)
     from engine.testing.kill_tests.server_chaos.cluster import FileCluster, RedisServer
     from engine.testing.kill_tests.server_chaos.evidence import save_evidence
 
-    count = (flags.nodes or NODES) if flags.file else 1
     settings = _settings(flags, count)
     traced = not DISK_KINDS.isdisjoint(settings.kinds)
     with (
@@ -161,12 +161,12 @@ def _settings(flags: Namespace, count: int) -> ServerSettings:
     )
 
 
-def _list(as_json: bool) -> int:
+def _list(kinds: list[str], as_json: bool) -> int:
     if as_json:
-        faults = [{"kind": kind, "what": text} for kind, text in KINDS.items()]
+        faults = [{"kind": kind, "what": KINDS[kind]} for kind in kinds]
         print_json({"faults": faults, "error": None})
     else:
-        print_lines(*(f"{kind:12}{text}" for kind, text in KINDS.items()))
+        print_lines(*(f"{kind:12}{KINDS[kind]}" for kind in kinds))
     return 0
 
 

@@ -36,7 +36,7 @@ class FaultReport(Record):
     verdict: str
     """`ok`, `failed` or `undecided`."""
     reason: str
-    """One sentence that explains the verdict, without that word."""
+    """The sentence that is printed after the verdict and its colon."""
     seed: int
     details: Sequence[str]
     """The lines before the verdict, such as figures and findings."""

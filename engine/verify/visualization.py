@@ -31,8 +31,8 @@ class FaultPeriod(Record):
 
 
 class Circumstances(Record):
-    """What a fault test knows besides the history. Each node gets a row with its faults. A story
-    is a sentence and further lines, by key."""
+    """The nodes and faults of a fault test, which the page draws above the operations. `stories`
+    has, for each key, a sentence about its violation and a line for each event."""
 
     nodes: Sequence[str]
     faults: Sequence[FaultPeriod]

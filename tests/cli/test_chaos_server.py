@@ -254,9 +254,15 @@ def test_wrong_argument_gets_one_sentence(
     assert message in line
 
 
-def test_faults_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run([*CHAOS, "--list"]) == 0
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == list(KINDS)
+@pytest.mark.parametrize(
+    ("file", "kinds"),
+    [([], "pause kill power-loss torn-write"), (["cluster.py"], " ".join(KINDS))],
+)
+def test_list_has_only_the_faults_that_can_be_chosen(
+    file: list[str], kinds: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert program.run([*CHAOS, *file, "--list"]) == 0
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == kinds.split()
 
 
 @pytest.mark.parametrize(

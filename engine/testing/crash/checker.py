@@ -26,7 +26,7 @@ class Checker:
         self.subject = "the check" if self._settings.check else "the next run"
         self.timeout = self._slow = self._settings.timeout or inf
         self.has_hung = False
-        """Whether a check has timed out when it ran alone, which ends the test."""
+        """True once a check has timed out while it ran alone, which ends the test."""
 
     def calibrate(self, first: CheckInput, last: CheckInput) -> None:
         """Check the folder before and after the run: a failure there is not one of a crash."""

@@ -19,7 +19,7 @@ ERROR_CHARS_MAX = 200
 
 
 class Node:
-    """What the file knows of a node. All nodes have the same two free ports, and `shared_dir`."""
+    """A node as the user's file sees it. Its ports and `shared_dir` are the same on all nodes."""
 
     def __init__(
         self, number: int, host: str, port: int, peer_port: int, folder: str, shared_dir: str
@@ -28,7 +28,7 @@ class Node:
         self.host, self.port, self.peer_port = host, port, peer_port
         self.dir, self.shared_dir = folder, shared_dir
         self.cluster: list[Node] = []
-        """All nodes in the order of their numbers, which begin at 1."""
+        """The nodes of the cluster, ordered by their numbers, which begin at 1."""
 
     def __repr__(self) -> str:
         return f"<node {self.name}>"
@@ -114,7 +114,7 @@ class ClusterFile:
 
 def execute(client: Any, kind: str, key: str, argument: Any) -> object:
     """Run an operation of the workload, and return its result for the history. Raises WrongUse, and
-    whatever the client raises."""
+    any exception of the client."""
     if kind == READ:
         value = client.get(key)
         if isinstance(value, str):

@@ -1,4 +1,4 @@
-"""One run: load, a fault, its repair, reads of the written keys, and a check, again and again.
+"""The loop of a test: it sends load, injects a fault, repairs it, reads the keys and checks them.
 
 A run has at least one round of faults, and ends at the first failure.
 """

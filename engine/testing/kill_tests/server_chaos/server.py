@@ -1,4 +1,4 @@
-"""One node of a user's system: its processes, its folder and its log."""
+"""The processes of one node under test, which a launcher starts, records and restarts."""
 
 from __future__ import annotations
 
