@@ -9,6 +9,8 @@ DOCUMENTS = "documents"
 """Kind of the notes that count. Their `path` is a kind of document and an outcome."""
 UNREADABLE, PARTLY_READ, NO_TEXT = "unreadable", "partly read", "no text"
 """Kinds of the notes that name a document that was left out; `detail` is the reason."""
+DOUBTFUL = "doubtful"
+"""Kind of the notes that name a document whose text may be wrong; `detail` is the reason."""
 READ, STRIPPED, SKIPPED, EMPTY = OUTCOMES = "read", "stripped", "skipped", "empty"
 """A document is read, skipped or empty. One that is read may also be stripped of its licence."""
 PLAIN, BINARY_FILE, OTHER = "text", "binary", "other"
@@ -18,6 +20,7 @@ _WARNINGS = {
     UNREADABLE: "left out {} that cannot be read",
     PARTLY_READ: "read only the beginning of {}, and left out the rest",
     NO_TEXT: "left out {} without text",
+    DOUBTFUL: "the text of {} may be wrong or incomplete",
 }
 
 
@@ -42,7 +45,7 @@ def document_counts(notes: Iterable[InputNote]) -> dict[str, dict[str, int]]:
 
 
 def skip_warnings(notes: Iterable[InputNote]) -> list[str]:
-    """Return the warnings that name the first documents that were left out."""
+    """Return the warnings that name the first documents that were left out or are doubtful."""
     notes, warnings = list(notes), []
     for kind, text in _WARNINGS.items():
         named = {note.path: note.detail for note in notes if note.kind == kind and note.path}

@@ -11,9 +11,9 @@ from contextlib import suppress
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.document_counts import EMPTY, NO_TEXT, SKIPPED, count_note
+from engine.mapreduce.inputs.document_counts import DOUBTFUL, EMPTY, NO_TEXT, SKIPPED, count_note
 from engine.mapreduce.inputs.extraction import kinds
-from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Page, Refusal
+from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, NoText, Page, Refusal
 from engine.mapreduce.inputs.extraction.process import ExtractionProcess, ProcessKilled, function_of
 from engine.mapreduce.messages import InputNote
 
@@ -117,7 +117,7 @@ class Extractor:
         kind, arguments = document.kind, (self._encoding, *document.layout)
         try:
             if in_worker:
-                text: bytes = function_of(KINDS[kind].extract)(b"".join(pieces), *arguments)
+                text = function_of(KINDS[kind].extract)(b"".join(pieces), *arguments)
             elif KINDS[kind].extract:
                 text = self._process.extract(kind, pieces, arguments)
             else:
@@ -129,8 +129,11 @@ class Extractor:
             if reason := str(error):
                 note(InputNote(NO_TEXT, _shown(document), 1, detail=reason))
             return b""
+        if isinstance(text, DoubtfulText):
+            note(InputNote(DOUBTFUL, _shown(document), 1, detail=text.reason))
+            text = text.text
         if text and not text.isspace():
-            return text
+            return text  # type: ignore[no-any-return]
         note(count_note(kind, EMPTY))
         if kind == kinds.PDF:
             note(InputNote(NO_TEXT, document.path, 1, detail="if it is scanned, it needs OCR"))

@@ -18,7 +18,8 @@ class Kind(Record):
     """A kind of document. Functions are named `module:function` in this package."""
 
     extract: str
-    """(data, value of --encoding, *context) -> str or UTF-8; "" if the data is the text."""
+    """(data, value of --encoding, *context) -> str, UTF-8 or `DoubtfulText`; "" if the data is
+    the text."""
     packages: tuple[str, ...] = ()
     """Modules of the extra `text` that it needs."""
     seconds_per_mb: int = 2
@@ -86,6 +87,14 @@ class Bundle(Record):
     pages: int
     context: tuple[object, ...]
     """Further arguments of `Kind.cut`, after the data."""
+
+
+class DoubtfulText(Record):
+    """The text of a document that may be wrong or incomplete. It is counted, with a warning."""
+
+    text: str | bytes
+    reason: str
+    """The fault and its cure, which the warning shows in brackets after the document's name."""
 
 
 class Refusal(Exception):

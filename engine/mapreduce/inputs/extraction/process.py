@@ -4,7 +4,7 @@ A parser may crash, or need time and memory out of all proportion to a small doc
 of its own it has limits for both, and the worker renews its lease while it waits.
 
 Both send msgpack. A request is the pieces of a document, followed by (kind, arguments). The reply
-is (status, text or reason). The process ends when its socket is closed.
+is (status, text, reason). The process ends when its socket is closed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from engine.errors import JobFailed
 from engine.mapreduce.inputs.extraction.charsets import MALFORMED
-from engine.mapreduce.inputs.extraction.kinds import KINDS, NoText, Refusal
+from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, NoText, Refusal
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.runtime.packets import (
     PacketReader,
@@ -68,7 +68,9 @@ class ExtractionProcess:
         if self._process is not None and self._owner == os.getpid():
             self.close()
 
-    def extract(self, kind: str, pieces: Iterable[bytes], arguments: tuple[Any, ...]) -> bytes:
+    def extract(
+        self, kind: str, pieces: Iterable[bytes], arguments: tuple[Any, ...]
+    ) -> bytes | DoubtfulText:
         """Return the text of a document as UTF-8. Raises Refusal, NoText and ProcessKilled."""
         if self._process is None:
             self._start()
@@ -88,10 +90,10 @@ class ExtractionProcess:
             if code and -code in _CRASHES:  # as libraries do when they get no memory
                 raise Refusal(f"{_TOO_MUCH_MEMORY}, or has crashed its parser")
             raise ProcessKilled(f"The process that extracts text has ended with code {code}.")
-        status, result = reply
+        status, text, reason = reply
         if status != _TEXT:
-            raise {_NO_TEXT: NoText, _REFUSED: Refusal, _BROKEN: JobFailed}[status](result)
-        return result  # type: ignore[no-any-return]
+            raise {_NO_TEXT: NoText, _REFUSED: Refusal, _BROKEN: JobFailed}[status](reason)
+        return DoubtfulText(text, reason) if reason else text
 
     def _start(self) -> None:
         from engine.runtime.interpreter import Interpreter, import_name
@@ -166,25 +168,24 @@ def serve(descriptor: int) -> None:
     os._exit(0)
 
 
-def _extract(kind: str, data: bytes, arguments: tuple[Any, ...]) -> tuple[int, bytes | str]:
+def _extract(kind: str, data: bytes, arguments: tuple[Any, ...]) -> tuple[int, bytes, str]:
     try:
-        text = function_of(KINDS[kind].extract)(data, *arguments)
+        result = function_of(KINDS[kind].extract)(data, *arguments)
+        text, reason = result if isinstance(result, DoubtfulText) else (result, "")
         text = text if isinstance(text, bytes) else text.encode("utf-8", "replace")
     except NoText as error:
-        return _NO_TEXT, str(error)
+        return _NO_TEXT, b"", str(error)
     except Refusal as error:
-        return _REFUSED, str(error)
+        return _REFUSED, b"", str(error)
     except MemoryError:
-        return _REFUSED, _TOO_MUCH_MEMORY
+        return _REFUSED, b"", _TOO_MUCH_MEMORY
     except RecursionError:
-        return _REFUSED, "nested too deeply"
+        return _REFUSED, b"", "nested too deeply"
     except ImportError as error:
-        return (
-            _BROKEN,
-            f"A package that reads {kind} cannot be imported ({error}); install it again.",
-        )
+        reason = f"A package that reads {kind} cannot be imported ({error}); install it again."
+        return _BROKEN, b"", reason
     except BaseException as error:  # libraries have many errors for bad data, and Rust panics
-        return _REFUSED, f"damaged ({str(error) or type(error).__name__:.200})"
+        return _REFUSED, b"", f"damaged ({str(error) or type(error).__name__:.200})"
     if len(text) > RECORD_BYTES_MAX:
-        return _REFUSED, f"over the limit of {RECORD_BYTES_MAX >> 20} MiB of text"
-    return _TEXT, text.replace(MALFORMED, b"\xff") if MALFORMED[0] in text else text
+        return _REFUSED, b"", f"over the limit of {RECORD_BYTES_MAX >> 20} MiB of text"
+    return _TEXT, text.replace(MALFORMED, b"\xff") if MALFORMED[0] in text else text, reason
