@@ -1,0 +1,43 @@
+"""Joining of words that a hyphen divides at the end of a line."""
+
+from __future__ import annotations
+
+import re
+
+LINE_HYPHEN = "\ufffe"
+"""A noncharacter that stands for a hyphen at the end of a line and for that end, as in PDFium."""
+_WORD_CHARACTERS_MAX = 40
+_CONJUNCTIONS = frozenset(("and", "und", "vnd", "vnnd", "oder", "bzw", "sowie"))
+"""Words that follow the first half of a shortened compound, and are no last syllables."""
+_divided = re.compile(rf"{LINE_HYPHEN}\s*")
+_word = re.compile(rf"[\w\u0300-\u036f]{{0,{_WORD_CHARACTERS_MAX}}}")
+_compound = re.compile(r"\b(\w++)[-\u2010⸗](?=(\w+))")
+
+
+def join_divided_words(text: str) -> str:
+    """Remove each `LINE_HYPHEN`, or replace it with a hyphen if it belongs to a compound.
+
+    That is assumed in "Anglo-Saxon", beside a digit, in "pre- and postwar", and if the text has
+    the compound in another place.
+    """
+    if LINE_HYPHEN not in text:
+        return text
+    compounds = {(first.lower(), second.lower()) for first, second in _compound.findall(text)}
+
+    def hyphen(found: re.Match[str]) -> str:
+        before = text[max(0, found.start() - _WORD_CHARACTERS_MAX) : found.start()]
+        first = _word_at(before[::-1], 0)[::-1]
+        second = _word_at(text, found.end())
+        if second in _CONJUNCTIONS:
+            return "- "
+        has_number = first[-1:].isdigit() or second[:1].isdigit()
+        is_name = (first[-1:].islower() and not second[:1].islower()) or second.istitle()
+        is_known = (first.lower(), second.lower()) in compounds
+        return "-" if has_number or is_name or is_known else ""
+
+    return _divided.sub(hyphen, text)
+
+
+def _word_at(text: str, start: int) -> str:
+    found = _word.match(text, start)
+    return found[0] if found else ""
