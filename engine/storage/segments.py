@@ -8,6 +8,9 @@ A log begins with small segments, and each is twice as large as the last one, up
 store with few writes takes little space. On a disk with little free space they stay small. If
 writes outrun the filling, a small *emergency* segment is filled while they wait.
 
+Near the end of a segment, the reserve for starts and votes on a full disk lies in a spare. So a new
+spare is synced together with the next batch.
+
 A file is open only while it is written or synced, so descriptors do not depend on the log's size.
 
 The file `opening` is the first segment of a starting process, and `spare-*` becomes the next one.
@@ -142,6 +145,16 @@ def rewrite(file: File, begin: int, end: int) -> None:
     file.write(last, [file.read(last, HEADER_BYTES)])
 
 
+def erase_headers(file: File) -> None:
+    """Overwrite both headers of a former segment with zeros, and sync the file. This needs no disk
+    space. Raises OSError."""
+    for offset in (0, max(0, file.size() - HEADER_BYTES)):
+        header = file.read(offset, HEADER_BYTES)
+        if any(header):
+            write_zeros(file, offset, offset + len(header))
+    file.sync()
+
+
 def create_filled_file(directory: Directory, name: str, size: int) -> File:
     """Create a file full of zeros. Raises OSError, and then there is no file."""
     file = directory.create(name)
@@ -169,13 +182,32 @@ class SegmentPool:
         """Number of logs that share the free space of the disk."""
         self.ready: list[tuple[str, int]] = []
         """(name, size), in order of use."""
+        self.unsynced: set[str] = set()
+        """Names of the spares that became ready since the last call of `open_unsynced`."""
+        self._syncing: dict[str, tuple[int, File]] = {}
+        """(mark of the sync, file) of the spares that a sync in progress covers, by name."""
         self._filling: tuple[str, File, int] | None = None
         self._next = 0
         for name in directory.names():
             if name.startswith(SPARE):
-                with closing(directory.open(name)) as file:
-                    self.ready.append((name, file.size()))
+                self._add_leftover(name)
                 self._next = max(self._next, int(name.removeprefix(SPARE)) + 1)
+
+    def _add_leftover(self, name: str) -> None:
+        """Take a spare of an earlier process as ready.
+
+        After a power loss it may have the header of a segment whose number is used again. That
+        header would become valid with the name, and end the log before it at an old position.
+        """
+        with closing(self.directory.open(name)) as file:
+            erase_headers(file)
+            self.ready.append((name, file.size()))
+
+    def take_back(self, segment: Segment) -> None:
+        """Make a segment behind the end of the recovered log a spare again. Raises OSError."""
+        name = self._new_name()
+        self.directory.rename(segment.name, name)
+        self._add_leftover(name)
 
     def sort_out(self) -> None:
         """Keep only the spares that a new log would create. Not for a full disk, where they may
@@ -222,6 +254,27 @@ class SegmentPool:
         except OSError as error:
             raise full_disk_error(error, f"for {size} bytes of log") from None
         self.ready.append((name, size))
+        self.unsynced.add(name)
+
+    def open_unsynced(self, mark: int) -> list[File]:
+        """Return the files of the new spares, for the sync with this mark. Raises OSError."""
+        names = [name for name, _ in self.ready if name in self.unsynced]
+        self.unsynced.clear()
+        for name in names:
+            self._syncing[name] = mark, self.directory.open(name)
+        return [self._syncing[name][1] for name in names]
+
+    @property
+    def is_syncing(self) -> bool:
+        """Return whether a file of `open_unsynced` is still open."""
+        return bool(self._syncing)
+
+    def close_synced(self, durable: int) -> None:
+        """Close the spares whose sync has a mark up to `durable`."""
+        for name, (mark, file) in list(self._syncing.items()):
+            if mark <= durable:
+                del self._syncing[name]
+                file.close()
 
     def ensure_space(self, head: int, size: int, rest: int, reserve: int) -> None:
         """Create the segments that are missing for records of `size` bytes and for a reserve. The
@@ -243,6 +296,8 @@ class SegmentPool:
                 if total >= self.size and self._may_take(2 * self.size):
                     self.size = min(2 * self.size, self._size_max)
                 del self.ready[index]
+                if name in self._syncing:  # one sync takes a limited number of descriptors
+                    return name, self._syncing.pop(name)[1], total
                 return name, self.directory.open(name), total
         return None
 
@@ -309,6 +364,7 @@ class SegmentPool:
         else:
             self.close()
             self.ready.append((name, done))
+            self.unsynced.add(name)
 
     def recycle(self, segment: Segment) -> bool:
         """Take a segment that is no longer needed, if it is useful as a spare. Raises OSError."""

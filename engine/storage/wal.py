@@ -172,7 +172,7 @@ class WriteAheadLog:
         first, last = segment_of(self._durable), segment_of(recovery.end)
         for number, segment in sorted(self._segments.items()):
             if number > last:  # oldest first: a later one keeps the earlier ones dead
-                self._directory.remove(self._segments.pop(number).name)
+                self._pool.take_back(self._segments.pop(number))  # it may hold the reserve
                 self._directory.sync()
             elif number >= first and segment.header is not None:
                 end = offset_of(recovery.end if number == last else segment.limit)
@@ -429,7 +429,11 @@ class WriteAheadLog:
         with self._lock:
             dirty, self._dirty = self._dirty, {}
             names, self._names_changed = self._names_changed, False
-            return self._end, list(dirty.values()), names
+            files = list(dirty.values())
+            # Only with new records: then no earlier sync has this mark, which closes the spares.
+            if files and self._pool.unsynced:
+                return self._end, files + self._pool.open_unsynced(self._end), True
+            return self._end, files, names
 
     def sync(self) -> int:
         """Sync everything appended before the call and return its mark. After an OSError the
@@ -458,6 +462,9 @@ class WriteAheadLog:
         if mark > self._durable:
             if len(self._open) > 1:
                 self._close_segments_before(segment_of(mark))
+            if self._pool.is_syncing:
+                with self._lock:
+                    self._pool.close_synced(mark)
             self._durable = mark  # other threads only read it
         if write_watermark:
             self.write_watermark()
@@ -610,5 +617,6 @@ class WriteAheadLog:
         self.flush()
         for segment in self._open:
             segment.file.close()
+        self._pool.close_synced(self._end)
         self._segments, self._open = {}, []
         self._pool.close()
