@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 
 KEPT = ("given", "ranges")
 """Entries of the journal that a job keeps when it starts over only because of its splits."""
+EXTRACTION = "extraction"
+"""Entry of a job that extracts the text of documents: the version of that text."""
 
 
 def stop_words_text(job: Job) -> str:
@@ -116,9 +118,9 @@ def job_fingerprint(
     if stop_words := stop_words_text(job):
         extra.append(("stop words", checksum(stop_words.encode())))
     if job.records == EXTRACTED or text_option(job, "extract"):
-        from engine.mapreduce.inputs.extraction.kinds import WIKITEXT_VERSION
+        from engine.mapreduce.inputs.extraction.kinds import extraction_version
 
-        extra.append(("wikitext", WIKITEXT_VERSION))
+        extra.append((EXTRACTION, extraction_version()))
     extra.append(("output", " ".join(output_format)))
     extra.append(("manifest", request.manifest))
     encoding = request.encoding
@@ -139,7 +141,7 @@ def check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[s
 
     journaled = {"output": " ".join(OutputFormat())} | journaled
     ignored = {"engine", "inputs", "workers", "splits", *KEPT}
-    ignored |= {"seed", "variables", "sides", "hash", "state", "wikitext"}  # in `compare_work`
+    ignored |= {"seed", "variables", "sides", "hash", "state", EXTRACTION}  # in `compare_work`
     if app in BUILT_IN or is_built_in(sys.modules[type(job).__module__]):
         ignored |= {"source", "modules"}
     for name in sorted(journaled.keys() - ignored):
@@ -168,7 +170,9 @@ class Comparison(Record):
     warnings: tuple[str, ...] = ()
 
 
-def compare_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> Comparison:
+def compare_work(
+    job: Job, records: Sequence[Any], now: dict[str, str], inputs: InputList
+) -> Comparison:
     """Return whether the runs in a journal are those that the job would write now.
 
     `now` is the current fingerprint. If finished work cannot be used, a notice says why.
@@ -181,11 +185,11 @@ def compare_work(job: Job, records: Sequence[Any], now: dict[str, str]) -> Compa
     reason = _reason_to_start_over(job, journaled, now)
     if has_other_seed and not reason and calls_hash(type(job)):
         reason = HASH_SEED_REASON
-    has_other_wikitext = journaled.get("wikitext") != now.get("wikitext")
-    if has_other_wikitext and not reason and _has_read_wikitext(records):
-        reason = "another release stripped its wikitext differently"
+    has_other_extraction = journaled.get(EXTRACTION) != now.get(EXTRACTION)
+    if has_other_extraction and has_work and not reason and _has_documents(records, inputs):
+        reason = "another release or other packages extracted its documents differently"
     if not has_work:
-        return Comparison(is_usable=not (reason or has_other_seed or has_other_wikitext))
+        return Comparison(is_usable=not (reason or has_other_seed or has_other_extraction))
     if reason:
         print_notice(f"the job starts over, since {reason}.")
         return Comparison(is_usable=False)
@@ -220,12 +224,12 @@ def _is_read_otherwise_than_in_0_3(job: Job) -> bool:
     )
 
 
-def _has_read_wikitext(records: Sequence[Any]) -> bool:
+def _has_documents(records: Sequence[Any], inputs: InputList) -> bool:
     from engine.mapreduce.inputs.document_counts import document_counts
-    from engine.mapreduce.inputs.extraction.kinds import MEDIAWIKI
+    from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction
 
-    noted = (record.notes for record in records if isinstance(record, InputsNoted))
-    return any(MEDIAWIKI in document_counts(notes) for notes in noted)
+    notes = (note for one in records if isinstance(one, InputsNoted) for note in one.notes)
+    return depends_on_extraction(document_counts(notes), inputs)
 
 
 def _seed_of(journaled: dict[str, str]) -> str:

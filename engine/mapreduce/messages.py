@@ -207,11 +207,19 @@ class JobConfig(Record):
     """The steps before this one in a pipeline; see `engine.mapreduce.earlier_steps`."""
     can_run_inline: bool = False
     """True if the program runs the job itself when a worker reports `NOT_CREATED`."""
+    has_found_documents: bool = False
+    """The job extracts text, and a folder or a pattern has given some of its inputs."""
+    named_inputs: tuple[str, ...] = ()
+    """With `has_found_documents`: the paths of the files that were named as INPUTs."""
 
     @property
     def label(self) -> str:
         """Return a text that differs between all steps and their samplers, whose `job` is 0."""
         return f"{self.parts_path}:{self.job}"
+
+    def named_input_set(self) -> frozenset[str] | None:
+        """Return the value of `Reading.named_inputs`."""
+        return frozenset(self.named_inputs) if self.has_found_documents else None
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]

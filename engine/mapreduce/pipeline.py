@@ -284,6 +284,8 @@ def _combine_summaries(steps: list[Summary]) -> Summary:
     notes = last.notes | {"steps": len(steps)}
     notes |= {"native": first.notes.get("native", False), "kernel": first.notes.get("kernel", "")}
     notes |= {"documents": first.notes.get("documents", {})}
+    if "named_documents" in first.notes:
+        notes["named_documents"] = first.notes["named_documents"]
     notes.pop("complete", None)
     return last._replace(
         seconds=sum(step.seconds for step in steps),

@@ -12,6 +12,7 @@ from engine.json_text import json_text
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import text_option
 from engine.mapreduce.fingerprint import (
+    EXTRACTION,
     KEPT,
     check_fingerprint,
     check_same_request,
@@ -119,7 +120,8 @@ def output_format_of(request: Request, job: Job | type[Job]) -> OutputFormat:
 
 def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
     """Return the configuration of the job's workers."""
-    planned, request = plan.planned, plan.request
+    planned, request, named = plan.planned, plan.request, plan.inputs.named
+    has_found_documents = EXTRACTION in dict(planned.extra) and len(named) < len(plan.inputs)
     return JobConfig(
         planned.job,
         planned.app,
@@ -141,6 +143,8 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         join_sides=dict(planned.extra).get("sides", ""),
         earlier=getattr(plan.job._engine_earlier, "text", ""),
         can_run_inline=request.can_run_inline,
+        has_found_documents=has_found_documents,
+        named_inputs=tuple(named) if has_found_documents else (),
     )
 
 
@@ -244,9 +248,9 @@ def make_plan(
             check_same_request(request, records[0], journaled["inputs"] == extra["inputs"])
         cutter = reader.cutter(draft, documents)
         cut = Splits(inputs, split_bytes_of(job), int(extra["workers"]), cutter, names.name_of)
-        extra["splits"] = _splits_checksum(cut, extra.get("wikitext", ""))
+        extra["splits"] = _splits_checksum(cut, extra.get(EXTRACTION, ""))
         splits = cut if journaled.get("splits", extra["splits"]) == extra["splits"] else None
-    comparison = compare_work(job, records, extra)
+    comparison = compare_work(job, records, extra, inputs)
     if splits is None or not comparison.is_usable:
         output.reset_job()
         kept = tuple(item for item in journaled.items() if item[0] in KEPT and splits is None)
@@ -270,10 +274,10 @@ def make_plan(
     return _with_room_for_decoders(plan) if workers > 1 and not request.is_on_spark else plan
 
 
-def _splits_checksum(splits: Splits, wikitext_version: str) -> str:
-    """Return the checksum of a cut. Any stream may hold a dump, whose chunks depend on the version
-    of wikitext."""
-    return checksum((splits.shape() + (wikitext_version if splits.streams else "")).encode())
+def _splits_checksum(splits: Splits, extraction_version: str) -> str:
+    """Return the checksum of a cut. Any stream may hold documents, whose chunks depend on the
+    version of extraction."""
+    return checksum((splits.shape() + (extraction_version if splits.streams else "")).encode())
 
 
 def _with_room_for_decoders(plan: Plan) -> Plan:
@@ -290,7 +294,7 @@ def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
     extra = dict(plan.planned.extra)
     if "seed" in extra:
         extra["seed"] = own_hash_seed()
-    comparison = compare_work(plan.job, records, extra)
+    comparison = compare_work(plan.job, records, extra, plan.inputs)
     plan = plan._replace(handover=Handover(own_hash_seed()), warnings=comparison.warnings)
     if comparison.is_usable:
         return plan._replace(recovered=RecoveredJob(records[1:], resumed=True))

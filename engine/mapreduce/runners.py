@@ -11,7 +11,7 @@ from engine.errors import JobFailed, UsageError
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.handover import hand_to_local_workers, hand_to_new_processes
 from engine.mapreduce.inputs import chunk_files
-from engine.mapreduce.inputs.document_counts import document_counts, skip_warnings
+from engine.mapreduce.inputs.document_counts import document_counts, named_documents, skip_warnings
 from engine.mapreduce.inputs.input_warnings import check_inputs, input_warnings
 from engine.mapreduce.job import hooks_of, is_join, is_map_only
 from engine.mapreduce.loading.job_loader import find_job_class, is_native
@@ -275,6 +275,7 @@ def _summary_of(
             "splits": counters["tasks"],
             "memory_bytes": plan.memory,
             "documents": document_counts(input_notes),
+            **({"named_documents": named} if (named := named_documents(input_notes)) else {}),
             **({"map_only": True} if is_map_only(plan.job) else {}),
         },
         warnings + result.warnings,

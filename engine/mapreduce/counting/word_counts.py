@@ -13,7 +13,7 @@ from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
 from engine.mapreduce.counting.work_folder import WorkFolder
-from engine.mapreduce.inputs.extraction.kinds import MEDIAWIKI, WIKITEXT_VERSION
+from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction, extraction_version
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
@@ -203,7 +203,7 @@ def _run_job(request: Request, path: str) -> Summary:
         if saved := _saved_summary(request, path):
             return saved
         summary = client.run(request._replace(resume=False, force=True))
-    stored = summary._replace(notes={**summary.notes, "wikitext": WIKITEXT_VERSION})
+    stored = summary._replace(notes={**summary.notes, "extraction": extraction_version()})
     write_atomically(path, json_text([request.encoding, *stored]).encode(), sync=False)
     return summary
 
@@ -221,10 +221,11 @@ def _saved_summary(request: Request, path: str) -> Summary | None:
         summary = Summary(*fields)
     except (FileNotFoundError, ValueError, TypeError):
         return None
-    has_other_wikitext = summary.notes.pop("wikitext", None) != WIKITEXT_VERSION
-    if has_other_wikitext and MEDIAWIKI in summary.notes.get("documents", ()):
+    inputs = find_inputs(request.inputs, selection_for(request))
+    has_other_extraction = summary.notes.pop("extraction", None) != extraction_version()
+    if has_other_extraction and depends_on_extraction(summary.notes.get("documents", ()), inputs):
         return None  # its words must not be compared with those of this release
-    files = [entry.path for entry in find_inputs(request.inputs, selection_for(request))]
+    files = [entry.path for entry in inputs]
     files += dict(request.options).get("stop_words", "").split("\n")
     saved_at = os.stat(path).st_mtime_ns
     changed = (one for one in files if os.path.isfile(one) and os.stat(one).st_ctime_ns > saved_at)

@@ -101,6 +101,7 @@ class Executor:
         self._attempts: list[int] = []
         reading = reading_of(job, config.encoding)._replace(scratch=config.scratch, beat=self._beat)
         reading = reading._replace(note=lambda note: self._report.note(note))
+        reading = reading._replace(named_inputs=config.named_input_set())
         self.documents = DocumentReader(reading, config.several_inputs, config.memory)
         self._input = TaskInput(self.documents, config.parts_path)
         self._report = InputReport(self.documents, config.skip_bad)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from engine.kernels.lines import CASE_SIGN, SCRIPT_SIGN, sample_signs
+from engine.mapreduce.document_names import NAMES_MAX, NAMING_KINDS
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
@@ -18,6 +19,8 @@ INSPECTED_BYTES = 64 << 10
 """Bytes of a file that `inspect` should get, which are more than any licence before a book."""
 NOTES_MAX = 100
 """Documents that a report names for one kind of note; further ones are only counted."""
+NAME_CHARACTERS_MAX = 2 << 20
+"""Limit of the further names of documents that were left out, since a report is one message."""
 
 
 class InputReport:
@@ -29,6 +32,7 @@ class InputReport:
         self._documents, self._skip_bad = documents, skip_bad
         self._notes: dict[str, dict[str, InputNote]] = {}
         self._last_unnamed: dict[str, str] = {}
+        self._name_characters = 0
         reading = documents.reading
         if reading.csv and reading.csv.flags:
             self.note(InputNote(CSV_FLAGS, "", 0))
@@ -104,10 +108,18 @@ class InputReport:
         """Add a note about a document."""
         notes = self._notes.setdefault(note.kind, {})
         if note.path not in notes and len(notes) >= NOTES_MAX:
-            is_new = self._last_unnamed.get(note.kind) != note.path
-            self._last_unnamed[note.kind] = note.path
-            note = InputNote(note.kind, "", int(is_new))
+            note = self._further_note(note, len(notes))
         notes[note.path] = add_notes(notes.get(note.path), note)
+
+    def _further_note(self, note: InputNote, count: int) -> InputNote:
+        """Return the note to keep after `count` of its kind: itself, or one without a name."""
+        if note.kind in NAMING_KINDS:
+            self._name_characters += len(note.path) + len(note.detail)
+            has_room = count < NAMES_MAX and self._name_characters <= NAME_CHARACTERS_MAX
+            return note if has_room else InputNote(note.kind, "", note.amount)
+        is_new = self._last_unnamed.get(note.kind) != note.path
+        self._last_unnamed[note.kind] = note.path
+        return InputNote(note.kind, "", int(is_new))
 
     def has_note(self, kind: str, path: str | None = None) -> bool:
         """Return whether there is a note of a kind, about any document or about this one."""

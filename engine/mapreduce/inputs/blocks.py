@@ -82,6 +82,8 @@ class Reading(Record):
     has_text_options: bool = False
     """The job is a built-in one that takes `--extract`, for advice."""
     selection: Selection = Selection()
+    named_inputs: frozenset[str] | None = None
+    """Paths of the files that were named as INPUTs, and not found in a folder; None if all were."""
     group_field: str = ""
     """Field by whose value the words are counted."""
     word_rule: Any = None

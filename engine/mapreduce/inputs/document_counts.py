@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT, PARTLY_READ, UNREADABLE
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable
 
 DOCUMENTS = "documents"
 """Kind of the notes that count. Their `path` is a kind of document and an outcome."""
-UNREADABLE, PARTLY_READ, NO_TEXT = "unreadable", "partly read", "no text"
-"""Kinds of the notes that name a document that was left out; `detail` is the reason."""
-DOUBTFUL = "doubtful"
-"""Kind of the notes that name a document whose text may be wrong; `detail` is the reason."""
 READ, STRIPPED, SKIPPED, EMPTY = OUTCOMES = "read", "stripped", "skipped", "empty"
 """A document is read, skipped or empty. One that is read may also be stripped of its licence."""
 PLAIN, BINARY_FILE, OTHER = "text", "binary", "other"
 """Kinds of documents beside those of `extraction.kinds`."""
-_NAMED_MAX = 3
+REFUSED = "refused"
+"""Kind of a note without a path, which counts the documents that were left out without
+`--skip-unreadable`. Its `detail` is the error of the first one."""
+_SHOWN_MAX = 3
 _WARNINGS = {
     UNREADABLE: "left out {} that cannot be read",
     PARTLY_READ: "read only the beginning of {}, and left out the rest",
@@ -30,7 +30,7 @@ def count_note(kind: str, outcome: str, amount: int = 1) -> InputNote:
 
 
 def unreadable_notes(path: str, reason: str, kind: str = OTHER) -> tuple[InputNote, InputNote]:
-    """Return the notes that count and name a file that `--skip-unreadable` leaves out."""
+    """Return the notes that count and name a file that cannot be read."""
     return count_note(kind, SKIPPED), InputNote(UNREADABLE, path, 1, detail=reason)
 
 
@@ -44,15 +44,22 @@ def document_counts(notes: Iterable[InputNote]) -> dict[str, dict[str, int]]:
     return dict(sorted(counts.items()))
 
 
+def named_documents(notes: Iterable[InputNote]) -> list[dict[str, str]]:
+    """Return the documents that were left out or are doubtful, sorted, as `--json` has them."""
+    rows = {(one.path, one.kind, one.detail) for one in notes if one.kind in _WARNINGS and one.path}
+    return [{"name": name, "problem": kind, "reason": why} for name, kind, why in sorted(rows)]
+
+
 def skip_warnings(notes: Iterable[InputNote]) -> list[str]:
     """Return the warnings that name the first documents that were left out or are doubtful."""
     notes, warnings = list(notes), []
     for kind, text in _WARNINGS.items():
         named = {note.path: note.detail for note in notes if note.kind == kind and note.path}
-        total = len(named) + sum(n.amount for n in notes if n.kind == kind and not n.path)
-        if total:
-            first = [f"{path} ({named[path]})" for path in sorted(named)[:_NAMED_MAX]]
+        if total := sum(note.amount for note in notes if note.kind == kind):
+            first = [f"{path} ({named[path]})" for path in sorted(named)[:_SHOWN_MAX]]
             more = f" and {total - len(first):,} more" if total > len(first) else ""
+            if len(named) > len(first):
+                more += "; --json names " + ("all" if len(named) == total else f"{len(named):,}")
             subject = text.format(f"{total:,} document{'s' * (total > 1)}")
             warnings.append(f"{subject}: {', '.join(first)}{more}.")
     return warnings

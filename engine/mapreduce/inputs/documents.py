@@ -5,27 +5,29 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from itertools import chain
 
+from engine.mapreduce.document_names import NO_TEXT, PARTLY_READ
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading, RecordReader
 from engine.mapreduce.inputs.decoding.compression import DamagedInput
 from engine.mapreduce.inputs.decoding.decoder_threads import DecoderThreads
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.decoding.unpacking import OpenInput, Unpacker
+from engine.mapreduce.inputs.decoding.unpacking import DamagedDocument, OpenInput, Unpacker
 from engine.mapreduce.inputs.document_counts import (
     DOCUMENTS,
     EMPTY,
     OTHER,
-    PARTLY_READ,
     PLAIN,
+    REFUSED,
     count_note,
     unreadable_notes,
 )
 from engine.mapreduce.inputs.file_types import (
     DamagedFile,
+    PartlyUnreadable,
     UnreadableFile,
     is_packed,
     is_plain_file,
@@ -58,6 +60,8 @@ BUNDLE, RAW_DOCUMENT, NOTES = "bundle", "raw document", "notes"
 """Format names of the blocks that `expand` replaces: members of a tar archive, a document whose
 text is not extracted yet, and notes in the `layout`. A stream may be decoded by another worker, and
 more than once, so its notes only count where its blocks do."""
+FOUND_DOCUMENT = "found document"
+"""Like `RAW_DOCUMENT`, for one that was not named as an INPUT, but found in a folder or archive."""
 BUNDLE_BYTES_MAX = 512 << 10
 _UNREADABLE = (UnreadableFile, DamagedFile, DamagedInput)
 
@@ -80,6 +84,7 @@ class DocumentReader:
             from engine.mapreduce.inputs.extraction.kinds import kind_of
 
             self._kind_of = kind_of
+        self._may_skip = self._skips or self._kind_of is not None
 
     def reader(self, name: str) -> RecordReader:
         """Return the reader of a format."""
@@ -212,7 +217,7 @@ class DocumentReader:
             elif name == NOTES:
                 for note in block.document.layout:
                     self.reading.note(InputNote(*note))
-            elif name == RAW_DOCUMENT:
+            elif name in (RAW_DOCUMENT, FOUND_DOCUMENT):
                 for raw in self._extractor.split(block, self.reading.note):
                     yield from self._extract(raw, size)
             else:
@@ -248,24 +253,76 @@ class DocumentReader:
                     blocks = self._read_member(found, names, size, notes)
                 else:
                     blocks = read_input(found)
-                yield from _skipping(found.path, blocks, notes) if self._skips else blocks
+                yield from self._skipping(found, blocks, notes) if self._may_skip else blocks
                 has_begun = True
                 if notes:
                     yield notes.take()
         except _UNREADABLE as error:
-            if self._skips:
-                notes.leave_out(names[0], error, has_begun=has_begun)
+            if self._leaves_out(error, is_named=self._is_named(names[0]), has_begun=has_begun):
+                notes += self._notes_of(names[0], error, has_begun=has_begun)
             elif isinstance(error, DamagedInput):
                 raise unpacker.damaged(names[0], error) from error
-            elif isinstance(error, UnreadableFile) and not error.name:
+            elif isinstance(error, UnreadableFile):
                 raise UnreadableFile(self._with_advice(error)) from error
             else:
                 raise
         if notes:
             yield notes.take()
 
+    # --- files that cannot be read ---
+
+    def _is_named(self, path: str) -> bool:
+        """Return whether an input file was named as an INPUT."""
+        return self.reading.named_inputs is None or path in self.reading.named_inputs
+
+    def _leaves_out(self, error: Exception, *, is_named: bool, has_begun: bool = False) -> bool:
+        """Return whether the job goes on without a file; `has_begun`: some of it has been read.
+
+        A job that extracts text leaves out what a folder or an archive holds, but only as a whole:
+        how much is read before an error depends on the number of workers.
+        """
+        if self._skips:
+            return True
+        if not self._may_skip or is_named or has_begun or isinstance(error, PartlyUnreadable):
+            return False
+        return isinstance(error, UnreadableFile | DamagedDocument)
+
+    def _skipping(
+        self, found: OpenInput, blocks: Iterable[Block], notes: _Notes
+    ) -> Iterator[Block]:
+        """Yield the blocks of a document, up to an error that the job passes over."""
+        has_begun = False
+        try:
+            for block in blocks:
+                yield block
+                has_begun = True
+        except _UNREADABLE as error:
+            is_named = not found.member and self._is_named(found.path)
+            if not self._leaves_out(error, is_named=is_named, has_begun=has_begun):
+                raise
+            notes += self._notes_of(found.path, error, has_begun=has_begun)
+
+    def _skip_member(self, notes: _Notes, path: str, error: Exception) -> None:
+        """Add the notes for a member of an archive that cannot be opened, or raise its error."""
+        if not self._leaves_out(error, is_named=False):
+            raise error
+        notes += self._notes_of(path, error)
+
+    def _notes_of(self, path: str, error: Exception, *, has_begun: bool = False) -> list[InputNote]:
+        """Return the notes for a file that is left out."""
+        reason, kind, message = "damaged", "", f"{path} is damaged ({error}); copy it again."
+        if isinstance(error, UnreadableFile):
+            path, reason, kind = error.name or path, error.reason, error.kind
+            message = self._with_advice(error)
+        if has_begun:
+            return [InputNote(PARTLY_READ, path, 1, detail=reason)]
+        refused = [] if self._skips else [InputNote(REFUSED, "", 1, detail=message)]
+        return [*unreadable_notes(path, reason, kind or OTHER), *refused]
+
     def _with_advice(self, error: UnreadableFile) -> str:
         """Return the message for a file, with the options of this job that help."""
+        if error.name:  # the extractor has added them
+            return str(error)
         text = str(error).removesuffix(".")
         if error.kind and self.reading.records in TEXTS and not self.reading.field:
             own = 'records = "documents"'
@@ -273,10 +330,12 @@ class DocumentReader:
             text = text.removesuffix(file_types.AS_TEXT) + f"read its text with {how}"
         return f"{text}, or leave it out with {file_types.FLAGS_THAT_LEAVE_OUT}."
 
+    # --- documents ---
+
     def _unpacker(self, notes: _Notes | None = None, bundle_bytes: int = 0) -> Unpacker:
         reading, notes = self.reading, _Notes() if notes is None else notes
         settings = (reading.scratch, reading.beat, bundle_bytes, reading.selection, notes.append)
-        skip = notes.leave_out if self._skips else None
+        skip = partial(self._skip_member, notes) if self._may_skip else None
         return Unpacker(
             *settings, keeps_documents=bool(self._kind_of), skip=skip, threads=self.threads
         )
@@ -322,12 +381,12 @@ class DocumentReader:
         name = self.format_of(typed_name, head)
         if FORMATS[name].content == TEXT and not is_raw:
             if self._kind_of and (kind := found.kind or self._kind_of(found.path, head)):
-                yield from self._cut_raw(
-                    Document(*names, RAW_DOCUMENT, "", "", (), kind), source, size, notes
-                )
+                yield from self._cut_raw(found, names, kind, size, notes)
                 return
             if not head and self.counts_documents:
                 notes.append(count_note(PLAIN, EMPTY))
+                if self._kind_of:
+                    notes.append(InputNote(NO_TEXT, found.path, 1, detail="it has 0 bytes"))
             if self.reading.encoding or not is_plain_text(head) or b"\0" in found.tail:
                 source, encoding = self._decode(found, head[:HEAD_BYTES], open_again)
                 name = self.format_of(typed_name, source.fill(HEAD_BYTES))
@@ -425,8 +484,12 @@ class DocumentReader:
         if "_extractor" in vars(self):
             self._extractor.close()
 
-    def _cut_raw(self, raw: Document, source: Source, size: int, notes: _Notes) -> Iterator[Block]:
-        for found in self._extractor.cut(raw, source, notes.append):
+    def _cut_raw(
+        self, file: OpenInput, names: tuple[str, str, str], kind: str, size: int, notes: _Notes
+    ) -> Iterator[Block]:
+        is_named = not file.member and self._is_named(file.path)
+        raw = Document(*names, RAW_DOCUMENT if is_named else FOUND_DOCUMENT, "", "", (), kind)
+        for found in self._extractor.cut(raw, file.source, notes.append):
             if isinstance(found, Source):
                 yield from self._read_text(self._as_text(raw), found, size, notes.append)
             else:
@@ -437,10 +500,9 @@ class DocumentReader:
         try:
             text = self._extractor.text_of(block, note)
         except UnreadableFile as error:
-            if not self._skips:
+            if not self._leaves_out(error, is_named=raw.format == RAW_DOCUMENT):
                 raise
-            (notes := _Notes()).leave_out(raw.path, error, has_begun=False)
-            return self.expand([notes.take()], size)
+            return self.expand([_Notes(self._notes_of(raw.path, error)).take()], size)
         return self._read_text(self._as_text(raw), Source(text), size, note) if text else ()
 
     def _as_text(self, raw: Document) -> Document:
@@ -455,27 +517,6 @@ class _Notes(list[InputNote]):
         block = Block(Document("", "", "", NOTES, "", "", tuple(self)), b"", 0, 0, 0)
         self.clear()
         return block
-
-    def leave_out(self, path: str, error: Exception, *, has_begun: bool = False) -> None:
-        """Add the notes for a file that cannot be read; `has_begun`: some of it has been."""
-        reason, kind = "damaged", ""
-        if isinstance(error, UnreadableFile):
-            path, reason, kind = error.name or path, error.reason, error.kind
-        if has_begun:
-            self.append(InputNote(PARTLY_READ, path, 1, detail=reason))
-        else:
-            self.extend(unreadable_notes(path, reason, kind or OTHER))
-
-
-def _skipping(path: str, blocks: Iterable[Block], notes: _Notes) -> Iterator[Block]:
-    """Yield the blocks of a document up to an error that `--skip-unreadable` passes over."""
-    has_begun = False
-    try:
-        for block in blocks:
-            yield block
-            has_begun = True
-    except _UNREADABLE as error:
-        notes.leave_out(path, error, has_begun=has_begun)
 
 
 def _is_pairs(path: str, head: bytes) -> bool:

@@ -43,6 +43,10 @@ UNSIGNED = {
 """Compressions without a signature, by the suffix of their files."""
 TAR_SUFFIXES = (".tar", ".tgz", ".tbz2", ".txz", ".tzst")
 ZIP = (b"PK\x03\x04", b"PK\x05\x06", b"PK\x07\x08")
+ZIPPED_DOCUMENTS = (".docx", ".pptx", ".xlsx", ".odt", ".odp", ".ods", ".epub")
+"""Suffixes of documents that are stored as zip files."""
+OLD_OFFICE = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"
+"""First bytes of .doc, .xls and .ppt, and of the newer formats if they have a password."""
 
 AS_TEXT = "save it as plain text (UTF-8)"
 AS_CSV = "save it as CSV (UTF-8)"
@@ -61,7 +65,7 @@ _EXTRACTED = {_PDF: "PDF", _DOCX: "docx", _EPUB: "EPUB", _ODT: "odt"}
 UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"%PDF-",), _PDF, AS_TEXT),
     ((b"{\\rtf",), "a rich-text (RTF) document", AS_TEXT),
-    ((b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1",), "an Office document (.doc, .xls or .ppt)", AS_TEXT),
+    ((OLD_OFFICE,), "an Office document (.doc, .xls or .ppt)", AS_TEXT),
     ((b"7z\xbc\xaf\x27\x1c",), "a 7-Zip archive", UNPACK),
     ((b"Rar!\x1a\x07",), "a RAR archive", UNPACK),
     ((b"\x1f\x9d", b"\x1f\xa0"), "compressed with compress (.Z)", DECOMPRESS),
@@ -132,6 +136,10 @@ class UnreadableFile(UsageError):
     ) -> None:
         super().__init__(message)
         self.reason, self.kind, self.name = reason, kind, name
+
+
+class PartlyUnreadable(UnreadableFile):
+    """An unreadable file of which a part may already be counted."""
 
 
 class DamagedFile(JobFailed):
@@ -253,6 +261,9 @@ def _identify(data: bytes) -> tuple[str, str] | None:
 
 def check_supported(path: str, data: bytes) -> None:
     """Raise UsageError if a file that begins with `data` has no plain text."""
+    if data.startswith(OLD_OFFICE) and _suffix(path) in ZIPPED_DOCUMENTS:
+        advice = "save it again in today's format, without a password"
+        raise unsupported(path, "an encrypted or old Office document", advice)
     if found := _identify(data):
         raise unsupported(path, *found)
 

@@ -29,6 +29,8 @@ class InputList:
         self.has_streams = False
         self.roots: list[tuple[str, str]] = []
         """Absolute path of each file or folder that was named or matched, and that name."""
+        self.named: list[str] = []
+        """Paths of the files that were named as INPUTs, and not only found in a folder."""
         self.unfinished: list[str] = []
         """Output folders among the inputs that have no files yet, perhaps that of this job."""
         self.queries: dict[str, str] = {}
@@ -46,7 +48,7 @@ class InputList:
         copy = InputList()
         copy.roots, copy._more_warnings = self.roots, self._more_warnings
         copy._warnings, copy.queries = list(self._warnings), self.queries
-        copy.notes = self.notes
+        copy.notes, copy.named = self.notes, self.named
         return copy
 
     def extend(self, entries: Iterable[InputFile]) -> None:

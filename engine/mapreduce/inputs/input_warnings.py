@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from engine.errors import JobFailed
-from engine.mapreduce.inputs.document_counts import DOCUMENTS, STRIPPED
+from engine.errors import JobFailed, UsageError
+from engine.mapreduce.inputs.document_counts import DOCUMENTS, READ, REFUSED, STRIPPED
 from engine.mapreduce.inputs.input_files import AFTER_END, EDITIONS, NO_BYTES, NOT_SELECTED
 from engine.mapreduce.messages import InputNote
 from engine.mapreduce.request import WARNINGS_MAX
@@ -100,8 +100,12 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
 
 
 def check_inputs(notes: Iterable[InputNote]) -> None:
-    """Raise JobFailed if the notes of all runs show that the result would be meaningless."""
+    """Raise JobFailed or UsageError if the notes of all runs show a meaningless result."""
     by_kind = _by_kind(notes)
+    refused = by_kind[REFUSED].get("")
+    if refused and not any(path.endswith(f" {READ}") for path in by_kind[DOCUMENTS]):
+        summary = f"None of {refused.amount:,} documents can be read: "
+        raise UsageError(summary + refused.detail if refused.amount > 1 else refused.detail)
     if by_kind[NOT_SELECTED]:
         (note,), others = _documents(by_kind[NOT_SELECTED], 1)
         if 1 + others >= int(note.subject):

@@ -101,7 +101,6 @@ class _Finder:
             self._paths = path_filter(selection)
         self._left_out = 0
         """Number of the files and folders that are not selected, or were skipped."""
-        self._named: list[str] = []
         self._skipped: set[str] = set()
         self._editions: dict[str, list[str]] = {}
         self._inodes: dict[int, int] = {}
@@ -116,7 +115,7 @@ class _Finder:
         for name in map(_path_of_file_url, names):
             is_file = name != "-" and not is_url(name)
             yield from self._find_local(name) if is_file else self._find_other(name)
-        self._find_editions("", sorted(self._named))
+        self._find_editions("", sorted(filter(is_local, self._inputs.named)))
         if self._editions:
             from engine.mapreduce.inputs.editions import describe_editions
 
@@ -158,6 +157,8 @@ class _Finder:
                 self._sources[key] = entry.path
                 if digest := query_digest(entry.source):
                     self._inputs.queries[entry.path] = digest
+                if name in ("-", entry.source):
+                    self._inputs.named.append(entry.path)
                 yield entry
             elif name in ("-", entry.source):
                 raise _given_twice(entry.path, self._sources[key])
@@ -212,7 +213,8 @@ class _Finder:
             return []
         if rules := self._rules_for(os.path.basename(path)):
             rules.check_file(path, is_named=is_named)
-        self._named += [path] * is_named
+        if is_named:
+            self._inputs.named.append(path)
         return [(path, status, "")]
 
     def _choose(self, prefix: str, names: list[str], *, is_named: bool = False) -> list[str]:

@@ -7,6 +7,7 @@ journal. So a resumed job has exactly the state that the earlier coordinator had
 from __future__ import annotations
 
 from engine.mapreduce import messages
+from engine.mapreduce.document_names import limit_names
 from engine.mapreduce.messages import (
     Counters,
     InputNote,
@@ -44,6 +45,8 @@ class JobState:
         """Counters of the job's code by path of a run or output, whether or not it was accepted."""
         self._notes: dict[str, tuple[InputNote, ...]] = {}
         """The same for the notes about inputs."""
+        self._named: dict[str, int] = {}
+        """Number of the documents that these notes name, by their kind."""
         self.accepted_paths: set[str] = set()
         """Paths of accepted files, which must not be deleted before publication."""
         self.last_run = 0
@@ -74,7 +77,7 @@ class JobState:
         elif isinstance(record, messages.JobCounted):
             self._job_counters[record.path] = record.counters
         elif isinstance(record, messages.InputsNoted):
-            self._notes[record.path] = record.notes
+            self._notes[record.path] = limit_names(record.notes, self._named)
         elif isinstance(record, messages.OutputDropped):
             self.accepted_paths.discard(self.outputs.pop(record.partition).path)
             self.publishing = False
@@ -119,6 +122,10 @@ class JobState:
             for name, amount in self._job_counters[path]:
                 sums[name] = sums.get(name, 0) + amount
         return dict(sorted(sums.items()))
+
+    def notes_to_keep(self, notes: tuple[InputNote, ...]) -> tuple[InputNote, ...]:
+        """Return the notes of a new run without the names that are over the job's limit."""
+        return limit_names(notes, dict(self._named))
 
     def notes(self) -> tuple[InputNote, ...]:
         """Return the notes of all accepted runs, in the order of their first splits."""

@@ -50,7 +50,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from engine import sansio
-from engine.errors import JobFailed
+from engine.errors import JobFailed, UsageError
 from engine.mapreduce import messages
 from engine.mapreduce.messages import Reduced
 from engine.mapreduce.scheduling.attempts import MAP, REDUCE, AttemptTable, WorkerState
@@ -267,8 +267,8 @@ class Scheduler:
         run = self.job_state.last_run + 1
         record = messages.RunAccepted(run, tasks, *message[1:4], tuple(counters))
         self._write_job_counters(message)
-        if message.notes:
-            self._write_journal(messages.InputsNoted(message.path, message.notes))
+        if notes := self.job_state.notes_to_keep(message.notes):
+            self._write_journal(messages.InputsNoted(message.path, notes))
         self._run_ticket = self._write_journal(record)
         if counters.skipped:
             self._check_skip_limit(0, message.samples)
@@ -381,6 +381,8 @@ class Scheduler:
             self.config.check_inputs(self.job_state.notes())
         except JobFailed as error:
             self._outbox.fail(str(error))
+        except UsageError as error:
+            self._outbox.fail(str(error), reason="usage")
 
     def _tear_down(self) -> bool:
         """Return whether `teardown` has ended well in all workers; fail the job if it has not."""

@@ -31,7 +31,7 @@ class SchedulerConfig(Record):
     probe_interval: Nanos = SECOND // 50
     """Time between two probes for stragglers; see `engine.mapreduce.scheduling.stragglers`."""
     check_inputs: Callable[[Sequence[InputNote]], None] = lambda notes: None
-    """Gets the notes of all runs before the first reduce task; raises JobFailed to end the job."""
+    """Gets the notes of all runs before the first reduce task; raises an error to end the job."""
     has_teardown: bool = False
     """The job does not end before the workers have answered a `TearDown`."""
 

@@ -25,10 +25,10 @@ def write(files):
         Path("in", name).write_bytes(data.encode() if isinstance(data, str) else data)
 
 
-def extract(files, **options):
+def extract(files, *inputs, **options):
     """Return the summary of a job with records = "documents", and its texts by their names."""
     write(files)
-    summary = run(request("in", records="documents", **options))
+    summary = run(request(*inputs or ["in"], records="documents", **options))
     return summary, dict(collected())
 
 

@@ -92,7 +92,7 @@ HOSTILE = {
 def test_document_is_refused_in_one_sentence(name):
     make, reason = HOSTILE[name]
     with pytest.raises(UsageError, match=rf"{reason}.*; leave it out with .*--skip-unreadable\.$"):
-        extract({name: make()})
+        extract({name: make(), "a.txt": "word"}, f"in/{name}", "in/a.txt")
     assert not psutil.Process().children()
 
 
@@ -105,7 +105,7 @@ def test_refused_documents_are_skipped_and_their_neighbours_read():
     assert counts_of(summary) == {"HTML read": 2, **skipped}
     (warning,) = summary.warnings
     assert warning.startswith("left out 4 documents that cannot be read: ")
-    assert warning.endswith(" and 1 more.")
+    assert warning.endswith(" and 1 more; --json names all.")
 
 
 def test_large_xml_has_no_nested_entities(monkeypatch):

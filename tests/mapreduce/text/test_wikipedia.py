@@ -118,8 +118,8 @@ def test_damaged_page_is_named_and_can_be_skipped(part, damage, name):
     dump = wiki(wiki_page("A", "a"), wiki_page("B", "b@"), wiki_page("C", "c"))
     files = {"dump.xml": dump.replace(part, damage)}
     with pytest.raises(UsageError, match=rf"^{name} in .*dump.xml is damaged \(.*--skip-unread"):
-        extract(files)
-    summary, texts = extract(files, **SKIPPING)
+        extract(files, "in/dump.xml")
+    summary, texts = extract(files, "in/dump.xml", **SKIPPING)
     assert texts == {"A": "a", "C": "c"}
     assert counts_of(summary) == {"MediaWiki read": 2, "MediaWiki skipped": 1}
 
@@ -144,7 +144,7 @@ def test_killed_job_starts_over_if_an_earlier_release_stripped_its_wikitext(
 ):
     def without_version(*arguments):
         entries = fingerprint.job_fingerprint(*arguments)
-        return {name: value for name, value in entries.items() if name != "wikitext"}
+        return {name: value for name, value in entries.items() if name != "extraction"}
 
     write({"a": wiki(wiki_page("A", "new")) if is_dump else "old"})
     options = (("extract", "yes"),)
@@ -168,7 +168,7 @@ def test_stream_of_an_earlier_release_is_read_again_only_if_it_may_hold_a_dump(
     options = (("extract", extract),)
     request = Request("wordcount", ("a.gz",), "out", on="inline", reducers=1, options=options)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kinds, "WIKITEXT_VERSION", "")
+        patch.setattr(kinds, "VERSION", "")
         patch.setattr(Executor, "reduce", die)
         run_until_killed(request)
     summary = run(request._replace(resume=True))
@@ -192,7 +192,7 @@ def test_finished_corpus_is_counted_again_if_an_earlier_release_stripped_it(is_e
     assert engine(*command, code=KILLED_AFTER_FIRST_CORPUS).code == 9
     if is_earlier:
         saved = Path(".a.csv.engine-count/job-0.json")
-        saved.write_text(saved.read_text().replace('"wikitext"', '"unknown"'))
+        saved.write_text(saved.read_text().replace('"extraction"', '"unknown"'))
     assert engine(*command, "--resume").code == 0
     words = {line.partition(",")[0] for line in Path("a.csv").read_text().splitlines()[1:]}
     assert words == {"new" if is_earlier else "old", "other"}

@@ -56,6 +56,10 @@ _Members = list[tuple[str, Callable[[], Source]]]
 """The name of each file of a zip archive, and the function that opens it."""
 
 
+class DamagedDocument(DamagedInput):
+    """A document that is stored as a zip file, such as docx, cannot be opened."""
+
+
 class OpenInput(Record):
     """A file that is being read, or a member of it."""
 
@@ -84,7 +88,7 @@ class Unpacker:
     With `bundle_bytes`, small members of tar archives are left together in *bundles* of about that
     size, so that the process that decodes an archive can leave their handling to others. With
     `keeps_documents`, a zip file that is a document is yielded whole. `skip` gets the path and the
-    error of each member that cannot be opened, instead of the caller.
+    error of each member that cannot be opened, and may raise it again.
     `threads` decode bzip2 and xz.
 
     A tar archive is read in one pass, which gives the files of its folder unless an entry replaces
@@ -178,6 +182,10 @@ class Unpacker:
                     if not (error.kind and self._keeps_documents):
                         raise
                     return _reopened(found, file)._replace(kind=error.kind), name, None
+                except DamagedInput as error:
+                    if format_suffix(name) in file_types.ZIPPED_DOCUMENTS:
+                        raise DamagedDocument(*error.args) from error
+                    raise
                 if len(files := archive.choose(None, self._scratch)) != 1:
                     files = archive.choose(self._paths, self._scratch) if self._paths else files
                     return found, name, [(one, partial(archive.open, data)) for one, data in files]

@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
+from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.blocks import Block, Document, Reading
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.document_counts import DOUBTFUL, EMPTY, NO_TEXT, SKIPPED, count_note
+from engine.mapreduce.inputs.document_counts import EMPTY, SKIPPED, count_note
 from engine.mapreduce.inputs.extraction import kinds
 from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, NoText, Page, Refusal
 from engine.mapreduce.inputs.extraction.process import ExtractionProcess, ProcessKilled, function_of
+from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
 
 RAW_BYTES_MAX = 16 << 20
@@ -25,7 +27,7 @@ Note = Callable[[InputNote], object]
 
 
 class Extractor:
-    """Extracts the documents of one worker. Its methods raise `file_types.UnreadableFile`."""
+    """Extracts the documents of one worker. Its methods raise `UnreadableFile`."""
 
     def __init__(self, reading: Reading) -> None:
         self._encoding = reading.encoding
@@ -70,7 +72,7 @@ class Extractor:
             kinds.check_installed(dump.path, page.kind)
             yield _page_block(dump, number, page)
         if not number:
-            note(count_note(dump.kind, EMPTY))
+            _note_empty(dump, note)
 
     def split(self, block: Block, note: Note) -> Iterator[Block]:
         """Yield the raw blocks of the pages in a bundle, or any other raw block itself."""
@@ -96,9 +98,9 @@ class Extractor:
                 has_text = True
                 yield piece
         except Refusal as error:
-            raise _refused(document, error) from error
+            raise _refused(document, error, file_types.PartlyUnreadable) from error
         if not has_text:
-            note(count_note(document.kind, EMPTY))
+            _note_empty(document, note)
 
     def text_of(self, block: Block, note: Note) -> bytes:
         """Return the text of a raw block; if it has none, it is counted here."""
@@ -134,10 +136,16 @@ class Extractor:
             text = text.text
         if text and not text.isspace():
             return text  # type: ignore[no-any-return]
-        note(count_note(kind, EMPTY))
-        if kind == kinds.PDF:
-            note(InputNote(NO_TEXT, document.path, 1, detail="if it is scanned, it needs OCR"))
+        _note_empty(document, note)
         return b""
+
+
+def _note_empty(document: Document, note: Note) -> None:
+    """Count and name a document without text."""
+    is_pdf = document.kind == kinds.PDF
+    reason = "if it is scanned, it needs OCR" if is_pdf else f"empty {document.kind}"
+    note(count_note(document.kind, EMPTY))
+    note(InputNote(NO_TEXT, _shown(document), 1, detail=reason))
 
 
 def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
@@ -147,7 +155,7 @@ def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
         yield Block(dump._replace(layout=bundle.context), bundle.data, 0, len(bundle.data), number)
         number += bundle.pages
     if number == 1:
-        note(count_note(dump.kind, EMPTY))
+        _note_empty(dump, note)
 
 
 def _page_block(dump: Document, number: int, page: Page) -> Block:
@@ -168,8 +176,10 @@ def _shown(document: Document) -> str:
     return f"{document.name:.200} in {document.location}" if document.location else document.path
 
 
-def _refused(document: Document, reason: Refusal) -> file_types.UnreadableFile:
+def _refused(
+    document: Document, reason: Refusal, cls: type[UnreadableFile] = UnreadableFile
+) -> UnreadableFile:
     shown = _shown(document)
     flags = "--skip-unreadable" if document.location else file_types.FLAGS_THAT_LEAVE_OUT
     message = f"{shown} is {reason}; leave it out with {flags}."
-    return file_types.UnreadableFile(message, str(reason), document.kind, shown)
+    return cls(message, str(reason), document.kind, shown)

@@ -60,8 +60,8 @@ KINDS = {
     WARC: Kind("warc:record_text", ("fastwarc", "resiliparse", "pypdfium2"), 20, cut="warc:pages"),
     WET: Kind("", ("fastwarc",), cut="warc:pages"),
 }
-WIKITEXT_VERSION = "2"
-"""Changes with the prose that wikitext gives, so that no resumed job mixes two versions of it."""
+VERSION = "3"
+"""Changes with the text that any kind gives, so that no resumed job mixes two versions of it."""
 ASSET = "web asset"
 """Kind of the scripts, styles and drawings beside web pages."""
 WITHOUT_TEXT = (BINARY_FILE, ASSET)
@@ -150,6 +150,8 @@ def kind_of(name: str, head: bytes) -> str:
     """
     if not head:
         return ""
+    if head.startswith(file_types.OLD_OFFICE):  # whatever its name is
+        return BINARY_FILE
     suffix = name[name.rfind(".") :]
     named = "" if suffix == ".txt" else _BY_SUFFIX.get(suffix) or _kind_by_name(name)
     if head.find(0, 0, HEAD_BYTES) >= 0 and not head.startswith((b"%PDF-", b"WARC/")):
@@ -198,6 +200,20 @@ def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
 def has_slow_documents(options: Iterable[tuple[str, str]], inputs: Iterable[InputFile]) -> bool:
     """Return whether a job with these options may take long for inputs that are small."""
     return dict(options).get("extract", "no") != "no" and any(listed_kinds(inputs))
+
+
+def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -> bool:
+    """Return whether another version may have got other text from the inputs of a job.
+
+    `counted` has the kinds that the job has read. These are not enough, since an earlier version
+    took some documents for plain text.
+    """
+    return any(kind in KINDS for kind in counted) or any(listed_kinds(inputs))
+
+
+def extraction_version() -> str:
+    """Return a text that is equal for installations that get the same text from documents."""
+    return VERSION
 
 
 # --- packages ------------------------------------------------------------------------------------
