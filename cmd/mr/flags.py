@@ -35,7 +35,7 @@ UNITS = {"": MEGABYTE, "K": 1 << 10, "M": MEGABYTE, "G": 1 << 30, "T": 1 << 40}
 OPTION_FLAGS = (
     "fold_case", "field", "strip_gutenberg", "ngram", "ngram_per_line", "min_count", "stop_words",
     "words", "word_pattern", "lower", "language", "no_numbers", "no_dictionary",
-    "ngram_per_sentence", "by",
+    "ngram_per_sentence", "by", "stem", "lemmas",
 )  # fmt: skip
 """Flags that are short for `--set NAME=VALUE`."""
 CSV_FLAGS = {
@@ -165,17 +165,24 @@ def text_arguments(parser: Declarations) -> None:
     parser.repeatable("--field", "NAME", help_text)
     parser.switch("--extract", "read the text of HTML, PDF and other documents, without markup")
     parser.flag("--strip-gutenberg", "leave out Project Gutenberg's licence around each book")
-    help_text = "unicode (word boundaries of UAX #29), marks (letters and their marks) or letters"
-    parser.option("--words", "RULE", help_text, choices=("unicode", "marks", "letters"))
+    help_text = (
+        "unicode (word boundaries of UAX #29), prose (the same with one apostrophe and without "
+        "_italics_), marks (letters and their marks) or letters"
+    )
+    parser.option("--words", "RULE", help_text, choices=("unicode", "prose", "marks", "letters"))
     help_text = "a word is what this regular expression, or its group, matches in a line"
     parser.option("--word-pattern", "REGEX", help_text)
     parser.flag("--lower", "count words in lower case")
-    parser.option("--language", "CODE", "language for --lower: tr and az have a dotless i")
+    help_text = "fr, it and ca split elisions such as l'eau; tr and az give --lower a dotless i"
+    parser.option("--language", "CODE", help_text)
     parser.flag("--fold-case", "ignore case by Unicode's simple folding")
     parser.flag("--no-numbers", "leave out numbers, and n-grams with one")
     parser.flag("--no-dictionary", "count Chinese, Japanese and Thai by characters")
     help_text = "leave out these words, and n-grams with one: a file, or a language such as english"
     parser.repeatable("--stop-words", "FILE", help_text)
+    parser.option("--stem", "LANGUAGE", "count Snowball's stems, for a language such as english")
+    help_text = "count lemmas by this list, in which each line has a lemma and then its forms"
+    parser.option("--lemmas", "FILE", help_text)
     help_text = "count sequences of N words up to a blank line: 1 to 8, or a range such as 1-3"
     parser.option("--ngram", "N", help_text, type=_ngram_sizes)
     parser.flag("--ngram-per-line", "end n-grams at every line end")

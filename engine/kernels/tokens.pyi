@@ -23,11 +23,16 @@ class Tokenizer:
         dictionary: Callable[[str], Iterable[str]] | None = None,
         for_ngrams: bool = False,
         sentences: bool = False,
+        elisions: Iterable[str] = (),
         isa: str = "",
     ) -> None:
         """`rule` is one of `WordTable`, or "unicode": invisible characters are removed, the text is
         normalized to NFC, and each segment between word boundaries (UAX #29) with a letter or,
-        with `numbers`, a digit is a word. Joiners at its end are not part of it.
+        with `numbers`, a digit is a word. Joiners at its end are not part of it. The rule
+        "prose" also gives all apostrophes one form, and removes the underscores of italics.
+
+        `elisions` are short words such as "l'" or "'ns", which are cut off the beginning or the end
+        of a word, in any case. Their apostrophe is dropped.
 
         `case` is "keep", "fold", "lower", or "turkic" for the lower case in which I is dotless.
         `dictionary` returns the segments of lines that have Han, Kana or a script of Southeast
@@ -37,6 +42,9 @@ class Tokenizer:
     @property
     def malformed(self) -> bool:
         """Whether the last text had bytes that are not UTF-8."""
+    def take_typography(self) -> dict[str, int]:
+        """Return estimates for the texts since the last call: the `straight` and `curly`
+        apostrophes inside words, the `articles` l' among them, and the underscores of `italics`."""
     def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
         """Return the token text. A text can be cut after any ASCII space or control character.
 
@@ -44,6 +52,16 @@ class Tokenizer:
         """
     def normalized(self, text: bytes) -> str:
         """Return all of a text as the rule "unicode" sees it, in the tokenizer's case."""
+
+class FormCache:
+    """Replaces the words of token texts. It serves one call at a time."""
+
+    def __init__(self, replace: Callable[[bytes], bytes], memory: int, isa: str = "") -> None:
+        """`replace` returns a word without bytes below 0x20, or b"" to keep it. It is called once
+        for each distinct word, unless the words exceed `memory` bytes, which empties the cache.
+        Words of more than 256 bytes stay as they are."""
+    def replaced(self, tokens: bytes) -> bytes:
+        """Return a token text with other words. Raises what `replace` raises."""
 
 class NgramRule:
     """Joins `shortest` to `longest` words, 1 to 8, unless a break or a stop word is among them."""

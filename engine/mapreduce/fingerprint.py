@@ -19,7 +19,7 @@ from engine.json_text import json_text
 from engine.kernels.checksum import crc32c
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import doubtful_options, text_option
-from engine.mapreduce.apps.wordcount import stop_words_of
+from engine.mapreduce.apps.wordcount import lemmas_of, stop_words_of
 from engine.mapreduce.handover import FIXED_SEED, Handover
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.records.record_formats import EXTRACTED
@@ -92,6 +92,8 @@ _CHANGE_REASONS = {
     "manifest": ": its --manifest was different",
     "files": ": one of its shipped files has changed",
     "stop words": ": its --stop-words were different",
+    "lemmas": ": its --lemmas were different",
+    "stemmer": ": it had another version of PyStemmer",
 }
 
 
@@ -117,6 +119,12 @@ def job_fingerprint(
         extra.append(("files", shipped_checksum(shipped_paths(type(job)).values())))
     if stop_words := stop_words_text(job):
         extra.append(("stop words", checksum(stop_words.encode())))
+    if lemmas := lemmas_of(job):
+        extra.append(("lemmas", checksum(lemmas)))
+    if stem := text_option(job, "stem"):
+        from engine.mapreduce.apps.word_forms import stemmer_name
+
+        extra.append(("stemmer", stemmer_name(str(stem).lower())))
     if job.records == EXTRACTED or text_option(job, "extract"):
         from engine.mapreduce.inputs.extraction.kinds import extraction_version
 

@@ -6,6 +6,7 @@ from _json import encode_basestring_ascii as quote
 
 from engine import __version__
 from engine.json_text import Encoded
+from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.job import Job
 from engine.mapreduce.outputs.output_formats import OutputFormat
@@ -79,7 +80,7 @@ def letters_table(job: Job) -> str:
     """Return the name of the job's rule for words and its Unicode version, or ""."""
     if job.native != "words":
         return ""
-    if job.settings.get("words") == "unicode":
+    if job.settings.get("words") in BOUNDARY_RULES:
         from engine.kernels.tokens import UNICODE_VERSION
 
         return f"Unicode {UNICODE_VERSION} UAX #29"

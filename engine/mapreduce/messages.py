@@ -211,6 +211,8 @@ class JobConfig(Record):
     """The job extracts text, and a folder or a pattern has given some of its inputs."""
     named_inputs: tuple[str, ...] = ()
     """With `has_found_documents`: the paths of the files that were named as INPUTs."""
+    lemmas: bytes = b""
+    """The list of `--lemmas`, packed by `engine.mapreduce.apps.lemmas`."""
 
     @property
     def label(self) -> str:

@@ -11,6 +11,7 @@ from itertools import takewhile
 from engine.json_text import json_text
 from engine.mapreduce.apps import BUILT_IN
 from engine.mapreduce.apps.text_job import text_option
+from engine.mapreduce.apps.wordcount import check_lemmas_fit, lemmas_of
 from engine.mapreduce.fingerprint import (
     EXTRACTION,
     KEPT,
@@ -145,6 +146,7 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
         can_run_inline=request.can_run_inline,
         has_found_documents=has_found_documents,
         named_inputs=tuple(named) if has_found_documents else (),
+        lemmas=lemmas_of(plan.job),
     )
 
 
@@ -236,6 +238,7 @@ def make_plan(
         extra["sides"] = _plan_sides(job, request, inputs, documents)
     names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
     memory = request.memory or default_memory(workers)
+    check_lemmas_fit(job, memory)
     planned = JobPlanned(0, app, request.options, request.reducers, "", (), tuple(extra.items()))
     draft = Plan(request, job, inputs, planned, RecoveredJob(()), memory, handover, (), options)
     splits: Sequence[tuple[Any, ...]] | None

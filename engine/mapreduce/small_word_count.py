@@ -18,6 +18,7 @@ from engine.errors import JobFailed
 from engine.kernels.count_merge import DamagedBlock, merge_to_text
 from engine.kernels.lines import CASE_SIGN, sample_signs
 from engine.kernels.words import WordTable
+from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 from engine.mapreduce.apps.wordcount import WordCount
 from engine.mapreduce.inputs.file_types import is_plain_file
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, check_unchanged, is_local
@@ -95,7 +96,7 @@ def _has_usual_flags(request: Request) -> bool:
     unset = (request.job, request.scratch, request.memory, request.monitor)
     usual = not any(rest) and all(value is None for value in unset)
     usual = usual and all(name in ("fold_case", "words") for name, _ in request.options)
-    usual = usual and dict(request.options).get("words") != "unicode"
+    usual = usual and dict(request.options).get("words") not in BOUNDARY_RULES
     return usual and not logs_progress and not request.spark_settings
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 from engine.mapreduce.apps import BUILT_IN
+from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 from engine.mapreduce.handover import Handover
 from engine.mapreduce.loading.job_loader import preload
 from engine.mapreduce.outputs.output_committer import OutputDirectory
@@ -108,7 +109,7 @@ def _worker_modules(request: Request) -> tuple[str, ...]:
     names = ["worker_start", "native_executor"]
     if request.app != "wordcount":
         names.append("python_executor")
-    elif ("words", "unicode") in request.options:
+    elif dict(request.options).get("words") in BOUNDARY_RULES:
         names.append("token_executor")
     return tuple(f"engine.mapreduce.execution.{name}" for name in names)
 

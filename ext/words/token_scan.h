@@ -31,10 +31,25 @@ peek(const tokenizer *self, const uint8_t *at, uint32_t *code, size_t *bytes) {
     return self->direct[*code];
 }
 
+#define MOVED_BYTES_MAX 32
+
+/* Replace the copy `to` of a curly quote in a word by an apostrophe. That is two bytes shorter, so the
+ * beginning of the word moves to the right. Returns whether that beginning was short enough. */
+static inline int straighten(const tokenizer *self, uint8_t *to) {
+    const uint8_t *first = self->out.bytes + self->out.used;
+    to[2] = '\'';
+    for (size_t moved = 0; to > first && to[-1] >= TOKEN_BYTE_MIN; to--) {
+        if (++moved > MOVED_BYTES_MAX) return 0;
+        to[1] = to[-1];
+    }
+    to[0] = to[1] = 0;
+    return 1;
+}
+
 /* Correct the copy `to` of an odd character that follows one with the properties `before`. Returns
  * whether that was possible. */
 static inline __attribute__((always_inline)) int
-correct(const tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t bytes,
+correct(tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, size_t bytes,
         uint32_t properties, uint32_t before, int for_ngrams) {
     uint32_t plain = properties & (RULE_PROPERTIES | IS_NUMBER | IS_NONSTARTER), joins = 0;
     if (plain == PLAIN_LETTER && bytes > 1) {
@@ -50,7 +65,13 @@ correct(const tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, si
         if (kind == KIND_EXTEND) kind = KIND_LETTER; /* other marks have not come this far */
         if (plain == KIND_CONNECTOR) joins = (1u << kind | 1u << next) & ALPHANUMERIC;
         if (plain == KIND_CONNECTOR && !joins) return 0;
+        if (code == '_') self->seen.italics += !(1u << kind & ALPHANUMERIC && 1u << next & ALPHANUMERIC);
         joins |= joins_across(kind, plain) >> next & 1;
+        if (joins) count_apostrophe(self, code, ((at[-1] | 0x20) == 'l') & (at[-2] < 'A'));
+        if (self->is_prose && is_curly_quote(code)) {
+            if (kind == KIND_HEBREW) return 0; /* an apostrophe may end a Hebrew word */
+            if (joins) return straighten(self, to);
+        }
     }
     uint8_t mark = properties & ENDS_SENTENCE && self->ends_sentences ? TOKEN_BREAK : TOKEN_VISIBLE;
     for (size_t i = 0; i < bytes; i++) to[i] = joins ? at[i] : for_ngrams ? mark : 0;
@@ -60,7 +81,7 @@ correct(const tokenizer *self, const uint8_t *at, uint8_t *to, uint32_t code, si
 /* Define a function that copies text from `at` to `to`, and returns where it has stopped: behind
  * `stop`, or at a character that it cannot correct. `BITS` gives one bit for each byte of a mask. */
 #define DEFINE_COPY_PLAIN(name, WIDTH, BITS, FOR_NGRAMS)                                           \
-    static const uint8_t *name(const tokenizer *self, const uint8_t *at, const uint8_t *stop,      \
+    static const uint8_t *name(tokenizer *self, const uint8_t *at, const uint8_t *stop,            \
                                uint8_t *to) {                                                      \
         typedef uint8_t vector __attribute__((vector_size(WIDTH), aligned(1), may_alias));         \
         typedef int8_t mask __attribute__((vector_size(WIDTH)));                                   \
@@ -138,7 +159,7 @@ __attribute__((target("avx2,bmi,bmi2"))) DEFINE_COPY_PLAIN(copy_marked_avx2, 32,
 #endif
 
 typedef enum { VECTORS_NONE, VECTORS_PORTABLE, VECTORS_AVX2 } token_vectors;
-typedef const uint8_t *token_copy(const tokenizer *, const uint8_t *at, const uint8_t *stop, uint8_t *to);
+typedef const uint8_t *token_copy(tokenizer *, const uint8_t *at, const uint8_t *stop, uint8_t *to);
 
 static inline int is_line_space(uint8_t byte) { return byte == ' ' || (byte != '\n' && byte - 9u < 5); }
 

@@ -3,17 +3,25 @@
  * ICU's root rules that Hangul syllables only join each other. */
 #ifndef ENGINE_TOKEN_SEGMENTS_H
 #define ENGINE_TOKEN_SEGMENTS_H
-#include "token_characters.h"
-#include "token_text.h"
+#include "token_typography.h"
 
 #define TOKEN_DEFERRED 3 /* stands for the next line of `deferred`, until a dictionary has split that */
 
 typedef enum { CASE_KEEP, CASE_FOLD, CASE_LOWER, CASE_LOWER_TURKIC } token_case;
 
+/* Numbers of the places in a text at which the rule "prose" matters. Some are counted twice. */
+typedef struct {
+    size_t straight, curly; /* apostrophes inside a word */
+    size_t articles;        /* those of them that follow the word l */
+    size_t italics;         /* underscores at an end of a word */
+} typography_counts;
+
 typedef struct {
     const word_rule *letters; /* the rule "marks" or "letters"; NULL for word boundaries */
     token_case letter_case;
-    int keeps_numbers, has_dictionary;
+    int keeps_numbers, has_dictionary, is_prose;
+    elision_list elided_before, elided_after;
+    typography_counts seen;
     int for_ngrams, ends_sentences; /* whether TOKEN_VISIBLE and TOKEN_BREAK are needed */
     int malformed;                  /* a text had bytes that are not UTF-8 */
     token_buffer out, deferred;
@@ -22,6 +30,13 @@ typedef struct {
 } tokenizer;
 
 static inline void put_mark(tokenizer *self, uint8_t mark) { buffer_put(&self->out, &mark, 1); }
+
+/* Count a character that joins two parts of a word, if it is an apostrophe. */
+static inline void count_apostrophe(tokenizer *self, uint32_t code, int follows_l) {
+    self->seen.straight += code == '\'';
+    self->seen.curly += is_curly_quote(code);
+    self->seen.articles += follows_l & (code == '\'' || is_curly_quote(code));
+}
 
 /* Append a text in the tokenizer's case. */
 static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
@@ -48,6 +63,7 @@ static void put_cased(tokenizer *self, const uint8_t *at, const uint8_t *end) {
 static void put_segment(tokenizer *self, const uint8_t *at, const uint8_t *end, uint32_t all) {
     if (all & IS_LETTER || (all & IS_NUMBER && self->keeps_numbers)) {
         while (end - at > 3 && text_ends_with_joiner(end)) end -= 3;
+        self->seen.italics += (size_t)(at[0] == '_') + (end[-1] == '_');
         put_cased(self, at, end);
         put_mark(self, 0);
     } else if (self->for_ngrams) {
@@ -105,12 +121,14 @@ static span_result put_segments(tokenizer *self, const uint8_t *at, const uint8_
         if (rarely(may_need_nfc(last, properties) || next == KIND_INVISIBLE || code == REPLACEMENT) &&
             !is_normal)
             return SPAN_NOT_NORMAL;
+        if (rarely(is_curly_quote(code)) && self->is_prose) return SPAN_NOT_NORMAL;
         if (rarely(properties & IN_DICTIONARY) && self->has_dictionary)
             return is_normal ? SPAN_NEEDS_DICTIONARY : SPAN_NOT_NORMAL;
         if (1u << next & IGNORED) {
             joins &= ~KINDS(HANGUL);
         } else {
             if ((across = joins_across(kind, next))) across &= next_kind(self, at, end);
+            if (across) count_apostrophe(self, code, here == begin + 1 && (*begin | 0x20) == 'l');
             int is_joined = joins >> next & 1 || across;
             if (!is_joined && !((last & KIND_MASK) == KIND_ZWJ && properties & IS_PICTURE)) {
                 if (begin < here) put_segment(self, begin, here, all);
@@ -164,6 +182,7 @@ static void put_span(tokenizer *self, const uint8_t *at, const uint8_t *end) {
     self->out.used = before;
     normal->used = 0;
     normalize(self->direct, at, end, &self->parts, normal);
+    if (self->is_prose) simplify_typography(self->direct, normal);
     if (!normal->used || put_segments(self, normal->bytes, normal->bytes + normal->used, 1) == SPAN_DONE)
         return;
     self->out.used = before;

@@ -1,11 +1,12 @@
 """Find the words and n-grams of a text: `engine/kernels/tokens.pyi` is its manual.
 
 The work is done by C headers: token_scan.h copies plain text, token_segments.h applies the rules to
-all other text, token_characters.h normalizes it, and token_ngrams.h joins the words.
+all other text, token_characters.h normalizes it, token_typography.h has the rule "prose",
+token_forms.h replaces the words, and token_ngrams.h joins them.
 """
 
 from busy_flag cimport enter, leave
-from libc.stdint cimport uint8_t, uint16_t
+from libc.stdint cimport uint8_t, uint16_t, uint64_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
@@ -29,21 +30,42 @@ cdef extern from "token_scan.h" nogil:
         VECTORS_NONE
         VECTORS_PORTABLE
         VECTORS_AVX2
+    const size_t ELISIONS_MAX, ELISION_BYTES_MAX
+    ctypedef struct elision_list:
+        uint64_t *keys
+        size_t count
+    ctypedef struct typography_counts:
+        size_t straight, curly, articles, italics
     ctypedef struct tokenizer:
         const word_rule *letters
         token_case letter_case
-        bint keeps_numbers, has_dictionary, for_ngrams, ends_sentences, malformed
+        bint keeps_numbers, has_dictionary, for_ngrams, ends_sentences, malformed, is_prose
+        elision_list elided_before, elided_after
+        typography_counts seen
         token_buffer out, deferred, normal, parts, lowered
         uint16_t *direct
 
     bint buffer_room(token_buffer *, size_t more)
+    void buffer_put(token_buffer *, const char *bytes, size_t size)
     void fill_properties(uint16_t *direct)
+    void mark_typography(uint16_t *direct)
+    uint64_t elision_key(const uint8_t *word, size_t length)
+    void split_elisions(elision_list *before, elision_list *after, uint8_t *text, size_t size)
     void normalize(uint16_t *direct, uint8_t *at, uint8_t *end, token_buffer *, token_buffer *out)
     void check_utf8(tokenizer *, uint8_t *at, uint8_t *end)
     void put_mark(tokenizer *, uint8_t mark)
     void put_cased(tokenizer *, uint8_t *at, uint8_t *end)
     void put_deferred(tokenizer *, uint8_t *at, uint8_t *end, uint8_t *segments, uint8_t *their_end)
     void tokenize(tokenizer *, uint8_t *text, size_t start, size_t end, size_t size, token_vectors)
+
+cdef extern from "token_forms.h":
+    ctypedef int form_callback(void *owner, const uint8_t *, size_t, token_buffer *) noexcept
+    ctypedef struct form_cache:
+        token_buffer out
+
+    bint form_cache_open(form_cache *, size_t memory, char *level, form_callback *, void *owner)
+    void form_cache_close(form_cache *)
+    int replace_forms(form_cache *, const uint8_t *text, size_t size)
 
 cdef extern from "token_ngrams.h" nogil:
     const size_t CHAIN_MAX
@@ -97,6 +119,14 @@ cdef bytes take(token_buffer *buffer, size_t padding):
     return content
 
 
+cdef int add_elision(elision_list *listed, bytes word) except -1:
+    if listed.count == ELISIONS_MAX or not 0 < <size_t>len(word) <= ELISION_BYTES_MAX:
+        raise ValueError(f"use up to {ELISIONS_MAX} elided words of {ELISION_BYTES_MAX} bytes")
+    listed.keys[listed.count] = elision_key(word, len(word))
+    listed.count += 1
+    return 0
+
+
 cdef class Tokenizer:
     cdef tokenizer *state
     cdef object dictionary
@@ -105,20 +135,28 @@ cdef class Tokenizer:
 
     def __cinit__(
         self, str rule="unicode", *, str case="keep", bint numbers=True, dictionary=None,
-        bint for_ngrams=False, bint sentences=False, str isa="",
+        bint for_ngrams=False, bint sentences=False, elisions=(), str isa="",
     ):
         cdef tokenizer *state = <tokenizer *>calloc(1, sizeof(tokenizer))
         if state is NULL:
             raise MemoryError
         self.state = state
-        if rule not in ("unicode", "marks", "letters"):
-            raise ValueError(f"rule {rule!r} is not one of unicode, marks, letters")
-        if rule != "unicode":
+        if rule not in ("unicode", "prose", "marks", "letters"):
+            raise ValueError(f"rule {rule!r} is not one of unicode, prose, marks, letters")
+        if rule in ("marks", "letters"):
             state.letters = &rule_marks if rule == "marks" else &rule_letters
         state.letter_case = <token_case><int>CASES.index(case)
         state.keeps_numbers, state.has_dictionary = numbers, dictionary is not None
         state.for_ngrams, state.ends_sentences = for_ngrams, sentences
         fill_properties(state.direct)
+        if rule == "prose":
+            state.is_prose = True
+            mark_typography(state.direct)
+        for word in elisions:
+            if word.endswith("'"):
+                add_elision(&state.elided_before, word[:-1].encode())
+            else:
+                add_elision(&state.elided_after, word[1:].encode())
         self.dictionary = dictionary
         self.vectors = VECTORS_NONE if isa == "none" else VECTORS_PORTABLE
         if "avx2" in isa_levels() and (not isa or isa.startswith("avx")):
@@ -136,6 +174,11 @@ cdef class Tokenizer:
     @property
     def malformed(self):
         return self.state.malformed
+
+    def take_typography(self):
+        cdef dict counts = self.state.seen
+        memset(&self.state.seen, 0, sizeof(typography_counts))
+        return counts
 
     cdef int begin(self) except -1:
         enter(&self.busy)
@@ -166,9 +209,16 @@ cdef class Tokenizer:
                     start = end
             if self.state.deferred.used or self.state.deferred.failed:
                 self.split_deferred()
+            self.split_elided()
             return self.result(TEXT_SLACK)
         finally:
             leave(&self.busy)
+
+    cdef void split_elided(self) noexcept:
+        cdef tokenizer *state = self.state
+        cdef token_buffer *out = &state.out
+        if state.elided_before.count or state.elided_after.count:
+            split_elisions(&state.elided_before, &state.elided_after, out.bytes, out.used)
 
     cdef int split_deferred(self) except -1:
         cdef bytes rest = take(&self.state.out, 0)
@@ -191,6 +241,46 @@ cdef class Tokenizer:
             return self.result(0).decode()
         finally:
             leave(&self.busy)
+
+
+cdef class FormCache:
+    cdef form_cache cache
+    cdef object replace, error
+    cdef bint busy
+
+    def __cinit__(self, replace, size_t memory, str isa=""):
+        cdef bytes level = (isa if isa in isa_levels() else isa_levels()[-1]).encode()
+        self.replace = replace
+        if not form_cache_open(&self.cache, memory, level, put_replacement, <void *>self):
+            raise MemoryError
+
+    def __dealloc__(self):
+        form_cache_close(&self.cache)
+
+    def replaced(self, bytes tokens not None):
+        if not tokens.endswith(PADDING) or len(tokens) >> 31:
+            raise ValueError("a token text ends with PADDING, and has less than 2 GiB")
+        enter(&self.busy)
+        try:
+            self.cache.out.used = 0
+            if replace_forms(&self.cache, tokens, len(tokens) - TEXT_SLACK) < 0:
+                raise self.error
+            return take(&self.cache.out, TEXT_SLACK)
+        finally:
+            self.error = None
+            leave(&self.busy)
+
+
+cdef int put_replacement(void *owner, const uint8_t *form, size_t size, token_buffer *out) noexcept:
+    cdef FormCache cache = <FormCache>owner
+    cdef bytes found
+    try:
+        found = cache.replace((<const char *>form)[:size])
+        buffer_put(out, found, len(found))
+    except BaseException as error:
+        cache.error = error
+        return -1
+    return 0
 
 
 cdef class NgramRule:

@@ -6,20 +6,15 @@ import os
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from runpy import run_path
 
-from engine.bounded_input import over_limit, parse_json, read_limited
-from engine.errors import NotFoundError, UsageError, unreadable_file
+from engine.bounded_input import parse_json
+from engine.errors import NotFoundError, UsageError
 from engine.extras import install_advice
-from engine.kernels.lines import is_utf8
-from engine.mapreduce.inputs.blocks import Reading, RecordTooLong
-from engine.mapreduce.inputs.decoding.unpacking import open_data
-from engine.mapreduce.inputs.documents import DocumentReader
-from engine.mapreduce.inputs.input_files import InputFile
-from engine.mapreduce.inputs.records.record_formats import LINES
+from engine.mapreduce.apps.list_files import read_list_file
+from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 
 BYTES_MAX = 4 << 20
 _LANGUAGES = {
@@ -40,7 +35,9 @@ def find_stop_words(name: str, split: Callable[[str], list[str]], rule: str) -> 
     if name.isascii() and name.isalpha() and (os.path.isdir(name) or not os.path.exists(name)):
         # A word that the rule splits, such as "so-called", must not remove its parts.
         entries = [split(entry) for word in _list_of(name) for entry in {word, word.capitalize()}]
-        found = [one for words in entries if len(words) == 1 or rule != "unicode" for one in words]
+        if rule in BOUNDARY_RULES:
+            entries = [words for words in entries if len(words) == 1]
+        found = [word for words in entries for word in words]
     elif not (found := split(read_stop_words(name))):
         raise UsageError(f"--stop-words {name}: has no words; write one in each line.")
     apostrophes = (word.replace(*pair) for word in found for pair in ("'’", "’'"))
@@ -69,28 +66,8 @@ def read_stop_words(path: str) -> str:
 
     The file may be a JSON list, and compressed or UTF-16 like an input. Raises an EngineError.
     """
-    name = f"--stop-words {path}"
-    try:
-        with open(path, "rb") as file:
-            stored = read_limited(file, BYTES_MAX, name)
-    except OSError as error:
-        missing = (
-            f"--stop-words {path}: no such file; name a text file with the words to leave out."
-        )
-        raise unreadable_file(path, error, missing=missing) from error
-    entry, data = InputFile(os.path.abspath(path), (len(stored), 0, 0)), bytearray()
-    open_file = partial(open_data, entry.path, stored)
-    too_large = UsageError(f"{over_limit(name, None, BYTES_MAX)}.")
-    try:
-        for block in DocumentReader(Reading(LINES)).read(entry, "", open_file, BYTES_MAX):
-            data += block.data + b"\n"
-            if len(data) > BYTES_MAX + 1:
-                raise too_large
-    except RecordTooLong:
-        raise too_large from None
-    if not is_utf8(data):
-        raise UsageError(f"--stop-words {path}: is not UTF-8; save it as plain text (UTF-8).")
+    data = read_list_file("--stop-words", path, BYTES_MAX, "the words to leave out")
     if data.lstrip().startswith(b"["):
         with suppress(ValueError, TypeError):
-            return "\n".join(parse_json(bytes(data)))
+            return "\n".join(parse_json(data))
     return re.sub(r"[#|].*", "", data.decode())

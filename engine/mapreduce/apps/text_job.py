@@ -11,9 +11,12 @@ NOT_SET = "(none)"
 TEXT_OPTIONS: dict[str, Any] = {"field": NOT_SET, "strip_gutenberg": False, "extract": NOT_SET}
 """Options of all of them; the engine applies these before `map` gets a record."""
 RULE_OPTIONS: dict[str, Any] = dict.fromkeys(
-    ("lower", "language", "word_pattern", "no_numbers", "no_dictionary", "ngram_per_sentence"),
+    (
+        "lower", "language", "word_pattern", "no_numbers", "no_dictionary", "ngram_per_sentence",
+        "stem", "lemmas",
+    ),
     NOT_SET,
-)
+)  # fmt: skip
 """Options of `wordcount` and `index` that need a `WordRule`."""
 WORD_OPTIONS: dict[str, Any] = {
     "ngram": NOT_SET,
@@ -24,6 +27,8 @@ WORD_OPTIONS: dict[str, Any] = {
 """All their options that say what is counted, apart from `words` and `fold_case`."""
 COUNT_OPTIONS: dict[str, Any] = {"min_count": NOT_SET, "by": NOT_SET, "table": NOT_SET}
 """Further options of the word count."""
+BOUNDARY_RULES = ("unicode", "prose")
+"""Values of the option `words` that use Unicode's word boundaries, and so need a `WordRule`."""
 NGRAM_MAX = 8
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""

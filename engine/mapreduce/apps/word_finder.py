@@ -10,13 +10,31 @@ from itertools import islice, pairwise
 from engine.errors import UsageError
 from engine.kernels.tokens import PADDING, NgramRule, Tokenizer
 from engine.mapreduce.apps.text_job import ngram_sizes, text_option
+from engine.mapreduce.inputs.input_warnings import LEMMA_FOUND
 from engine.mapreduce.job import Job
+from engine.mapreduce.messages import InputNote
 from engine.record import Record
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.mapreduce.apps.word_forms import WordForms
 
 DOCUMENT_END = b"\f"
 _VISIBLE, _BREAK = "\x01", "\x02"
 """Bytes of a token text; see `ext/words/token_text.h`."""
 _TURKIC = ("tr", "tur", "turkish", "az", "aze", "azerbaijani")
+_ELISIONS = {
+    ("fr", "fra", "fre", "french"): """
+        c' ç' d' j' l' m' n' s' t' qu' jusqu' lorsqu' puisqu' quoiqu'
+    """,
+    ("it", "ita", "italian"): """
+        l' gl' un' d' c' m' n' s' t' v' ch' all' coll' dall' dell' nell' pell' sull' agl' cogl'
+        dagl' degl' negl' sugl' gliel' quest' quell' alcun' ciascun' nessun' qualcun' qualcos'
+        quant' tutt' anch' neanch' senz' com' cos' dov' quand' ond' bell' buon' mezz'
+    """,
+    ("ca", "cat", "catalan"): "l' d' m' n' s' t' 'l 'ls 'm 'n 'ns 's 't",
+}
+"""The elided words that the rule "prose" cuts off, by the names of each language."""
 _FIRST_LINE = "\u4e00\u4e00\n"
 """Loads ICU's dictionary of Chinese and Japanese. Until then, it splits some Kana differently."""
 
@@ -34,6 +52,20 @@ class WordRule(Record):
     """Words of the shortest and of the longest n-grams."""
     per_line: bool
     per_sentence: bool
+    elisions: tuple[str, ...] = ()
+    stem: str = ""
+    """Name of a Snowball algorithm, or ""."""
+
+
+def elisions_of(language: str) -> tuple[str, ...]:
+    """Return the elided words of a value of `--language`; most languages have none."""
+    name = _language_name(language)
+    return next((tuple(words.split()) for names, words in _ELISIONS.items() if name in names), ())
+
+
+def _language_name(language: str) -> str:
+    """Return a code without its region: fr for fr-CA."""
+    return re.split("[-_]", language.lower())[0]
 
 
 def word_rule_of(job: Job, fold_case: bool) -> WordRule:
@@ -42,20 +74,41 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
     if lower and fold_case:
         raise UsageError("--lower and --fold-case exclude each other; give --lower for a table.")
     case = "lower" if lower else "fold" if fold_case else "keep"
-    if language is not None:
-        if not lower:
-            raise UsageError("--language only changes --lower; add that, or leave it out.")
-        if (name := re.split("[-_]", language.lower())[0]) in _TURKIC:
-            case = "turkic"
-        elif not re.fullmatch("[a-z]{2,3}", name):
-            raise UsageError(f"--language {language!r}: give a code of ISO 639, such as tr or en.")
-    pattern = text_option(job, "word_pattern")
+    words, pattern = job.settings["words"], text_option(job, "word_pattern")
     if pattern is not None:
         _check_pattern(pattern)
+    elisions = elisions_of(language or "") if words == "prose" and not pattern else ()
+    if language is not None and not elisions:
+        _check_language(language, lower)
+        if _language_name(language) in _TURKIC:
+            case = "turkic"
     numbers, dictionary = (not text_option(job, name) for name in ("no_numbers", "no_dictionary"))
     breaks = (text_option(job, "ngram_per_line"), text_option(job, "ngram_per_sentence"))
-    words = job.settings["words"]
-    return WordRule(words, case, pattern or "", numbers, dictionary, ngram_sizes(job), *breaks)
+    rule = WordRule(words, case, pattern or "", numbers, dictionary, ngram_sizes(job), *breaks)
+    return rule._replace(elisions=elisions, stem=_stem_of(job))
+
+
+def _check_language(language: str, lower: bool) -> None:
+    """Raise UsageError unless a language that splits no elisions can apply to `--lower`."""
+    name = _language_name(language)
+    if elisions_of(language) and not lower:
+        advice = "add --words prose, without --word-pattern"
+        raise UsageError(f"--language {language} splits elisions only in the rule prose; {advice}.")
+    if not lower:
+        raise UsageError("--language only changes --lower; add that, or leave it out.")
+    if name not in _TURKIC and not re.fullmatch("[a-z]{2,3}", name):
+        raise UsageError(f"--language {language!r}: give a code of ISO 639, such as tr or en.")
+
+
+def _stem_of(job: Job) -> str:
+    """Return the algorithm of `--stem`, or "". Raises UsageError."""
+    stem, lemmas = text_option(job, "stem"), text_option(job, "lemmas")
+    if "" in (stem, lemmas):
+        flag = "--stem" if stem == "" else "--lemmas"
+        raise UsageError(f"{flag} is empty: perhaps a variable of the shell is not set.")
+    if stem and lemmas:
+        raise UsageError("--stem and --lemmas exclude each other; leave out one of them.")
+    return str(stem or "").lower()
 
 
 def _check_pattern(pattern: str) -> None:
@@ -75,11 +128,19 @@ class WordFinder:
     """Finds words and n-grams, as the token texts of `engine.kernels.tokens`.
 
     N-grams with one of `stop_words` are left out. Single words are not, unless they are in a range
-    of sizes, since it is faster to drop them once they are counted.
+    of sizes, since it is faster to drop them once they are counted. `forms` replaces the words
+    before n-grams are formed.
     """
 
-    def __init__(self, rule: WordRule, stop_words: Iterable[str] = (), isa: str = "") -> None:
-        self.rule = rule
+    def __init__(
+        self,
+        rule: WordRule,
+        stop_words: Iterable[str] = (),
+        isa: str = "",
+        forms: WordForms | None = None,
+    ) -> None:
+        self.rule, self.forms = rule, forms
+        self.stop_words = frozenset(stop_words)
         self.path = "a text"
         """Name of the current document, for messages."""
         self.has_ngrams = rule.sizes[1] > 1
@@ -90,10 +151,21 @@ class WordFinder:
             dictionary=self._segment if rule.dictionary else None,
             for_ngrams=self.has_ngrams,
             sentences=rule.per_sentence,
+            elisions=rule.elisions,
             isa=isa,
         )
-        listed = map(str.encode, stop_words if self.has_ngrams else ())
+        listed = map(str.encode, self.stop_words if self.has_ngrams else ())
         self.ngram_rule = NgramRule(*rule.sizes, per_line=rule.per_line, stop_words=listed)
+
+    def memory_left(self, memory: int) -> int:
+        """Return the bytes of `memory` that stems or lemmas leave to the tables of a worker."""
+        return memory if self.forms is None else max(memory - self.forms.memory, memory // 4)
+
+    def lemma_notes(self) -> list[InputNote]:
+        """Return the note whether any word was in the list of lemmas, if there is a list."""
+        if self.forms is None or self.rule.stem:
+            return []
+        return [InputNote(LEMMA_FOUND, "", int(self.forms.has_found_lemma))]
 
     def find(self, text: str) -> list[str]:
         """Return the words or n-grams of a text, in order."""
@@ -107,10 +179,21 @@ class WordFinder:
         tokens = self.tokens(text[context:], ends)
         if not self.has_ngrams:
             return [tokens]
-        return self.ngram_rule.ngrams(text[:context] + tokens, context)
+        before = self.replaced_context(text[:context])
+        return self.ngram_rule.ngrams(before + tokens, len(before))
+
+    def replaced_context(self, context: bytes) -> bytes:
+        """Return the context of a block with its words replaced; the reader has left them."""
+        if self.forms is None or not context:
+            return context
+        return self.forms.replaced(context + PADDING).removesuffix(PADDING)
 
     def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
         """Return the words of a text, in which documents may end at `ends`."""
+        tokens = self._written_words(text, ends)
+        return tokens if self.forms is None else self.forms.replaced(tokens)
+
+    def _written_words(self, text: bytes, ends: Iterable[int] | None) -> bytes:
         if not self.rule.pattern:
             return self.tokenizer.tokens(text, ends)
         if ends is None:

@@ -3,7 +3,7 @@
 A word begins with a letter and continues through letters, marks (Mn, Mc) and the joiners U+200C and
 U+200D; joiners at its end are not part of it. `--set words=letters` selects the rule of MIT's labs:
 a word is a maximal run of letters. Both rules use the same versioned Unicode table, not that of the
-Python version that runs the job. The rule "unicode" and further options are in `word_finder`.
+Python version that runs the job. `word_finder` has the further rules and options.
 
 Compiled kernels count the words (`native`). The functions here define the result, and tests compare
 the kernels with them. Bytes that are not UTF-8 reach `map` as U+FFFD, which is not a letter, so
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from engine.errors import UsageError
 from engine.mapreduce.apps.text_job import (
+    BOUNDARY_RULES,
     COUNT_OPTIONS,
     NGRAM_MAX,
     RULE_OPTIONS,
@@ -34,7 +35,7 @@ __all__ = ["WordCount"]
 
 Find = Callable[[str], list[str]]
 
-RULES = ("marks", "letters", "unicode")
+RULES = ("marks", "letters", *BOUNDARY_RULES)
 """Values of the option `words`, the default first."""
 
 _TEXT_RECORDS = ("lines", "files", "documents")
@@ -87,12 +88,13 @@ class WordJob(TextJob):
     """None if the words are those of the function `words`, and need no further step."""
     _engine_finder: WordFinder | None = None
     _engine_left_out: frozenset[str] | None = None
+    _engine_lemmas: bytes | None = None
 
     def _engine_set_rule(self, *, fold_case: bool, is_needed: bool) -> None:
         """Check the options, and make a `WordRule` if the caller or an option needs one."""
         shortest, longest = ngram_sizes(self)
         is_needed |= any(text_option(self, name) not in (None, False) for name in RULE_OPTIONS)
-        if not is_needed and shortest == longest and self.settings["words"] != "unicode":
+        if not is_needed and shortest == longest and self.settings["words"] not in BOUNDARY_RULES:
             return
         from engine.mapreduce.apps.word_finder import word_rule_of
 
@@ -111,11 +113,9 @@ class WordJob(TextJob):
 
     def _engine_find(self, rule: WordRule, text: str) -> list[str]:
         """Return the words or n-grams of a text, without stop words."""
-        left_out = stop_words_of(self)
         if self._engine_finder is None:
-            from engine.mapreduce.apps.word_finder import WordFinder
-
-            self._engine_finder = WordFinder(rule, left_out)
+            self._engine_finder = make_finder(self, rule)
+        left_out = self._engine_finder.stop_words
         self._engine_finder.path = self.input_path or self._engine_finder.path
         return [word for word in self._engine_finder.find(text) if word not in left_out]
 
@@ -134,8 +134,8 @@ class WordCount(WordJob):
             records = "jsonl"
 
     A subclass with methods of its own runs in Python. Its `map` gets the text of the field, or
-    whole documents for n-grams across lines. Only the inherited `map` forms n-grams and leaves out
-    stop words.
+    whole documents for n-grams across lines. Only the inherited `map` forms n-grams, finds stems
+    and leaves out stop words.
 
     A name that a subclass declares in `options` is its own, and engine does not apply it, with
     these exceptions:
@@ -276,6 +276,53 @@ def _word_splitter(job: WordJob) -> Find:
     finder = WordFinder(rule._replace(sizes=(1, 1), pattern=rule.pattern and r"\S+", numbers=True))
     finder.path = "The list of --stop-words"
     return finder.find
+
+
+def lemmas_of(job: Job) -> bytes:
+    """Return the packed list of a job's lemmas, or b"". The first call reads it."""
+    if not isinstance(job, WordJob) or (path := text_option(job, "lemmas")) is None:
+        return b""
+    if job._engine_lemmas is None:
+        from engine.kernels.tokens import Tokenizer
+        from engine.mapreduce.apps.lemmas import read_lemmas
+
+        assert job._engine_rule is not None
+        tokenizer = Tokenizer(case=job._engine_rule.case)
+        job._engine_lemmas = read_lemmas(
+            str(path), lambda text: tokenizer.normalized(text.encode())
+        )
+    return job._engine_lemmas
+
+
+def check_lemmas_fit(job: Job, memory: int) -> None:
+    """Raise UsageError if the lemmas of a job would take more than half of a worker's memory."""
+    if packed := lemmas_of(job):
+        from engine.mapreduce.apps.lemmas import lemmas_memory
+
+        if (needed := 2 * lemmas_memory(packed)) > memory:
+            raise UsageError(
+                f"--lemmas {text_option(job, 'lemmas')}: the list does not fit into the memory of "
+                f"a worker; add --memory {(needed >> 20) + 1}, or shorten it."
+            )
+
+
+def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20) -> WordFinder:
+    """Return the finder of a job's words, for a worker that has `memory` bytes."""
+    from engine.mapreduce.apps.word_finder import WordFinder
+
+    stop_words, lemmas = stop_words_of(job), lemmas_of(job)
+    if not rule.stem and not lemmas:
+        return WordFinder(rule, stop_words, isa)
+    from engine.mapreduce.apps.word_forms import STOP_WORD, WordForms
+
+    forms = WordForms(rule.stem, lemmas, stop_words, memory)
+    return WordFinder(rule, [STOP_WORD] if stop_words else [], isa, forms)
+
+
+def set_lemmas(job: Job, packed: bytes) -> None:
+    """Give a job the lemmas that its planner has read, so that workers need no file."""
+    if isinstance(job, WordJob):
+        job._engine_lemmas = packed
 
 
 def set_stop_words(job: Job, found: Iterable[str]) -> None:

@@ -26,6 +26,7 @@ def count(
     top: int | None = None,
     arrow: bool = False,
     stop_words: Path | Iterable[str] | None = None,
+    lemmas: Path | Mapping[str, str] | None = None,
     include: str | Iterable[str] = (),
     exclude: str | Iterable[str] = (),
     skip_unreadable: bool = False,
@@ -46,7 +47,8 @@ def count(
     less memory. For a result that does not fit into memory, use that command.
 
     `top` limits the rows of each group. `against` is a corpus to compare with, and requires
-    `arrow`. `stop_words` is a language, a file or the words themselves. `options` are the flags of
+    `arrow`. `stop_words` is a language, a file or the words themselves. `lemmas` is a file, or a
+    dict with the lemma of each form. `options` are the flags of
     `engine count` for words and fields, such as `lower=True`, `ngram="1-3"`, `field="text"` or
     `by="document"`. The other arguments are those of `run`.
 
@@ -81,9 +83,10 @@ def count(
         if isinstance(stop_words, str | os.PathLike | None):
             options["stop_words"] = stop_words
         elif listed := list(map(str, stop_words)):
-            options["stop_words"] = path = os.path.join(folder.path, "stop-words.json")
-            with open(path, "w", encoding="ascii") as file:
-                file.write(json_text(listed))
+            options["stop_words"] = _saved_list(folder, "stop-words.json", listed)
+        if isinstance(lemmas, Mapping):
+            lemmas = _saved_list(folder, "lemmas.json", dict(lemmas))
+        options["lemmas"] = lemmas
         request = request._replace(options=(*request.options, *_job_options(options)))
         counts = WordCounts(request, others)
         with counts.session():
@@ -95,6 +98,13 @@ def count(
             from engine.mapreduce.counting.arrow_tables import arrow_table
 
             return arrow_table(counts.columns, counts.batches(top, PIECE_ROWS))
+
+
+def _saved_list(folder: WorkFolder, name: str, listed: object) -> str:
+    """Write a list of words as JSON into the work folder, and return its path."""
+    with open(path := os.path.join(folder.path, name), "w", encoding="ascii") as file:
+        file.write(json_text(listed))
+    return path
 
 
 def _job_options(options: Mapping[str, object]) -> Iterable[tuple[str, str]]:

@@ -9,6 +9,7 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.json_text import json_text
 from engine.kernels.frequencies import Batch
 from engine.mapreduce import client
+from engine.mapreduce.apps.text_job import YES
 from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
@@ -16,11 +17,13 @@ from engine.mapreduce.counting.work_folder import WorkFolder
 from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction, extraction_version
 from engine.mapreduce.inputs.input_files import public_name
 from engine.mapreduce.inputs.listing import find_inputs, find_small_inputs, selection_for
+from engine.mapreduce.inputs.typography import TYPOGRAPHY, prose_advice
 from engine.mapreduce.outputs.output_committer import OUTPUT_PREFIX
 from engine.mapreduce.request import Request, Summary, default_memory, memory_to_fill
 from engine.runtime.system import usable_cores
 from engine.static_typing import TYPE_CHECKING, Any, Iterator
 from engine.storage.files import write_atomically
+from engine.terminal import print_notice
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -52,7 +55,10 @@ class WordCounts:
     """
 
     def __init__(self, request: Request, against: tuple[str, ...] = ()) -> None:
-        options = DEFAULT_OPTIONS | dict(request.options) | {"table": "yes"}
+        given = dict(request.options)
+        self._given_rule = given.get("words")
+        rule = {"words": "prose"} if _needs_prose(given, bool(against)) else {}
+        options = DEFAULT_OPTIONS | rule | given | {"table": "yes"}
         # The job keeps rare words, since they are part of the totals.
         self.min_count = _min_count(options.pop("min_count", "1"))
         self.by = options.get("by")
@@ -82,11 +88,20 @@ class WordCounts:
     def run(self, folder: WorkFolder) -> None:
         """Run or resume the jobs. Raises an EngineError, also if a corpus has no words."""
         self._folder = folder
+        self._keep_rule_of_killed_count()
         reducers = self.requests[0].reducers or self._default_reducers()
         self.requests = [request._replace(reducers=reducers) for request in self.requests]
         if len(self.requests) > 1:
             _check_paths(self.requests[1].inputs)
         self._run_jobs()
+
+    def _keep_rule_of_killed_count(self) -> None:
+        """Resume with the rule unicode if the count began with it, as it did in release 0.4."""
+        options = dict(self.requests[0].options)
+        if options["words"] == "prose" and not self._folder.begin_prose() and not self._given_rule:
+            print_notice("the count began with --words unicode, and goes on with that rule.")
+            self._given_rule = options["words"] = "unicode"
+            self.requests = [one._replace(options=tuple(options.items())) for one in self.requests]
 
     def _default_reducers(self) -> int:
         """Return one for each core or worker, since each part is added up and sorted by one.
@@ -118,7 +133,15 @@ class WordCounts:
                 for warning in summary.warnings:
                     error.add_note(f"engine: {warning}")
                 raise error
-            self.summaries.append(summary._replace(output=""))
+            self.summaries.append(self._with_advice(summary, request)._replace(output=""))
+
+    def _with_advice(self, summary: Summary, request: Request) -> Summary:
+        """Return a summary with a warning in place of its counts of apostrophes and italics."""
+        options = dict(request.options)
+        advice = prose_advice(summary.notes.pop(TYPOGRAPHY, {}), options)
+        if advice and self._given_rule in (None, "prose") and "word_pattern" not in options:
+            return summary._replace(warnings=(*summary.warnings, advice))
+        return summary
 
     def table(self, top: int | None, corpus: int | None = None) -> SortedTable:
         """Return the table, with the first `top` rows of each group. Raises OSError.
@@ -183,6 +206,19 @@ def corpus_name(request: Request) -> str:
     return f"{name} and {len(rest):,} more" if rest else name
 
 
+def _needs_prose(options: dict[str, str], is_comparison: bool) -> bool:
+    """Return whether the rule unicode would give wrong results for a count with these options."""
+    if "word_pattern" in options:
+        return False
+    if is_comparison or options.get("strip_gutenberg", "no").lower() in YES:
+        return True
+    if "language" not in options:
+        return False
+    from engine.mapreduce.apps.word_finder import elisions_of
+
+    return bool(elisions_of(options["language"]))
+
+
 def _min_count(text: str) -> int:
     if text.isascii() and text.isdigit() and len(text) < 20 and 1 <= int(text) <= _NUMBER_MAX:
         return int(text)
@@ -226,7 +262,8 @@ def _saved_summary(request: Request, path: str) -> Summary | None:
     if has_other_extraction and depends_on_extraction(summary.notes.get("documents", ()), inputs):
         return None  # its words must not be compared with those of this release
     files = [entry.path for entry in inputs]
-    files += dict(request.options).get("stop_words", "").split("\n")
+    options = dict(request.options)
+    files += [*options.get("stop_words", "").split("\n"), options.get("lemmas", "")]
     saved_at = os.stat(path).st_mtime_ns
     changed = (one for one in files if os.path.isfile(one) and os.stat(one).st_ctime_ns > saved_at)
     if what := "--encoding" if encoding != request.encoding else next(changed, ""):

@@ -7,6 +7,7 @@
         replace               the count was started with --force
         failed                its table could not be written, so a new count may replace it
         reducers              their number, if it is that of the workers and not of the cores
+        prose                 the count uses that rule, which release 0.4 never chose
         remote                URL of the remote folder, without credentials
         job-N/                output of the job for each corpus
         job-N.json            its summary, once it has finished
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
 _JOBS = ("job-0", "job-1")
 _SUMMARIES = tuple(f"{job}.json" for job in _JOBS)
-_RESUMED = ("replace", "reducers", "remote", *_JOBS, *_SUMMARIES)
+_RESUMED = ("replace", "reducers", "prose", "remote", *_JOBS, *_SUMMARIES)
 
 
 class _DeferredSignals:
@@ -238,7 +239,7 @@ class WorkFolder:
 
     def _clear(self) -> None:
         """Remove all but the lock. A kill meanwhile leaves each job whole or absent."""
-        self._remove_all_but("reducers", *_JOBS)
+        self._remove_all_but("reducers", "prose", *_JOBS)
         for job in filter(os.path.exists, map(self._inside, _JOBS)):
             if os.path.exists((output := OutputDirectory(job)).journal_path):
                 output.acquire(force=True, resume=False)  # removes its files in --scratch
@@ -273,6 +274,12 @@ class WorkFolder:
     def reducers_path(self) -> str:
         """Return the path of the file with the number of reducers."""
         return self._inside("reducers")
+
+    def begin_prose(self) -> bool:
+        """Record that the count uses the rule prose; False if its jobs have begun with another."""
+        if not self._has_any("prose", *_JOBS, *_SUMMARIES):
+            write_atomically(self._inside("prose"), b"")
+        return self._has_any("prose")
 
     def new_sort_folder(self) -> str:
         """Create a folder for the runs of one table, and return its path or URL."""

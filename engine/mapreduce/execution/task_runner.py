@@ -86,6 +86,10 @@ def configure_job(job: Job, config: messages.JobConfig) -> None:
         from engine.mapreduce.apps.wordcount import set_stop_words
 
         set_stop_words(job, config.stop_words.split(" "))
+    if config.lemmas:
+        from engine.mapreduce.apps.wordcount import set_lemmas
+
+        set_lemmas(job, config.lemmas)
     if config.join_sides:
         from engine.mapreduce.join import set_sides
 

@@ -15,7 +15,7 @@ from engine.mapreduce import progress
 from engine.mapreduce.apps.grep import Grep, search_pattern
 from engine.mapreduce.apps.index import Index
 from engine.mapreduce.apps.text_job import TextJob, text_option
-from engine.mapreduce.apps.wordcount import stop_words_of
+from engine.mapreduce.apps.wordcount import make_finder
 from engine.mapreduce.execution.executor import MAP, READING, SHUFFLE
 from engine.mapreduce.execution.field_text import field_text
 from engine.mapreduce.execution.native_executor import word_too_long
@@ -77,16 +77,15 @@ class IndexExecutor(_TextExecutor):
     stages: Mapping[str, str] = {"_finish_map": SHUFFLE}
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
-        share = config.memory // 4
-        self._finder = None
+        self._finder, memory = None, config.memory
         if rule := vars(job).get("_engine_word_rule"):
-            from engine.mapreduce.apps.word_finder import WordFinder
-
-            self._finder = WordFinder(rule, stop_words_of(job), config.isa)
+            self._finder = make_finder(job, rule, config.isa, memory)
+            memory = self._finder.memory_left(memory)
+        share = memory // 4
         name = "marks" if rule else job.settings["words"]
         self._words = WordTable(1, share, rule=name, isa=config.isa)
         self._name = ""
-        super().__init__(config._replace(memory=config.memory - share), job, page)
+        super().__init__(config._replace(memory=memory - share), job, page)
 
     @property
     def keys(self) -> int:
@@ -134,8 +133,11 @@ class IndexExecutor(_TextExecutor):
         if self._words.keys:
             self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
             words = self._words.take_words()
-            if left_out := stop_words_of(self.job):
-                words = [word for word in words if word not in left_out]
+            if self._finder is not None:
+                if left_out := self._finder.stop_words:
+                    words = [word for word in words if word not in left_out]
+                for note in self._finder.lemma_notes():
+                    self._report.note(note)
             self._feed(pairs, path_to_text(self._name), [words])
 
 

@@ -24,7 +24,8 @@ from engine.kernels.tokens import PADDING
 from engine.kernels.words import WordTable, WordTooLong, partition
 from engine.mapreduce import progress
 from engine.mapreduce.apps.text_job import text_option
-from engine.mapreduce.apps.word_finder import DOCUMENT_END, WordFinder
+from engine.mapreduce.apps.word_finder import DOCUMENT_END
+from engine.mapreduce.apps.wordcount import make_finder
 from engine.mapreduce.execution.executor import (
     MAP,
     READING,
@@ -39,8 +40,9 @@ from engine.mapreduce.execution.native_executor import (
     word_too_long,
 )
 from engine.mapreduce.inputs.blocks import Block
+from engine.mapreduce.inputs.typography import TYPOGRAPHY
 from engine.mapreduce.job import Job
-from engine.mapreduce.messages import JobConfig, Map, Reduce, Scanned
+from engine.mapreduce.messages import InputNote, JobConfig, Map, Reduce, Scanned
 from engine.mapreduce.request import memory_to_fill
 from engine.static_typing import TYPE_CHECKING
 from engine.storage.sorted_runs import SegmentRange
@@ -73,10 +75,12 @@ class TokenExecutor(CountExecutor):
 
     def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
         super().__init__(config, job, page)
-        self._finder = WordFinder(self.documents.reading.word_rule, isa=config.isa)
+        self._finder = make_finder(job, self.documents.reading.word_rule, config.isa, config.memory)
+        self._stop_words = [word.encode() for word in self._finder.stop_words]
         self._by = text_option(job, "by")
         self._packs = self._by == "document" and not self.documents.reading.field
         memory = memory_to_fill(config.memory) if self._finder.has_ngrams else config.memory
+        memory = self._finder.memory_left(memory)
         self._share = memory // (3 if self._by else 2)
         self._whole, self._parts = self._new_table(), self._new_table()
         self._waiting: dict[bytes, list[bytes]] = defaultdict(list)
@@ -159,7 +163,7 @@ class TokenExecutor(CountExecutor):
             else:
                 self._report.inspect(self.job, path, block.data)
         if not self._held:
-            self._context = block.data[: block.context]
+            self._context = self._finder.replaced_context(block.data[: block.context])
         self._held.append(self._finder.tokens(block.data[block.context :]))
         if self._target is None and sum(map(len, self._held)) > HELD_BYTES_MAX:
             self._target = self._parts if self._by else self._whole
@@ -307,6 +311,14 @@ class TokenExecutor(CountExecutor):
     def _write_section_of(self, table: Table, group: bytes, identifier: bytes = b"") -> None:
         self._append(table, group, identifier)
         self._end_section()
+
+    def _finish_map(self) -> None:
+        for note in self._finder.lemma_notes():
+            self._report.note(note)
+        if text_option(self.job, "table"):
+            counts = self._finder.tokenizer.take_typography() | {"bytes": self._bytes}
+            for name, count in counts.items():
+                self._report.note(InputNote(TYPOGRAPHY, name, count))
 
     def _spill(self) -> None:
         self._end_document(is_whole=False)

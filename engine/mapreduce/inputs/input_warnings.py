@@ -39,6 +39,8 @@ PLAIN_TEXT = "plain text"
 """The `names` of such a note for a text that is no known kind of document."""
 CSV_FLAGS, OWN_ATTRIBUTE = "csv flags", "own attribute"
 """Kinds of notes about the job. The amount of the first counts the blocks that the flags met."""
+LEMMA_FOUND = "lemma found"
+"""Kind of a note whose amount is 0 as long as no word was in the list of `--lemmas`."""
 BATCH_FIELD = "batch field"
 """Kind of a note whose `path` is a name in `batch_columns`, and whose amount counts its values."""
 
@@ -92,6 +94,11 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
         warnings.append(
             "no row of CSV was read with the --csv-… flags; check that they do not leave out all "
             'lines, and for records = "auto" that the files end in .csv or .tsv.'
+        )
+    if any(not note.amount for note in by_kind[LEMMA_FOUND].values()):
+        warnings.append(
+            "no word was in the list of --lemmas; check that each line has a lemma and then its "
+            "forms, and add --lower if their case differs."
         )
     if empty := [name for name, note in by_kind[BATCH_FIELD].items() if name and not note.amount]:
         warnings.append(f"no JSON line has a value for {empty[0]!r}; check it in batch_columns.")

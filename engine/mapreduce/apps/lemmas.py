@@ -1,0 +1,157 @@
+"""The list of `--lemmas`: reading the user's file, and the packed form in which workers get it."""
+
+from __future__ import annotations
+
+import csv
+import re
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from io import BytesIO
+from itertools import islice
+
+from engine.bounded_input import parse_json
+from engine.errors import UsageError
+from engine.mapreduce.apps.list_files import read_list_file
+
+BYTES_MAX = 32 << 20
+_PACKED_BYTES_MAX = 10 << 20
+"""The packed list must fit into one message to a worker, beside the stop words."""
+_SEPARATORS = ("->", "\t", ": ", ";", ",")
+"""Separators of the cells of a line, besides spaces. AntConc's lists have the arrow."""
+_SAMPLED_LINES, _HEADER_LINES = 100, 5
+_LEMMA_TITLES = {"lemma", "lemmas", "headword"}
+_FORM_TITLES = {"form", "forms", "token", "word", "wordform", "word form", "ortho"}
+_FORMS_PER_LEMMA_MIN = 0.9
+_control = re.compile("[\0-\x08\x0b-\x1f]")
+
+Pair = tuple[str, str]
+"""A form and its lemma."""
+
+
+def read_lemmas(path: str, normalize: Callable[[str], str]) -> bytes:
+    """Return the packed list of a file. Raises an EngineError.
+
+    `normalize` gives a text the case and the spelling of the job's words.
+    """
+    data = read_list_file("--lemmas", path, BYTES_MAX, "a lemma and its forms in each line")
+    text = data.decode().replace("\ufeff", "")
+    try:
+        pairs = _json_pairs(text) if text.lstrip().startswith("{") else _table_pairs(text)
+        lines = "".join(map(_line, pairs))
+    except (ValueError, csv.Error) as error:
+        raise UsageError(f"--lemmas {path}: {error}.") from error
+    if not lines:
+        advice = "write a lemma and its forms in each line, such as 'go, goes, went'"
+        raise UsageError(f"--lemmas {path}: has no forms; {advice}.")
+    packed = zlib.compress(normalize(lines).encode(), 1)
+    if len(packed) > _PACKED_BYTES_MAX:
+        limit = f"{_PACKED_BYTES_MAX >> 20} MiB"
+        raise UsageError(f"--lemmas {path}: exceeds {limit} even when compressed; shorten it.")
+    return packed
+
+
+def _line(pair: Pair) -> str:
+    """Return a line of the packed list. An ordinary space would divide a lemma into an n-gram."""
+    form, lemma = ("\N{NO-BREAK SPACE}".join(cell.split()) for cell in pair)
+    return _control.sub("", f"{form}\t{lemma}\n") if form and lemma else ""
+
+
+def unpack_lemmas(packed: bytes) -> dict[bytes, bytes]:
+    """Return the lemma of each form; of several, the first. Apostrophes in forms are straight."""
+    lemmas: dict[bytes, bytes] = {}
+    previous = b""
+    for line in BytesIO(zlib.decompress(packed)):
+        form, _, lemma = line[:-1].partition(b"\t")
+        if lemma != previous:  # otherwise the forms of one lemma share an object
+            previous = lemma
+        lemmas.setdefault(with_straight_apostrophes(form), previous)
+    return lemmas
+
+
+def with_straight_apostrophes(form: bytes) -> bytes:
+    """Return a form in which ’ is ', so that a list serves texts with either."""
+    return form.replace(b"\xe2\x80\x99", b"'")
+
+
+def lemmas_memory(packed: bytes) -> int:
+    """Return about how many bytes the result of `unpack_lemmas` takes."""
+    text = zlib.decompress(packed)
+    return len(text) + 120 * text.count(b"\n")
+
+
+# --- formats -------------------------------------------------------------------------------------
+
+
+def _json_pairs(text: str) -> Iterator[Pair]:
+    """Yield the pairs of an object that has {form: lemma} or {lemma: [forms]}."""
+    try:
+        listed = parse_json(text.encode())
+    except ValueError as error:
+        raise ValueError(f"is not valid JSON ({error}); correct it") from error
+    for key, value in listed.items():
+        if isinstance(value, str):
+            yield key, value
+        elif isinstance(value, list) and all(isinstance(form, str) for form in value):
+            yield from ((form, key) for form in value)
+        else:
+            raise ValueError(f"{key!r:.80} has neither a lemma nor a list of forms; correct it")
+
+
+def _table_pairs(text: str) -> Iterable[Pair]:
+    """Return the pairs of the columns that a header names, or of lines that begin with a lemma."""
+    lines = [line for line in text.splitlines() if line.strip()[:1] not in ("", "#", ";")]
+    separator = _separator_of(lines[:_SAMPLED_LINES])
+    rows: Iterator[list[str]] = (_cells(line, separator) for line in lines)
+    for number, line in enumerate(lines[:_HEADER_LINES]):
+        titles = [cell.lower() for cell in _cells(line, separator)]
+        lemma_at = [at for at, title in enumerate(titles) if title in _LEMMA_TITLES]
+        form_at = [at for at, title in enumerate(titles) if title in _FORM_TITLES]
+        if lemma_at and form_at:
+            rows = islice(rows, number + 1, None)
+            if titles[form_at[0]] != "forms":
+                return _column_pairs(rows, form_at[0], lemma_at[0])
+            break
+    pairs = [(form, lemma) for lemma, *cells in rows for form in _forms(cells, separator)]
+    _check_order(pairs)
+    return pairs
+
+
+def _separator_of(lines: list[str]) -> str:
+    """Return the first of `_SEPARATORS` that at least half of the lines have."""
+    for separator in _SEPARATORS:
+        if 2 * sum(separator in line.strip() for line in lines) >= len(lines):
+            return separator
+    return " "
+
+
+def _cells(line: str, separator: str) -> list[str]:
+    if separator == " ":
+        return line.split()
+    if '"' in line and len(separator) == 1:
+        cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
+    else:
+        cells = line.split(separator)
+    return [cell.strip() for cell in cells]
+
+
+def _forms(cells: list[str], separator: str) -> Iterator[str]:
+    """Yield the forms in the cells after a lemma. After an arrow, spaces separate them too."""
+    for cell in cells:
+        parts = cell.replace(",", " ").split() if separator == "->" else cell.split(",")
+        yield from filter(None, map(str.strip, parts))
+
+
+def _column_pairs(rows: Iterable[list[str]], form_at: int, lemma_at: int) -> Iterator[Pair]:
+    for row in rows:
+        if len(row) > max(form_at, lemma_at):
+            yield row[form_at], row[lemma_at]
+
+
+def _check_order(pairs: list[Pair]) -> None:
+    """Raise ValueError if there are clearly fewer forms than lemmas, as when they are exchanged."""
+    forms, lemmas = {form for form, _ in pairs}, {lemma for _, lemma in pairs}
+    if len(forms) < len(lemmas) * _FORMS_PER_LEMMA_MIN:
+        raise ValueError(
+            "its second column seems to have the lemmas; name the columns in a first line, such "
+            "as 'form,lemma' or 'lemma,form'"
+        )

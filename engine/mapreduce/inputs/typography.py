@@ -1,0 +1,49 @@
+"""Advises the rule "prose" if the typography of a corpus has split its words into several rows."""
+
+from __future__ import annotations
+
+from engine.mapreduce.messages import InputNote
+from engine.static_typing import Iterable, Mapping
+
+TYPOGRAPHY = "typography"
+"""Kind of the notes whose `path` is "bytes" or a name of `Tokenizer.take_typography`."""
+_BYTES_PER_CASE = 100_000
+"""Words that are affected more rarely than this are not worth a line."""
+_BYTES_PER_ARTICLE = 2_000
+"""French, Italian and Catalan have l' at least every 800 bytes or so."""
+
+
+def typography_counts(notes: Iterable[InputNote]) -> dict[str, int]:
+    """Return the sum of each count in the notes of a job."""
+    counts: dict[str, int] = {}
+    for note in notes:
+        if note.kind == TYPOGRAPHY:
+            counts[note.path] = counts.get(note.path, 0) + note.amount
+    return counts
+
+
+def prose_advice(counts: Mapping[str, int], options: Mapping[str, str]) -> str:
+    """Return one sentence for a count with these options, or "" if its text needs none."""
+
+    def is_frequent(count: int, bytes_per_case: int) -> bool:
+        return count > 0 and count * bytes_per_case >= counts["bytes"]
+
+    if not counts:
+        return ""
+    if is_frequent(counts["articles"], _BYTES_PER_ARTICLE) and "language" not in options:
+        return (
+            "elided articles, as in l'eau, were counted with their nouns; to split them by the "
+            "rule prose, add --language fr, it or ca."
+        )
+    if options["words"] == "prose":
+        return ""
+    harms = []
+    if is_frequent(min(counts["straight"], counts["curly"]), _BYTES_PER_CASE):
+        harms.append("words like don't and don’t were counted apart")
+    elif is_frequent(counts["curly"], _BYTES_PER_CASE) and "stem" in options:
+        harms.append("words like reader’s have kept their apostrophe in the stem")
+    if is_frequent(counts["italics"], _BYTES_PER_CASE):
+        harms.append("italics like _you_ have kept their underscores")
+    if not harms:
+        return ""
+    return f"{', and '.join(harms)}; add --words prose, or --words unicode to keep them so."

@@ -1,0 +1,132 @@
+"""The tokenizer's rule "prose", its elisions, and the cache that replaces forms."""
+
+import re
+import unicodedata
+from collections import Counter
+from random import Random
+
+import pytest
+from support import ci_or_full
+
+from engine.kernels.tokens import CASES, PADDING, FormCache, NgramRule, Tokenizer
+from engine.mapreduce.apps.word_finder import elisions_of
+
+PIECES = [
+    *"aIl0_.,'’‘ʼ´＇\u202f \né\u0301\xadאΣ\"-",
+    *("word", "l’", "d'", "__", " _", "_ ", "x" * 40, "\n\n"),
+]
+
+
+def listed(tokens):
+    assert tokens.endswith(PADDING)
+    return re.findall("[^\0-\x1f]+", tokens.decode())
+
+
+def found(text, rule="prose", **options):
+    return listed(Tokenizer(rule, **options).tokens(text.encode()))
+
+
+def simplified(text):
+    """Return a text whose words by the rule "unicode" are those of the rule "prose"."""
+
+    def without_italics(name):
+        inner = name[0].strip("_")
+        return inner if name[0].startswith("_") == name[0].endswith("_") else inner.replace("_", "")
+
+    text = unicodedata.normalize("NFC", text.replace("\xad", ""))
+    text = re.sub("[’‘ʼ´＇]", "'", text).replace("\u202f", "\xa0")
+    return re.sub("[\\w\u0301]+", without_italics, text)
+
+
+@pytest.mark.parametrize("lead", ["", "-  " * 20], ids=["short", "in vectors"])
+@pytest.mark.parametrize(
+    ("text", "language", "expected"),
+    [
+        ("don’t don‘t donʼt don´t don＇t ‘tis dogs’", "en", "don't " * 5 + "tis dogs"),
+        ("_you_ _New York_, __bold__ _I_’m _i.e._ ___", "en", "you New York bold I'm i.e"),
+        ("_any_body gentle_men_! snake_case _a_b_", "en", "anybody gentlemen snake_case a_b"),
+        ("Quoi\u202f? «\u202foui\u202f» M.\u202fHomais", "en", "Quoi oui M Homais"),
+        ("l'eau L’_Iliade_ qu'il Ç'a JUSQU'ICI", "fr", "l eau L Iliade qu il Ç a JUSQU ICI"),
+        ("qu'aujourd’hui quelqu'un O'Brien", "fr-CA", "qu aujourd'hui quelqu'un O'Brien"),
+        ("dell’acqua un'altra C'è O'Neill", "it", "dell acqua un altra C è O'Neill"),
+        ("l'aigua porta'ls il·lús d'anar-se'n", "ca", "l aigua porta ls il·lús d anar se n"),
+        ("l'eau d’eau", "en", "l'eau d'eau"),
+    ],
+)  # fmt: skip
+def test_words_of_prose(lead, text, language, expected):
+    assert found(f"{lead}{text}{lead}", elisions=elisions_of(language)) == expected.split()
+
+
+@pytest.mark.parametrize("isa", ["none", "portable", ""])
+@pytest.mark.parametrize("case", CASES)
+def test_words_and_pairs_are_those_of_the_simplified_text(case, isa):
+    rng, pairs = Random(case), NgramRule(2, 2, per_line=True)
+    options = {"case": case, "for_ngrams": True, "sentences": True}
+    prose, unicode = Tokenizer("prose", **options, isa=isa), Tokenizer(**options, isa="none")
+    for _ in range(ci_or_full(1000, 50_000)):
+        text = "".join(rng.choices(rng.sample(PIECES, rng.randint(2, 10)), k=rng.randrange(100)))
+        if "_\u0301" in text.replace("\xad", ""):  # the reference would compose it with a letter
+            continue
+        tokens, expected = prose.tokens(text.encode()), unicode.tokens(simplified(text).encode())
+        assert listed(tokens) == listed(expected), text
+        assert [*map(listed, pairs.ngrams(tokens))] == [*map(listed, pairs.ngrams(expected))], text
+
+
+@pytest.mark.parametrize("piece", ["a’", "a_", "_", "l'"])
+def test_word_of_a_million_pieces_is_found(piece):
+    words = found(piece * 1_000_000 + "z", elisions=["l'", "'s"])
+    assert "".join(words).endswith("z")
+    assert len(words) == (1_000_001 if piece == "l'" else 1)
+
+
+@pytest.mark.parametrize("lead", ["", "-  " * 20], ids=["short", "in vectors"])
+def test_typography_is_counted(lead):
+    tokenizer = Tokenizer()
+    tokenizer.tokens(f"{lead}don't l’eau it’s ‘no’ _you_ a_b 3.5 {lead}".encode())
+    assert tokenizer.take_typography() == {"straight": 1, "curly": 2, "articles": 1, "italics": 2}
+    assert not any(tokenizer.take_typography().values())
+
+
+# --- forms ---------------------------------------------------------------------------------------
+
+
+def replacement(form):
+    """Return a shorter word, a longer one, or nothing."""
+    return [form[: len(form) // 2], form * 3, b""][sum(form) % 3]
+
+
+def random_tokens(rng, forms):
+    sizes = [*range(1, 40), 256, 257]
+    words = [bytes(rng.choices(b"ab\xc3 ", k=rng.choice(sizes))) for _ in range(forms)]
+    gaps = [b"\0"] * 20 + [b"\n\x01", b"\f", b"\0" * 16, b"\x02" * 17, b"\0" * 5000]
+    chosen = rng.choices(words, k=3 * forms)
+    return (
+        b"".join(rng.choice(gaps[: rng.choice([22, 22, 25])]) + word for word in chosen) + PADDING
+    )
+
+
+@pytest.mark.parametrize("isa", ["portable", ""])
+@pytest.mark.parametrize(
+    ("forms", "memory"), [(1, 1 << 20), (200, 64 << 20), (12_000, 64 << 20), (12_000, 0)]
+)
+def test_each_form_is_replaced_and_looked_up_once_if_it_fits(forms, memory, isa):
+    calls = Counter()
+
+    def replace(form):
+        calls[form] += 1
+        return replacement(form)
+
+    def expected(word):
+        return word[0] if len(word[0]) > 256 else replacement(word[0]) or word[0]
+
+    cache, tokens = FormCache(replace, memory, isa), random_tokens(Random(forms), forms)
+    for text in (tokens, tokens.lstrip(bytes(range(32))), PADDING):
+        assert cache.replaced(text) == re.sub(b"[^\0-\x1f]+", expected, text)
+    assert (max(calls.values()) == 1) == (memory > 0)
+
+
+def test_error_of_the_lookup_is_raised_and_the_cache_stays_usable():
+    cache = FormCache({b"went": b"go"}.__getitem__, 1 << 20)
+    with pytest.raises(KeyError):
+        cache.replaced(b"went\0home" + PADDING)
+    assert cache.replaced(b"went" + PADDING) == b"go" + PADDING

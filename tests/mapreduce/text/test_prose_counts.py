@@ -1,0 +1,117 @@
+"""When `engine count` takes the rule "prose", and when it advises it."""
+
+import json
+import signal
+from pathlib import Path
+from pydoc_data.topics import topics
+
+import pytest
+from mapreduce.corpora import PythonCount, counts, json_lines, write
+from support import engine
+
+from engine.errors import UsageError
+from engine.mapreduce import count
+
+MIXED = "don't don’t you _you_"
+APART = {"don't": 1, "don’t": 1, "you": 1, "_you_": 1}
+BOOK = "*** START OF THE PROJECT GUTENBERG EBOOK A ***\n{}\n*** END OF THE PROJECT GUTENBERG EBOOK A ***\n"  # noqa: E501
+KILL_BEFORE_THE_TABLE = """
+import os, sys
+from engine.mapreduce.counting.table_file import TableFile
+from engine_cmd.main import main
+TableFile.write = lambda *_: os.kill(os.getpid(), 9)
+main(sys.argv[1:])
+"""
+
+
+@pytest.mark.parametrize("job", ["wordcount", PythonCount])
+def test_job_takes_the_rule(job):
+    found = counts(write("a.txt", f"{MIXED} l’eau"), job=job, words="prose", language="fr")
+    assert found == {"don't": 2, "you": 2, "l": 1, "eau": 1}
+
+
+def test_editions_that_differ_in_typography_have_no_keywords():
+    """Python's manual has curly apostrophes, and marks italics with asterisks."""
+    typeset = "\n".join(topics.values()).replace("_", " ")
+    write("typeset.txt", typeset)
+    write(
+        "typed.txt",
+        typeset.replace("’", "'").replace("‘", "'").replace("*", "_ ").replace("_ ", " _"),
+    )
+
+    def keywords(**options):
+        table = count("typeset.txt", against="typed.txt", arrow=True, **options).to_pydict()
+        return [
+            word
+            for word, score in zip(table["word"], table["log_likelihood"], strict=True)
+            if score
+        ]
+
+    assert keywords() == []
+    assert {"doesn’t", "doesn't", "_self"} <= set(keywords(words="unicode"))
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, APART),
+        ({"strip_gutenberg": True}, {"don't": 2, "you": 2}),
+        ({"language": "it"}, {"don't": 2, "you": 2}),
+        ({"language": "de", "lower": True}, APART),
+        ({"strip_gutenberg": True, "words": "unicode"}, APART),
+        ({"strip_gutenberg": True, "word_pattern": r"\S+t\b"}, {"don't": 1, "don’t": 1}),
+    ],
+)
+def test_default_rule_follows_the_options(options, expected):
+    text = BOOK.format(MIXED) if options.get("strip_gutenberg") else MIXED
+    assert count(write("a.txt", text), **options) == expected
+
+
+def test_french_stop_words_take_the_elided_articles():
+    text = write("a.txt", "L'eau, d’eau qu'il boit aujourd'hui")
+    found = count(text, lower=True, language="fr", stop_words="french")
+    assert found == {"eau": 2, "boit": 1, "aujourd'hui": 1}
+    assert count(text, lower=True, language="fr", words="unicode")["l'eau"] == 1
+    with pytest.raises(UsageError, match="add --words prose"):
+        count(text, language="fr", words="unicode")
+
+
+@pytest.mark.parametrize(
+    ("texts", "options", "advice"),
+    [
+        (["don't", "don’t"], {}, "counted apart; add --words prose"),
+        (["_you_ do"], {"ngram": 2}, "underscores; add --words prose"),
+        (["the reader’s"], {"stem": "english"}, "in the stem; add --words prose"),
+        (["l'eau"], {}, "add --language fr"),
+        (["l’eau"], {"words": "prose"}, "add --language fr"),
+        (["don't ‘a’ snake_case", "it's"], {}, ""),
+        (["don’t 'a'"], {}, ""),
+        (["_you_ " + "word " * 50_000], {}, ""),
+        ([MIXED], {"words": "unicode"}, ""),
+        ([MIXED], {"words": "prose"}, ""),
+        (["l'eau"], {"language": "fr"}, ""),
+    ],
+)
+def test_one_line_names_the_rule_if_the_text_needs_it(texts, options, advice, capsys):
+    count([write(f"{n}.txt", text) for n, text in enumerate(texts)], **options)
+    lines = capsys.readouterr().err.splitlines()
+    assert [advice in line for line in lines] == ([True] if advice else [])
+
+
+def test_records_of_two_workers_get_the_advice_and_json_has_it():
+    for name, text in (("a", "don't"), ("b", "don’t")):
+        write(f"in/{name}.jsonl", json_lines([{"text": text}] * 100))
+    ran = engine("count", "in", "--field", "text", "--on", "local", "--workers", 2, "--json")
+    result = json.loads(ran.out)
+    assert ["--words prose" in warning for warning in result["warnings"]] == [True]
+    assert "typography" not in result["notes"]
+
+
+@pytest.mark.parametrize(("begun_with", "rows"), [(("--words", "unicode"), 4), ((), 2)])
+def test_resumed_count_keeps_its_rule(begun_with, rows):
+    """Release 0.4 began every count with the rule unicode."""
+    command = ("count", write("a.txt", BOOK.format(MIXED)), "--strip-gutenberg", "--out", "f.csv")
+    assert engine(*command, *begun_with, code=KILL_BEFORE_THE_TABLE).code == -signal.SIGKILL
+    ran = engine(*command, "--resume")
+    assert (ran.code, "began with --words unicode" in ran.err) == (0, bool(begun_with))
+    assert len(Path("f.csv").read_text().splitlines()) == 1 + rows

@@ -1,0 +1,185 @@
+"""`--stem` and `--lemmas`, against a few lines of plain Python."""
+
+import gzip
+import json
+import re
+import signal
+import sys
+from collections import Counter
+from pathlib import Path
+from pydoc_data.topics import topics
+from random import Random
+
+import pytest
+from mapreduce.corpora import PythonCount, command, counts, cut_small, json_lines, write
+from mapreduce.text.test_prose_counts import KILL_BEFORE_THE_TABLE
+from support import engine, import_or_skip
+
+from engine.errors import EngineError
+from engine.mapreduce import count
+from engine.mapreduce.apps import lemmas
+from engine.mapreduce.apps.wordcount import WordCount
+
+Stemmer = import_or_skip("Stemmer", "text")
+stem = Stemmer.Stemmer("english").stemWord
+TEXTS = [" ".join(re.findall("[a-z]+", text.lower())) for text in list(topics.values())[:25]]
+LEMMAS = {"is": "be", "are": "be", "a": "the_indefinite_article", "objects": "object"}
+STOP_WORDS = ["the", "does", "use"]
+
+
+def expected_rows(base_of, sizes, stop_words):
+    """Return (count, documents) of each n-gram."""
+    totals, documents = Counter(), Counter()
+    for text in TEXTS:
+        words = [None if word in stop_words else base_of(word) for word in text.split()]
+        ngrams = (words[at : at + n] for n in sizes for at in range(len(words) - n + 1))
+        found = Counter(" ".join(ngram) for ngram in ngrams if None not in ngram)
+        totals.update(found)
+        documents.update(found.keys())
+    return {word: (totals[word], documents[word]) for word in totals}
+
+
+def rows_of(*inputs, columns=("count", "documents"), **options):
+    table = count(*inputs, arrow=True, **options).to_pydict()
+    return dict(zip(table["word"], zip(*map(table.get, columns), strict=True), strict=True))
+
+
+@pytest.mark.parametrize("stop_words", [[], STOP_WORDS], ids=["all", "stop words"])
+@pytest.mark.parametrize(("ngram", "sizes"), [(1, [1]), ("1-3", [1, 2, 3])])
+@pytest.mark.parametrize(
+    ("options", "base_of"),
+    [({"stem": "english"}, stem), ({"lemmas": LEMMAS}, lambda word: LEMMAS.get(word, word))],
+    ids=["stems", "lemmas"],
+)
+def test_counts_and_documents_are_those_of_plain_python(
+    options, base_of, ngram, sizes, stop_words, monkeypatch
+):
+    expected = expected_rows(base_of, sizes, stop_words)
+    options = options | {"ngram": ngram, "stop_words": stop_words}
+    write("a.jsonl", json_lines([{"text": text} for text in TEXTS]))
+    assert rows_of("a.jsonl", field="text", **options) == expected
+    for number, text in enumerate(TEXTS):
+        write(f"in/{number}.txt", text)
+    cut_small(monkeypatch, Random(str(options)))
+    assert rows_of("in", on="local", workers=2, **options) == expected
+
+
+def test_stop_word_is_matched_before_stemming_and_as_a_lemma():
+    text = write("a.txt", "use uses using does doe said")
+    assert count(text, stem="english", stop_words=STOP_WORDS) == {"use": 2, "doe": 1, "said": 1}
+    found = count(text, lemmas={"said": "say", "use": "usage"}, stop_words=["say", "use"])
+    assert found == {"uses": 1, "using": 1, "does": 1, "doe": 1}
+
+
+def test_comparison_has_the_stems_of_both_corpora():
+    one, other = write("a.txt", "runs running Alice’s"), write("b.txt", "run walked Alice")
+    found = rows_of(one, against=other, stem="en", lower=True, columns=("count", "other_count"))
+    assert found == {"run": (2, 1), "walk": (0, 1), "alic": (1, 1)}
+
+
+@pytest.mark.parametrize("language", ["russian", "german", "arabic", "greek", "tamil", "porter"])
+def test_stems_of_other_scripts_are_those_of_the_library(language):
+    words = ["s", "häusern", "достопримечательностями", "книги", "الكتاب", "βιβλίων", "புத்தகங்கள்"]
+    stems = [Stemmer.Stemmer(language).stemWord(word) or word for word in words]
+    assert count(write("a.txt", " ".join(words * 2)), stem=language) == Counter(stems * 2)
+
+
+@pytest.mark.parametrize("job", ["wordcount", PythonCount, "index"])
+def test_other_jobs_take_stems(job, monkeypatch):
+    cut_small(monkeypatch, Random(1))
+    text, stop_words = write("a", "Cats running, the cat runs. " * 500), write("stop", "the")
+    found = counts(text, job=job, stem="english", lower=True, ngram="1-2", stop_words=stop_words)
+    if job == "index":
+        assert found == dict.fromkeys(["cat", "run", "cat run", "run cat"], "1 a")
+    else:
+        assert found == {"cat": 1000, "run": 1000, "cat run": 1000, "run cat": 499}
+
+
+def test_subclass_keeps_its_own_options_of_these_names():
+    class Own(WordCount):
+        options = WordCount.options | {"stem": "no", "lemmas": 0}
+
+        def line(self, key, value):
+            return f"{key} {self.settings['stem']} {self.settings['lemmas']}"
+
+    assert counts(write("a.txt", "cats"), job=Own, stem="english", lemmas=2) == {"cats": 1}
+
+
+# --- lists of lemmas -----------------------------------------------------------------------------
+
+TABBED = "go\tgoes\ngo\twent\nbe\tis\nbe\tisn't\n"
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        TABBED,
+        "\ufeff" + TABBED.replace("\n", "\r\n"),
+        TABBED.encode("utf-16"),
+        gzip.compress(TABBED.encode()),
+        "; a comment\ngo -> goes,went\n\nBe -> IS,isn’t",
+        "go\t->\tgo\tgoes\twent\nbe\t->\tis\tisn't",
+        "go goes went\nbe is isn't\nwend went",
+        "go, goes, went\nbe, is, isn't",
+        "go: goes, went\nbe: is, isn't",
+        "Lemma;Forms;\ngo;goes;went\nbe;is;isn't",
+        'go,"goes, went"\nbe,"is, isn\'t"',
+        "My list\nform\tlemma\ngoes\tgo\nwent\tgo\nis\tbe\nisn't\tbe",
+        '"","token","lemma"\n"1","goes","go"\n"2","went","go"\n"3","is","be"\n"4","isn\'t","be"',
+        json.dumps({"go": ["goes", "went"], "is": "be", "isn't": "be"}),
+    ],
+)
+def test_list_as_people_save_it_gives_the_same_lemmas(content):
+    text = write("a.txt", "Goes went go is isn’t forms")
+    assert count(text, lower=True, lemmas=write("list", content)) == {"go": 3, "be": 2, "forms": 1}
+
+
+def test_lemma_of_two_words_is_one_word_of_an_ngram():
+    found = count(write("a.txt", "NYC now"), lemmas={"NYC": "New\tYork"}, ngram="1-2")
+    assert found == {"New\xa0York": 1, "now": 1, "New\xa0York now": 1}
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "words"),
+    [
+        ("goes\tgo\nwent\tgo\n", {}, "second column seems to have the lemmas"),
+        ("go\nbe\n", {}, "has no forms"),
+        ("", {}, "has no forms"),
+        ('{"go": 1}', {}, "neither a lemma nor a list"),
+        ('{"go": ', {}, "not valid JSON"),
+        (b"caf\xe9\tcaf\xe9s", {}, "not UTF-8"),
+        (TABBED * 10, {"limit": 100}, "limit"),
+        (TABBED * 100_000, {"memory": 32 << 20}, "add --memory"),
+        (TABBED, {"stem": "english"}, "exclude each other"),
+    ],
+    ids=range(9),
+)
+def test_unusable_list_is_refused(content, options, words, monkeypatch):
+    monkeypatch.setattr(lemmas, "BYTES_MAX", options.pop("limit", lemmas.BYTES_MAX))
+    with pytest.raises(EngineError, match=words):
+        count(write("a.txt", "went"), lemmas=write("list", content), **options)
+
+
+@pytest.mark.parametrize("job", ["wordcount", "index"])
+def test_list_that_matches_no_word_gives_a_warning(job, capsys):
+    flags = f"{job} {write('a.txt', 'Went')} --lemmas {write('list', TABBED)} --force --out out"
+    assert "no word was in the list" in command(capsys, flags).err
+    assert command(capsys, f"{flags} --lower").err == ""
+
+
+def test_resume_refuses_a_list_that_has_changed():
+    flags = ("count", write("a.txt", "went"), "--lemmas", write("list", TABBED), "--out", "f.csv")
+    assert engine(*flags, code=KILL_BEFORE_THE_TABLE).code == -signal.SIGKILL
+    write("list", "wend went")
+    assert engine(*flags, "--resume").code == 6
+    assert engine(*flags, "--force").code == 0
+    assert "wend,1" in Path("f.csv").read_text()
+
+
+def test_unknown_language_and_missing_package_are_one_sentence(capsys, monkeypatch):
+    flags = f"wordcount {write('a.txt', 'one')} --top 1 --stem"
+    done = command(capsys, f"{flags} klingon")
+    assert (done.code, done.err.count("\n"), "english" in done.err) == (2, 1, True)
+    monkeypatch.setitem(sys.modules, "Stemmer", None)
+    done = command(capsys, f"{flags} english")
+    assert (done.code, done.err.count("\n"), "install it with" in done.err) == (2, 1, True)
