@@ -1,34 +1,57 @@
 """The text of the body of HTML and XHTML.
 
 Resiliparse extracts it. Before that, a kernel rewrites the tags for which its result would be
-wrong, and removes common inline tags, whose nodes would only take time.
+wrong, and removes common inline tags, whose nodes would only take time. It also flags the few
+elements whose attributes may hide text or mark a note, so that only these are examined here.
 """
 
 from __future__ import annotations
+
+import re
+from typing import Any
 
 from resiliparse.extract.html2text import extract_plain_text
 from resiliparse.parse.encoding import detect_encoding
 from resiliparse.parse.html import HTMLTree
 
-from engine.kernels.html_tags import BLOCK, KEEP, LINE, LINE_END, PREFORMATTED, REMOVE, TagRewriter
+from engine.kernels import html_tags
+from engine.kernels.html_tags import HINTED, LINE_END
 from engine.mapreduce.inputs.extraction import charsets
+from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
+from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END, separate_marks
 
 _EMPTY = ("img", "input", "area", "embed")
 _SKIPPED = (
-    *("object", "video", "audio", "svg", "noscript", "title"),
+    *("object", "video", "audio", "svg", "noscript", "title", "datalist", "noembed"),
     *("textarea", "button", "select", "option", "label"),
     *("rt", "rp", "annotation", "annotation-xml"),  # readings of ideographs, sources of formulas
 )
 """Elements that are left out. The library gets only those of a page: it searches for each."""
-_rewriter = TagRewriter(
-    dict.fromkeys(("a", "span", "i", "b", "em", "strong", "code", "sup", "font", *_EMPTY), REMOVE)
+_HIDING_STYLES = ("display:none", "visibility:hidden", "visibility:collapse")
+_NOTE_NAMES = ("noteref", "footnote", "fnanchor")
+_DROP_CAP_NAMES = ("dropcap", "drop-cap")
+_rewriter = html_tags.TagRewriter(
+    dict.fromkeys(("span", "i", "b", "em", "strong", "code", "font"), html_tags.INLINE)
+    | {"a": html_tags.LINK, "sup": html_tags.SUPERSCRIPT}
+    | dict.fromkeys(_EMPTY, html_tags.REMOVE)
     # The library writes a newline both for these line ends and for the end of a block.
-    | {"br": LINE, "pre": PREFORMATTED}
+    | {"br": html_tags.LINE, "pre": html_tags.PREFORMATTED}
     # It would join these blocks to the next word.
-    | dict.fromkeys(("figure", "figcaption", "summary", "legend", "caption"), BLOCK)
+    | dict.fromkeys(("figure", "figcaption", "summary", "legend", "caption"), html_tags.BLOCK)
     # XHTML may have <script/>, and for a parser of HTML all that follows is inside.
-    | dict.fromkeys(("script", "style", "iframe", *_SKIPPED), KEEP)
+    | dict.fromkeys(("script", "style", "iframe", "text", *_SKIPPED), html_tags.KEEP),
+    [
+        ("hidden", ""),
+        *(("style", style) for style in (*_HIDING_STYLES, "vertical-align:super")),
+        *(("class", name) for name in (*_NOTE_NAMES, *_DROP_CAP_NAMES)),
+        ("epub:type", "noteref"),
+        ("role", "noteref"),
+    ],
 )
+_declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
+_line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
+_DROP_CAP_CHARACTERS_MAX = 3
+"""A letter, which may have a quotation mark or an apostrophe."""
 
 
 def html_text(data: bytes, option: str, label: str = "") -> bytes:
@@ -38,10 +61,89 @@ def html_text(data: bytes, option: str, label: str = "") -> bytes:
         tree = HTMLTree.parse_from_bytes(source, "utf-8")
     except ValueError as error:  # any text is HTML, so this is the only cause
         raise MemoryError from error
+    if HINTED in names:
+        for node in _select(tree.document, f"body [{HINTED}]"):
+            _apply_attributes(tree, node)
+    if "text" in names:
+        for drawing in _select(tree.document, "svg:not(svg svg)"):
+            _replace_drawing(tree, drawing)
     skipped = [name for name in names if name in _SKIPPED or name in _EMPTY]
     text = extract_plain_text(
         tree, list_bullets=False, form_fields=True, noscript=True, skip_elements=skipped
     )
-    blocks = map(bytes.strip, text.encode().replace(b"\t", b"\n").split(b"\n"))
+    blocks = map(bytes.strip, separate_marks(text).encode().replace(b"\t", b"\n").split(b"\n"))
     joined = b"\n\n".join(filter(None, blocks))
     return joined.replace(LINE_END, b"\n").strip() if LINE_END[0] in joined else joined
+
+
+def svg_text(data: bytes, option: str) -> bytes:
+    """Return the text of a drawing that is a page of an e-book."""
+    source = charsets.to_utf8(data, option)
+    return html_text(source[max(0, source.find(b"<svg")) :], option)
+
+
+def _select(node: Any, selector: str) -> Any:
+    """Return descendants as a list, since the library's iterator takes quadratic time."""
+    return node.query_selector_all(selector).values()
+
+
+def _apply_attributes(tree: Any, node: Any) -> None:
+    """Remove an element if it is hidden, and otherwise mark a note or join a drop cap."""
+    style = dict(_declaration.findall(node.getattr("style", "").lower()))
+    is_hidden = node.hasattr("hidden") and node.getattr("hidden", "").lower() != "until-found"
+    if style.get("display", "none" if is_hidden else "") == "none":
+        node.remove()
+        return
+    is_invisible = style.get("visibility") in ("hidden", "collapse")
+    if is_invisible and not node.query_selector("[style*=visible i]"):
+        node.replace_with(tree.create_text_node(" "))  # it still takes up its room
+        return
+    roles = " ".join(node.getattr(name, "") for name in ("class", "epub:type", "role")).lower()
+    if any(name in roles for name in _DROP_CAP_NAMES):
+        _join_drop_cap(tree, node)
+    elif any(name in roles for name in _NOTE_NAMES):
+        node.before(tree.create_text_node(GAP))
+        node.after(tree.create_text_node(GAP))
+    elif style.get("vertical-align") == "super":
+        node.before(tree.create_text_node(RAISED))
+        node.after(tree.create_text_node(RAISED_END))
+
+
+def _join_drop_cap(tree: Any, node: Any) -> None:
+    """Move an initial that is a block of its own to the rest of its word."""
+    letter = node.text.strip()
+    if not 0 < len(letter) <= _DROP_CAP_CHARACTERS_MAX:
+        return
+    rest, block = node.next, node.next_element_sibling
+    if rest is not None and rest != block and rest.text.strip():
+        node.replace_with(tree.create_text_node(letter))
+    elif block is not None and block.tag in ("p", "div"):
+        block.prepend(tree.create_text_node(letter))
+        node.remove()
+
+
+def _replace_drawing(tree: Any, drawing: Any) -> None:
+    """Replace an SVG element with a block that has the lines of its texts."""
+    parts: list[str] = []
+    for text in _select(drawing, "text"):
+        if not text.closest("defs, symbol, [display=none], [visibility=hidden]"):
+            parts.append(LINE_END.decode())
+            _add_lines(text, parts, text.getattr("y", ""))
+    lines = _line_hyphen.sub(LINE_HYPHEN, " ".join("".join(parts).split()))
+    block = tree.create_element("div")
+    block.append(tree.create_text_node(join_divided_words(lines).strip(LINE_END.decode())))
+    if parts:
+        drawing.replace_with(block)
+
+
+def _add_lines(element: Any, parts: list[str], y: str) -> str:
+    """Append the text of an element of SVG, with a line end where `y` changes. Return its last."""
+    for child in element.child_nodes.values():
+        if child.tag == "#text":
+            parts.append(child.text)
+        elif child.tag.lower() in ("tspan", "textpath", "a"):
+            moves_down = child.hasattr("x") and child.getattr("dy", "0").strip("0.emxp")
+            if moves_down or child.getattr("y", y) != y:
+                parts.append(LINE_END.decode())
+            y = _add_lines(child, parts, child.getattr("y", y))
+    return y
