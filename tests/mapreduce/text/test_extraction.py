@@ -115,7 +115,7 @@ def test_xml_gives_its_text_with_the_ends_of_blocks(is_large, monkeypatch):
 def test_text_of_xml_does_not_depend_on_its_pieces():
     for source, text in XML_CASES[:6]:
         pieces = (bytes([byte]) for byte in source.encode())
-        assert xml_text.text_of(pieces, xml_text._ANY) == text
+        assert xml_text._AnyWalker().read(pieces) == text
 
 
 def test_docx_joins_runs_and_leaves_out_what_is_not_shown():

@@ -46,9 +46,9 @@ MEDIAWIKI, WARC, WET = "MediaWiki", "WARC", "WET"
 KINDS = {
     HTML: Kind("web_pages:html_text", ("resiliparse",)),
     XML: Kind("xml_text:xml_text", (), 5),
-    "EPUB": Kind("zipped:epub_text", ("resiliparse",), 10, _WITH_PICTURES),
-    "docx": Kind("zipped:docx_text", (), 30, _WITH_PICTURES),
-    "odt": Kind("zipped:odt_text", (), 30, _WITH_PICTURES),
+    "EPUB": Kind("epub:epub_text", ("resiliparse",), 10, _WITH_PICTURES),
+    "docx": Kind("docx:docx_text", (), 30, _WITH_PICTURES),
+    "odt": Kind("odt:odt_text", (), 30, _WITH_PICTURES),
     PDF: Kind("pdf:pdf_text", ("pypdfium2",), 30, _WITH_PICTURES, weight=3),
     SUBTITLES: Kind("subtitles:subtitle_text", ("pysubs2",), 10),
     MEDIAWIKI: Kind(

@@ -1,159 +1,189 @@
-"""The text of XML, by expat, which opens nothing that a document names."""
+"""The text of XML with any vocabulary, such as TEI, JATS, DocBook and FictionBook."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
-from html.entities import html5
-from xml.parsers import expat
+from unicodedata import category
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import transcode
 from engine.mapreduce.inputs.extraction import charsets
+from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
 from engine.mapreduce.inputs.extraction.kinds import Refusal
-from engine.record import Record
+from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
+from engine.mapreduce.inputs.extraction.xml_walker import BLOCK, LINE, Vocabulary, Walker, names
 
-DEPTH_MAX = 1000
 MARKUP_BYTES_MAX = 4 << 20
 """Limit of a tag, a comment or the declarations in a file that is read as a stream."""
 _ENTITY_CHARACTERS_MAX = 100
-_BLOCK, _LINE = "\0", "\1"
-"""Ends of blocks and of lines, until white space is normalized. XML cannot contain them."""
 
-
-class Vocabulary(Record):
-    """Meaning of elements by their names without a prefix."""
-
-    blocks: frozenset[str]
-    skipped: frozenset[str]
-    """Elements that are left out with their content."""
-    characters: dict[str, str]
-    """Elements that stand for a character."""
-    inline: frozenset[str] | None = None
-    """If given, any other element is a block, unless text precedes it in its parent."""
-    with_text: frozenset[str] | None = None
-    """If given, only these elements have text."""
-
-
-def names(text: str) -> frozenset[str]:
-    """Return the words of a text."""
-    return frozenset(text.split())
-
-
+_NOTES = names("note footnote fn figure")
+"""Elements that may stand between the halves of a divided word."""
 _ANY = Vocabulary(
-    names("p para div head title note footnote fn item li l v s u cell entry td th speaker"),
+    names("p para div head title note footnote fn item li l v s u cell entry td th speaker")
+    | names("indexterm"),
     names("teiHeader script style binary rt rp config-item binary-data"),
-    dict.fromkeys(("lb", "br", "pb", "cb", "line-break", "tab"), "\n"),
-    names("""
-        a b i em strong span sub sup code hi emph emphasis italic bold sc w c pc mw seg name term
-        foreign ref link persName placeName
-    """),
+    dict.fromkeys(("br", "break", "line-break", "tab"), "\n"),
 )
-"""Common elements of TEI, DocBook, JATS, FictionBook, flat OpenDocument and XHTML."""
+_STYLES = names("""
+    b i em strong span sub sup hi emph emphasis italic bold sc underline subscript superscript
+""")
+"""Neighbouring elements are different words, unless both are among these."""
+_LETTERS = _STYLES | names("c g add supplied unclear ex am choice sic corr orig reg abbr expan")
+"""Inside a text, these neighbours may be parts of one word too."""
+_LINKS = names("a ref link")
+_INLINE = _LETTERS | _LINKS | names("code w pc mw seg name term foreign persName placeName")
+"""Any other element is a block, unless text precedes it in its parent."""
+_READINGS = names("sic corr orig reg abbr expan")
+"""Alternatives in a `choice` of TEI."""
+
+_LINE_BREAK, _PAGE_BREAK, _NO_BREAK, _NOTE, _NOTE_END = "\2", "\3", "\4", "\5", "\6"
+"""Marks for the layout of a printed source. `_NO_BREAK` says that a word continues."""
+_LINK = "\7"
+_numbered_link = re.compile(rf"{_LINK}(?=\d)")
+"""The start of a link that is the mark of a footnote if it follows a word."""
+_BREAKS = {"lb": _LINE_BREAK, "cb": _PAGE_BREAK, "pb": _PAGE_BREAK}
+_HYPHENS = "-\xad\u2010\u2011¬⸗"
+_note = re.compile(f"{_NOTE}[^{_NOTE}{_NOTE_END}]*+{_NOTE_END}")
+_SPACE = rf"\s{_LINE_BREAK}{_PAGE_BREAK}"
+_divided = re.compile(
+    rf"([{_HYPHENS}])"
+    rf"((?:[{_SPACE}{_NO_BREAK}{BLOCK}]++|{_note.pattern})+)"
+    rf"(\w[^{_HYPHENS}\s\x00-\x08]*)"  # the second half, up to any mark
+)
+_continued = re.compile(rf"(?<![{_SPACE}])[{_SPACE}]*+{_NO_BREAK}[{_SPACE}{_NO_BREAK}]*")
 
 
-class _Walker:
-    """Collects the text of one document."""
+class _AnyWalker(Walker):
+    """Guesses from names and neighbours which elements are blocks, words and parts of words."""
 
-    def __init__(self, vocabulary: Vocabulary, encoding: str | None) -> None:
-        self._vocabulary = vocabulary
-        self._parts: list[str] = []
-        self.open: list[tuple[str, str, bool]] = []
-        """Stack of open elements: (name, text to write at its end, `_is_mixed` of its parent)."""
-        self._is_mixed = self._takes_text = False
-        self._skipped_depth = 0
-        self._end = _BLOCK
-        """White space after the text that was taken so far; it is written before more text."""
-        self._has_text = False
-        self.parser = parser = expat.ParserCreate(encoding)
-        parser.buffer_text = True
-        parser.UseForeignDTD()  # so that an entity such as &nbsp; is not an error
-        parser.StartElementHandler, parser.EndElementHandler = self._on_start, self._on_end
-        parser.CharacterDataHandler = self._on_text
-        parser.SkippedEntityHandler = lambda name, _: self._on_text(html5.get(f"{name};", " "))
+    def __init__(self) -> None:
+        super().__init__(_ANY, "utf-8")
+        self._is_mixed = [False]
+        """For each open element, whether text has begun in it or in its inline parents."""
+        self._is_empty = False
+        """Whether the last event was the start of an element."""
+        self._neighbour = ""
+        """The element whose text has just ended, if no text has followed."""
+        self._space_depth = 0
+        """Depth of the element whose text needs a space before it, or 0."""
+        self._has_sibling = False
+        """Whether the last tag was an end tag."""
 
-    def _on_start(self, name: str, attributes: dict[str, str]) -> None:
-        blocks, skipped, characters, inline, with_text = self._vocabulary
-        name, mark = name[name.find(":") + 1 :], ""
-        if len(self.open) >= DEPTH_MAX:
-            raise Refusal(f"over the limit of {DEPTH_MAX:,} elements inside each other")
-        if self._skipped_depth or name in skipped:
-            self._skipped_depth += 1
-        elif name in characters:
-            if attributes.get("break") != "no":
-                self._parts.append(characters[name].replace("\n", _LINE))
-        elif name in blocks or not (inline is None or name in inline or self._is_mixed):
-            self._parts.append(mark := _BLOCK)
-        elif inline is not None and not self._is_mixed:  # such as a list of names
-            self._parts.append(" ")
-        self.open.append((name, mark, self._is_mixed))
-        self._is_mixed = self._is_mixed and not mark
-        self._takes_text = with_text is None or name in with_text
+    def enter(self, name: str, attributes: dict[str, str]) -> str | None:
+        is_mixed = self._is_mixed[-1]
+        if name == "fw":  # the header, number or catchword of a page
+            self.parts.append(_LINE_BREAK)
+            return None
+        if self._is_other_reading(name):
+            return None
+        if name in _NOTES:
+            self.parts.append(_NOTE)
+        if name in _BREAKS:
+            self.parts.append(_break_mark(name, attributes))
+            closing = ""
+        elif name in _ANY.characters:
+            closing = super().enter(name, attributes) or ""
+        elif name in _ANY.blocks or not (is_mixed or name in _INLINE):
+            is_mixed, closing = False, BLOCK
+            self.parts.append(BLOCK)
+        else:
+            closing = self._enter_inline(name, attributes, _LETTERS if is_mixed else _STYLES)
+        self._is_mixed.append(is_mixed)
+        self._is_empty, self._has_sibling = True, False
+        return closing + _NOTE_END if name in _NOTES else closing
 
-    def _on_end(self, _: str) -> None:
-        _, mark, self._is_mixed = self.open.pop()
-        self._takes_text = self._vocabulary.with_text is None
-        if self._skipped_depth:
-            self._skipped_depth -= 1
-            return
-        self._parts.append(mark)
-        if self.open and self.open[-1][0] == "choice" and self.open[-1][2]:
-            self._skipped_depth = 1  # the other readings of one place in a text of TEI
+    def _is_other_reading(self, name: str) -> bool:
+        """Return whether an element is an alternative to the first one in a `choice` of TEI."""
+        is_later = self._has_sibling and self.open[-1][0] == "choice"
+        return is_later and (name in _READINGS or self._is_mixed[-2])
 
-    def _on_text(self, text: str) -> None:
-        if self._takes_text and not self._skipped_depth:
-            self._parts.append(text)
-            self._is_mixed = self._is_mixed or not text.isspace()
+    def _enter_inline(self, name: str, attributes: dict[str, str], joined: frozenset[str]) -> str:
+        is_neighbour = self._neighbour and not (self._neighbour in joined and name in joined)
+        if is_neighbour and not self._space_depth:
+            self._space_depth = len(self.open)
+        if name == "xref" or (name in _LINKS and "note" in attributes.get("type", "")):
+            self.parts.append(GAP)
+            return GAP
+        style = attributes.get("rend") or attributes.get("rendition") or ""
+        if name in ("sup", "superscript") or (name == "hi" and "sup" in style):
+            self.parts.append(RAISED)
+            return RAISED_END
+        if name in _LINKS:
+            self.parts.append(_LINK)
+        return ""
 
-    def feed(self, data: bytes, *, is_last: bool) -> str:
-        """Return the text that more data has added. Raises Refusal."""
-        try:
-            self.parser.Parse(data, is_last)
-        except expat.ExpatError as error:
-            if "amplification" in str(error):
-                raise Refusal("over the limit of the expansion of entities") from error
-            raise Refusal(f"not well-formed XML ({error})") from error
-        # The dots keep the white space at both ends, which may be inside a block.
-        text = " ".join(f".{self._end}{''.join(self._parts)}.".split())[1:-1]
-        self._parts.clear()
-        body = text.rstrip(" \0\1")
-        end = text[len(body) :]
-        self._end = _BLOCK if _BLOCK in end else _LINE if _LINE in end else end[:1]
-        first, *rest = body.split(_BLOCK)
-        blocks = [first.rstrip(" \1"), *filter(None, (block.strip(" \1") for block in rest))]
-        text = "\n\n".join(blocks).replace(" \1", "\1").replace("\1 ", "\1").replace(_LINE, "\n")
-        text = text if self._has_text else text.lstrip()
-        self._has_text |= bool(text)
-        return text
+    def leave(self, name: str) -> None:
+        self._is_mixed.pop()
+        if not self._is_empty and (not self._neighbour or name not in _LETTERS):
+            self._neighbour = name
+        if self._space_depth == len(self.open):  # an element without text separates nothing
+            self._space_depth = 0
+        self._is_empty, self._has_sibling = False, True
+
+    def write(self, text: str) -> None:
+        self.parts.append(" " + text if self._space_depth else text)
+        self._is_empty, self._neighbour, self._space_depth = False, "", 0
+        if not text.isspace():
+            self._is_mixed[-1] = True
+
+    def clean(self, section: str) -> str:
+        text = super().clean(_numbered_link.sub(GAP, section).replace(_LINK, ""))
+        if _LINE_BREAK in text or _PAGE_BREAK in text:
+            text = join_divided_words(_divided.sub(_mark_division, text))
+            text = _continued.sub("", text) if _NO_BREAK in text else text
+            text = text.replace(_LINE_BREAK, LINE).replace(_PAGE_BREAK, LINE)
+        return text.replace(_NOTE, "").replace(_NOTE_END, "")
 
 
-def text_of(pieces: Iterable[bytes], vocabulary: Vocabulary, encoding: str | None = None) -> str:
-    """Return the text of a document. The caller limits time and memory."""
-    walker = _Walker(vocabulary, encoding)
-    texts = [walker.feed(piece, is_last=False) for piece in pieces]
-    return "".join([*texts, walker.feed(b"", is_last=True)])
+def _break_mark(name: str, attributes: dict[str, str]) -> str:
+    mark, ends_word = _BREAKS[name], attributes.get("break")
+    return LINE if ends_word == "yes" else mark + _NO_BREAK if ends_word == "no" else mark
+
+
+def _mark_division(found: re.Match[str]) -> str:
+    """Put `LINE_HYPHEN` between the halves of a word, and the notes that part them after it."""
+    hyphen, between, second = found.groups()
+    notes = _divided.sub(_mark_division, "".join(_note.findall(between)))
+    breaks = _note.sub("", between)
+    previous = found.string[found.start() - 1 : found.start()]
+    if BLOCK in breaks:  # some editions end the paragraph with each page
+        is_divided = _PAGE_BREAK in breaks and second[0].islower()
+    else:
+        is_divided = _PAGE_BREAK in breaks or _LINE_BREAK in breaks
+    if is_divided and previous and category(previous)[0] in "LM":
+        joined = second if hyphen == "\xad" else LINE_HYPHEN + second
+        return f"{joined} {notes}" if notes else joined
+    return hyphen + _divided.sub(_mark_division, between) + second
 
 
 def xml_text(data: bytes, option: str) -> str:
-    """Return the text of XML with any vocabulary."""
-    return text_of(Source(charsets.to_utf8(data, option).lstrip()), _ANY, "utf-8")
+    """Return the text of a document."""
+    return _AnyWalker().read(Source(charsets.to_utf8(data, option).lstrip()))
 
 
 def stream_text(source: Source, option: str) -> Iterator[bytes]:
     """Yield the text of XML of any size, in bounded memory. Raises Refusal."""
     encoding = charsets.encoding_of(source.fill(PIECE_BYTES)[:PIECE_BYTES], option, is_whole=False)
     pieces = source if encoding in ("", charsets.WELL_FORMED) else transcode(source, encoding)
-    walker, size = _Walker(_ANY, "utf-8"), 0
-    has_root = False
+    walker = _AnyWalker()
+    walker.parser.EntityDeclHandler = _check_entity
+    return map(str.encode, walker.stream(_with_limit_of_markup(pieces, walker)))
 
-    def check_entity(name: str, is_parameter: bool, value: str | None, *_: object) -> None:
-        if value and ("&" in value or len(value) > _ENTITY_CHARACTERS_MAX):
-            raise Refusal("over the limit of the expansion of entities")
 
-    walker.parser.EntityDeclHandler = check_entity
+def _check_entity(name: str, is_parameter: bool, value: str | None, *_: object) -> None:
+    if value and ("&" in value or len(value) > _ENTITY_CHARACTERS_MAX):
+        raise Refusal("over the limit of the expansion of entities")
+
+
+def _with_limit_of_markup(pieces: Iterable[bytes], walker: Walker) -> Iterator[bytes]:
+    """Yield the pieces for a walker. Raises Refusal if its parser holds too many of them."""
+    size, has_root = 0, False
     for piece in pieces:
-        yield walker.feed(piece, is_last=False).encode()
+        yield piece
         size += len(piece)
-        has_root = has_root or bool(walker.open)
-        if size - has_root * walker.parser.CurrentByteIndex > MARKUP_BYTES_MAX:
+        has_root = has_root or len(walker.open) > 1
+        parsed = walker.parser.CurrentByteIndex if has_root else 0
+        if size - parsed > MARKUP_BYTES_MAX:
             raise Refusal(f"over the limit of {MARKUP_BYTES_MAX >> 20} MiB for one piece of markup")
-    yield walker.feed(b"", is_last=True).encode()

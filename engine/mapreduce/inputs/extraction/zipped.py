@@ -1,4 +1,4 @@
-"""The text of documents that are zip files: docx, odt and EPUB."""
+"""`Package`: the parts of a document that is a zip file, within a limit of their size."""
 
 from __future__ import annotations
 
@@ -11,39 +11,30 @@ from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES
 from engine.mapreduce.inputs.extraction.kinds import Refusal
-from engine.mapreduce.inputs.extraction.xml_text import Vocabulary, names, text_of
 
 UNPACKED_BYTES_MAX = 256 << 20
 """Limit of the parts of a document that have its text."""
 
-_DOCX = Vocabulary(
-    names("p"),
-    names("del moveFrom Fallback rt pPr"),  # a text box has a second form as a fallback
-    {
-        "tab": " ",
-        "ptab": " ",
-        "br": "\n",
-        "cr": "\n",
-        "noBreakHyphen": "-",
-    },
-    with_text=names("t"),
-)
-_ODT = Vocabulary(
-    names("p h"),
-    names("annotation tracked-changes note-citation ruby-text binary-data title desc scripts")
-    | names("table-of-content-source number"),
-    {"s": " ", "tab": " ", "line-break": "\n"},
-)
 
-
-class _Package:
+class Package:
     """The parts of a document."""
 
     def __init__(self, data: bytes) -> None:
         self._zip, self._left = ZipFile(BytesIO(data)), UNPACKED_BYTES_MAX
         self.names = frozenset(self._zip.namelist())
 
+    def charge(self, size: int) -> None:
+        """Count unpacked bytes. Raises Refusal, and counts nothing, if they exceed the limit."""
+        if size > self._left:
+            raise Refusal(f"over the limit of {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked")
+        self._left -= size
+
+    def unpacked_size(self) -> int:
+        """Return the size of all parts."""
+        return sum(part.file_size for part in self._zip.infolist())
+
     def pieces(self, name: str) -> Iterator[bytes]:
+        """Yield the content of a part. Raises Refusal."""
         if name not in self.names:
             raise Refusal(f"damaged (it lacks its part {name:.100})")
         part = self._zip.getinfo(name)
@@ -51,14 +42,13 @@ class _Package:
             raise Refusal("encrypted")
         if part.compress_type not in (ZIP_STORED, ZIP_DEFLATED):  # which the formats prescribe
             raise Refusal("compressed with an unusual method")
-        self._left -= part.file_size
-        if self._left < 0:
-            raise Refusal(f"over the limit of {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked")
+        self.charge(part.file_size)
         with self._zip.open(part) as file:
             while piece := file.read(PIECE_BYTES):
                 yield piece
 
     def read(self, name: str) -> bytes:
+        """Return the content of a part. Raises Refusal."""
         return b"".join(self.pieces(name))
 
     def attributes(self, name: str, element: str) -> list[dict[str, str]]:
@@ -68,43 +58,19 @@ class _Package:
         root = ElementTree.fromstring(self.read(name))
         return [found.attrib for found in root.iterfind(f".//{{*}}{element}")]
 
+    def relations(self, name: str) -> dict[str, dict[str, str]]:
+        """Return the relationships of a part of Office Open XML by their IDs; "" is the package.
 
-def docx_text(data: bytes, option: str) -> str:
-    """Return the body of a Word document, followed by its footnotes and endnotes."""
-    package = _Package(data)
-    relations = package.attributes("_rels/.rels", "Relationship")
-    main = [one["Target"] for one in relations if one["Type"].endswith("/officeDocument")]
-    notes = [name for name in ("word/footnotes.xml", "word/endnotes.xml") if name in package.names]
-    parts = [main[0].lstrip("/") if main else "word/document.xml", *notes]
-    return "\n\n".join(filter(None, (text_of(package.pieces(part), _DOCX) for part in parts)))
+        Each `Target` is the name of a part, or the address of a file outside.
+        """
+        folder, base = posixpath.split(name)
+        found = self.attributes(posixpath.join(folder, "_rels", f"{base}.rels"), "Relationship")
+        for relation in found:
+            if relation.get("TargetMode") != "External":
+                relation["Target"] = self.resolve(name, relation.get("Target", ""))
+        return {relation.get("Id", ""): relation for relation in found}
 
-
-def odt_text(data: bytes, option: str) -> str:
-    """Return the body of an OpenDocument text, with each note in its place."""
-    package = _Package(data)
-    is_encrypted = package.attributes("META-INF/manifest.xml", "encryption-data")
-    if is_encrypted or "encrypted-package" in package.names:
-        raise Refusal("encrypted")
-    return text_of(package.pieces("content.xml"), _ODT)
-
-
-def epub_text(data: bytes, option: str) -> bytes:
-    """Return the chapters of an e-book, in the order of reading."""
-    from engine.mapreduce.inputs.extraction.web_pages import html_text
-
-    package = _Package(data)
-    roots = package.attributes("META-INF/container.xml", "rootfile")
-    if not roots or (root := roots[0]["full-path"]) not in package.names:
-        raise Refusal("damaged (it lacks the list of its chapters)")
-    items = {item["id"]: item for item in package.attributes(root, "item")}
-    ciphers = package.attributes("META-INF/encryption.xml", "CipherReference")
-    encrypted = {unquote(cipher["URI"]) for cipher in ciphers}  # often only fonts are
-    texts = []
-    for key in dict.fromkeys(one["idref"] for one in package.attributes(root, "itemref")):
-        item = items.get(key, {})
-        if "html" in item.get("media-type", "") and "nav" not in item.get("properties", "").split():
-            path = posixpath.join(posixpath.dirname(root), unquote(item["href"].partition("#")[0]))
-            if (name := posixpath.normpath(path)) in encrypted:
-                raise Refusal("encrypted")
-            texts.append(html_text(package.read(name), option))
-    return b"\n\n".join(filter(None, texts))
+    def resolve(self, name: str, address: str) -> str:
+        """Return the name of the part that an address in the part `name` stands for."""
+        path = posixpath.normpath(posixpath.join("/", posixpath.dirname(name), address))[1:]
+        return path if path in self.names else unquote(path)

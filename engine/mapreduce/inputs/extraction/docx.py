@@ -1,0 +1,206 @@
+"""The text of Word documents."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from engine.mapreduce.inputs.extraction.embedded import Embedded
+from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
+from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
+from engine.mapreduce.inputs.extraction.styles import Styles
+from engine.mapreduce.inputs.extraction.xml_walker import (
+    BLOCK,
+    Vocabulary,
+    Walker,
+    attribute,
+    names,
+)
+from engine.mapreduce.inputs.extraction.zipped import Package
+
+_WORD = Vocabulary(
+    names("p"),
+    # A text box has a second form as a fallback, and a changed format has its earlier one.
+    names("del moveFrom Fallback rt tabs rPrChange pPrChange"),
+    {"tab": " ", "ptab": " ", "br": "\n", "cr": "\n", "noBreakHyphen": "-"},
+    with_text=names("t"),
+)
+_FORMATS = names("vanish vertAlign framePr")
+"""Elements that make text hidden, superscript or a drop cap."""
+_DRAWINGS = {"relIds": "dm", "chart": "id"}
+"""Elements that show a diagram or a chart, and their attributes that name its part."""
+_DOCUMENTS = names("altChunk subDoc OLEObject objectEmbed objectLink")
+_WITHOUT_WORDS = ("Equation.", "PBrush", "Paint.")
+"""Programs whose objects are formulas and pictures."""
+_NOTES = ("word/footnotes.xml", "word/endnotes.xml")
+_OFF = ("0", "false", "off")
+
+
+def _is_on(name: str, attributes: dict[str, str]) -> bool:
+    """Return whether one of `_FORMATS` switches its format on."""
+    if name == "framePr":
+        return attribute(attributes, "dropCap") in ("drop", "margin")
+    value = attribute(attributes, "val")
+    return value == "superscript" if name == "vertAlign" else value not in _OFF
+
+
+class _StyleReader(Walker):
+    """Reads the styles of a document."""
+
+    def __init__(self) -> None:
+        super().__init__(_WORD._replace(skipped=_WORD.skipped | {"docDefaults", "latentStyles"}))
+        self.styles, self.default = Styles(), ""
+        self._name, self._formats = "", dict[str, bool]()
+
+    def enter(self, name: str, attributes: dict[str, str]) -> str | None:
+        if name == "style":
+            self._name, self._formats = attribute(attributes, "styleId"), {}
+            self.styles.define(self._name, "", self._formats)
+            is_default = attribute(attributes, "default", "0") not in _OFF
+            if is_default and attribute(attributes, "type") == "paragraph":
+                self.default = self._name
+        elif name == "basedOn":
+            self.styles.define(self._name, attribute(attributes, "val"), self._formats)
+        elif name in _FORMATS:
+            self._formats[name] = _is_on(name, attributes)
+        return ""
+
+
+class _Document:
+    """The state that the body of a document shares with its notes."""
+
+    def __init__(self, package: Package, main: str, embedded: Embedded) -> None:
+        self.package, self.embedded = package, embedded
+        self.hidden_notes: set[tuple[str, str]] = set()
+        """Notes whose references are hidden: ("footnote" or "endnote", ID)."""
+        reader = _StyleReader()
+        for relation in package.relations(main).values():
+            if relation.get("Type", "").endswith("/styles") and relation["Target"] in package.names:
+                embedded.text_of(relation["Target"], lambda name: reader.read(package.pieces(name)))
+        self.styles, self.default_style = reader.styles, reader.default
+
+
+class _Paragraph:
+    """The formats of an open paragraph and of its current run."""
+
+    def __init__(self, by_style: dict[str, bool]) -> None:
+        self.by_style = by_style
+        self.by_run_style: dict[str, bool] = {}
+        self.of_run: dict[str, bool] = {}
+        self.is_drop_cap = by_style.get("framePr", False)
+
+    def is_hidden(self) -> bool:
+        """Return whether the run is hidden. In styles, each `vanish` reverses the other."""
+        by_styles = self.by_style.get("vanish", False) != self.by_run_style.get("vanish", False)
+        return self.of_run.get("vanish", by_styles)
+
+    def is_raised(self) -> bool:
+        """Return whether the run is superscript."""
+        return self.of_run.get("vertAlign", self.by_run_style.get("vertAlign", False))
+
+
+class _PartWalker(Walker):
+    """Collects the text that Word shows for the body or the notes."""
+
+    def __init__(self, document: _Document, part: str) -> None:
+        super().__init__(_WORD)
+        self._document, self._part = document, part
+        self._paragraphs = [_Paragraph({})]
+        """Stack of open paragraphs, since a text box has its own."""
+        self._follows_drop_cap = self._is_custom_mark = False
+
+    @cached_property
+    def _relations(self) -> dict[str, dict[str, str]]:
+        return self._document.package.relations(self._part)
+
+    def enter(self, name: str, attributes: dict[str, str]) -> str | None:
+        paragraph, parent = self._paragraphs[-1], self.open[-1][0]
+        if parent in ("rPr", "pPr"):
+            self._set_format(paragraph, name, attributes)
+        elif name == "r":
+            paragraph.of_run, paragraph.by_run_style = {}, {}
+        elif name == "p":
+            self._paragraphs.append(_Paragraph(self._style(self._document.default_style)))
+            self.parts.append("" if self._follows_drop_cap else BLOCK)
+            self._follows_drop_cap = False
+        elif name in ("rPr", "pPr"):
+            return ""
+        elif parent == "r" and paragraph.is_hidden():
+            if name in ("footnoteReference", "endnoteReference"):
+                note = (name.removesuffix("Reference"), attribute(attributes, "id"))
+                self._document.hidden_notes.add(note)
+            return None
+        elif name == "t":
+            return self._enter_text(paragraph)
+        else:
+            return self._enter_other(name, attributes)
+        return ""
+
+    def leave(self, name: str) -> None:
+        if name == "p":
+            self._follows_drop_cap = self._paragraphs.pop().is_drop_cap
+            self.parts.append("" if self._follows_drop_cap else BLOCK)
+
+    def _style(self, name: str) -> dict[str, bool]:
+        return self._document.styles.properties(name)
+
+    def _set_format(self, paragraph: _Paragraph, name: str, attributes: dict[str, str]) -> None:
+        if name == "pStyle":
+            paragraph.by_style = self._style(attribute(attributes, "val"))
+            paragraph.is_drop_cap = paragraph.by_style.get("framePr", False)
+        elif name == "rStyle":
+            paragraph.by_run_style = self._style(attribute(attributes, "val"))
+        elif name == "framePr":
+            paragraph.is_drop_cap = _is_on(name, attributes)
+        elif name in _FORMATS:
+            paragraph.of_run[name] = _is_on(name, attributes)
+
+    def _enter_text(self, paragraph: _Paragraph) -> str:
+        if self._is_custom_mark:
+            self._is_custom_mark = False
+            self.parts.append(GAP)
+            return GAP
+        if paragraph.is_raised():
+            self.parts.append(RAISED)
+            return RAISED_END
+        return ""
+
+    def _enter_other(self, name: str, attributes: dict[str, str]) -> str | None:
+        if name in ("footnoteReference", "endnoteReference"):
+            self.parts.append(GAP)
+            self._is_custom_mark = attribute(attributes, "customMarkFollows", "0") not in _OFF
+        elif name in ("footnote", "endnote"):
+            if (name, attribute(attributes, "id")) in self._document.hidden_notes:
+                return None
+        elif name in _DRAWINGS or name in _DOCUMENTS:
+            self._insert_part(name, attributes)
+        return super().enter(name, attributes)
+
+    def _insert_part(self, name: str, attributes: dict[str, str]) -> None:
+        key = attribute(attributes, _DRAWINGS.get(name, "id"))
+        program = attribute(attributes, "ProgID") or attribute(attributes, "progId")
+        if not key or program.startswith(_WITHOUT_WORDS):
+            return
+        embedded, relation = self._document.embedded, self._relations.get(key)
+        if relation is None:
+            embedded.leave_out(key, "missing")
+        elif relation.get("TargetMode") == "External":
+            embedded.leave_out(relation.get("Target", key), "a link to another file")
+        else:
+            read = self._drawing_text if name in _DRAWINGS else None
+            self.insert(embedded.text_of(relation["Target"], read))
+
+    def _drawing_text(self, part: str) -> str:
+        return Walker(_WORD).read(self._document.package.pieces(part))
+
+
+def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
+    """Return the body of a document, followed by its footnotes and endnotes."""
+    package = Package(data)
+    main = "word/document.xml"
+    for relation in package.relations("").values():
+        if relation.get("Type", "").endswith("/officeDocument"):
+            main = relation["Target"]
+    document = _Document(package, main, Embedded(package, option, outer))
+    parts = [main, *(name for name in _NOTES if name in package.names)]
+    texts = [_PartWalker(document, part).read(package.pieces(part)) for part in parts]
+    return document.embedded.result("\n\n".join(filter(None, texts)))

@@ -1,0 +1,93 @@
+"""`Embedded`: reads the documents inside a document, and reports those that it cannot read."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable
+
+from engine.mapreduce.inputs import file_types
+from engine.mapreduce.inputs.extraction import charsets, kinds
+from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.process import function_of
+from engine.mapreduce.inputs.extraction.zipped import Package
+
+NESTING_MAX = 4
+_NESTING_KINDS = ("docx", "odt")
+"""Kinds whose readers take the `Embedded` of the document around them."""
+
+
+class Embedded:
+    """The embedded parts of one package. They count for the limit of the outermost package."""
+
+    def __init__(self, package: Package, option: str, outer: Embedded | None = None) -> None:
+        self._package, self._option = package, option
+        self._outermost: Package = outer._outermost if outer else package
+        self._depth: int = outer._depth + 1 if outer else 1
+        self._texts: dict[str, str] = {}
+        self._faults: dict[str, str] = {}
+        """Sentences about the parts that were left out, by their names."""
+
+    def text_of(self, name: str, read: Callable[[str], str] | None = None) -> str:
+        """Return the text that `read` gives for a part, or "" if that fails.
+
+        By default, the part is a whole document of any kind. It is only read once.
+        """
+        try:
+            if name not in self._texts:
+                self._texts[name] = ""
+                self._texts[name] = (read or self._read_document)(name)
+            else:
+                self._outermost.charge(len(self._texts[name]))
+        except Refusal as error:
+            self.leave_out(name, str(error))
+        except (MemoryError, ImportError):
+            raise
+        except Exception as error:  # libraries have many errors for bad data
+            self.leave_out(name, f"damaged ({str(error) or type(error).__name__:.100})")
+        else:
+            return self._texts[name]
+        return ""
+
+    def leave_out(self, name: str, reason: str) -> None:
+        """Record a part that is not read. The reason follows "is"."""
+        self._faults.setdefault(name, f"its part {name:.100} is {reason}")
+
+    def result(self, text: str) -> str | DoubtfulText:
+        """Return the text of the whole document, with a warning if parts of it are missing."""
+        if not self._faults:
+            return text
+        first, *others = self._faults.values()
+        return DoubtfulText(text, f"{first}; {len(others):,} more left out" if others else first)
+
+    def _read_document(self, name: str) -> str:
+        if self._depth > NESTING_MAX:
+            raise Refusal(f"over the limit of {NESTING_MAX} documents inside each other")
+        data = self._package.read(name)
+        if not (kind := _kind_of(name, data)):
+            return charsets.to_utf8(data, self._option).decode()
+        if package := kinds.missing_package(kind):
+            raise Refusal(f"{kind}, which needs the package {package} of the extra text")
+        if len(data) > KINDS[kind].bytes_max:
+            raise Refusal(KINDS[kind].too_large)
+        if data.startswith(file_types.ZIP):
+            self._outermost.charge(Package(data).unpacked_size())
+        context = (self,) if kind in _NESTING_KINDS else ()
+        text = function_of(KINDS[kind].extract)(data, self._option, *context)
+        if isinstance(text, DoubtfulText):
+            self.leave_out(name, f"doubtful, since {text.reason}")
+            text = text.text
+        return text if isinstance(text, str) else str(text, "utf-8", "replace")
+
+
+def _kind_of(name: str, data: bytes) -> str:
+    """Return the kind of a part, or "" for plain text. Raises Refusal if it has no reader."""
+    suffix = posixpath.splitext(name)[1].lower()
+    if data.startswith(file_types.ZIP) and "word/document.xml" in Package(data).names:
+        return "docx"
+    kind = kinds.kind_of(name, data)
+    if not kind and file_types.is_plain_text(data) and suffix not in (".mht", ".rtf"):
+        is_markup = suffix != ".txt" and data.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<")
+        return kinds.HTML if is_markup else ""
+    if kind not in KINDS or KINDS[kind].cut or kind == kinds.XML:  # which is Word's own here
+        raise Refusal("in an unsupported format")
+    return kind

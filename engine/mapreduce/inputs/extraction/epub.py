@@ -1,0 +1,58 @@
+"""The text of e-books."""
+
+from __future__ import annotations
+
+from urllib.parse import unquote
+
+from engine.mapreduce.inputs.extraction.embedded import Embedded
+from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.web_pages import html_text, svg_text
+from engine.mapreduce.inputs.extraction.xml_text import xml_text
+from engine.mapreduce.inputs.extraction.zipped import Package
+
+_OTHER_READERS = {
+    "image/svg+xml": lambda data, option: svg_text(data, option).decode(),
+    "text/x-oeb1-document": lambda data, option: html_text(data, option).decode(),
+    "application/x-dtbook+xml": xml_text,
+}
+"""Readers of the chapters that are not XHTML, by their media types."""
+
+
+def epub_text(data: bytes, option: str) -> str | DoubtfulText:
+    """Return the chapters of an e-book, in the order of reading."""
+    package = Package(data)
+    embedded = Embedded(package, option)
+    ciphers = package.attributes("META-INF/encryption.xml", "CipherReference")
+    encrypted = {unquote(cipher["URI"]) for cipher in ciphers}  # often only fonts are
+    chapters, texts = _chapters(package), []
+
+    def read_other(name: str) -> str:
+        return _OTHER_READERS[chapters[name]](package.read(name), option)
+
+    for name, media_type in chapters.items():
+        if name in encrypted and not media_type.startswith("image/"):
+            raise Refusal("encrypted")
+        if "html" in media_type:
+            texts.append(html_text(package.read(name), option).decode())
+        elif name in encrypted:
+            embedded.leave_out(name, "encrypted")
+        elif media_type in _OTHER_READERS:
+            texts.append(embedded.text_of(name, read_other))
+        elif not media_type.startswith("image/"):
+            embedded.leave_out(name, "in an unsupported format")
+    return embedded.result("\n\n".join(filter(None, texts)))
+
+
+def _chapters(package: Package) -> dict[str, str]:
+    """Return the media types of the chapters by their names, without the table of contents."""
+    roots = package.attributes("META-INF/container.xml", "rootfile")
+    if not roots or (root := roots[0]["full-path"]) not in package.names:
+        raise Refusal("damaged (it lacks the list of its chapters)")
+    items = {item["id"]: item for item in package.attributes(root, "item")}
+    chapters = {}
+    for reference in package.attributes(root, "itemref"):
+        item = items.get(reference["idref"])
+        if item and "nav" not in item.get("properties", "").split():
+            name = package.resolve(root, item.get("href", "").partition("#")[0])
+            chapters[name] = item.get("media-type", "")
+    return chapters

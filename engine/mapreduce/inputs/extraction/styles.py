@@ -1,0 +1,31 @@
+"""Named styles of word processors, which inherit properties from each other."""
+
+from __future__ import annotations
+
+_ANCESTORS_MAX = 100
+"""Limit of a chain of styles, which may be a cycle."""
+
+
+class Styles:
+    """The properties of a document's styles, as far as they matter for its words."""
+
+    def __init__(self) -> None:
+        self._own: dict[str, dict[str, bool]] = {}
+        self._parents: dict[str, str] = {}
+        self._inherited: dict[str, dict[str, bool]] = {}
+
+    def define(self, name: str, parent: str, properties: dict[str, bool]) -> None:
+        """Add a style. The caller may fill `properties` until the style is first used."""
+        self._own[name], self._parents[name] = properties, parent
+
+    def properties(self, name: str) -> dict[str, bool]:
+        """Return the properties that a style sets or inherits; an unknown style has none."""
+        if name not in self._inherited:
+            found: dict[str, bool] = {}
+            ancestor = name
+            for _ in range(_ANCESTORS_MAX):
+                if ancestor not in self._own:
+                    break
+                found, ancestor = self._own[ancestor] | found, self._parents[ancestor]
+            self._inherited[name] = found
+        return self._inherited[name]
