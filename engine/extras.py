@@ -20,6 +20,7 @@ PACKAGES = {
         "fastwarc>=2.1",
         "pypdfium2>=5.16",
         "pysubs2>=1.8",
+        "pyromark>=0.10.3",
         "pystemmer>=3",
     ),
     "remote": ("fsspec[http]>=2025.10", "s3fs>=2025.10"),

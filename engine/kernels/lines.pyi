@@ -15,7 +15,7 @@ def count_lines(data: ReadableBuffer, *, isa: str | None = None) -> int:
     """Return the number of line feeds in `data`."""
 
 START_SIGN: int
-"""A text begins like markup, subtitles or JSON."""
+"""A text begins like markup, subtitles, mail or JSON."""
 SHIFT_SIGN: int
 """It has bytes with which a stateful encoding leaves ASCII."""
 SCRIPT_SIGN: int

@@ -16,11 +16,11 @@ from time import monotonic
 
 from engine.errors import JobFailed
 from engine.kernels.count_merge import DamagedBlock, merge_to_text
-from engine.kernels.lines import CASE_SIGN, sample_signs
+from engine.kernels.lines import CASE_SIGN, START_SIGN, sample_signs
 from engine.kernels.words import WordTable
 from engine.mapreduce.apps.text_job import BOUNDARY_RULES
 from engine.mapreduce.apps.wordcount import WordCount
-from engine.mapreduce.inputs.file_types import is_plain_file
+from engine.mapreduce.inputs.file_types import has_name_of_markup, is_plain_file
 from engine.mapreduce.inputs.input_files import HEAD_BYTES, InputFile, check_unchanged, is_local
 from engine.mapreduce.inputs.input_list import InputList
 from engine.mapreduce.inputs.listing import check_outside_output
@@ -112,7 +112,8 @@ def _is_plain_file(entry: InputFile, job: Job) -> bool:
     if not is_plain_file(entry.path, head) or b"\0" in tail:
         return False
     ignored = 0 if job.settings["fold_case"] == "yes" else CASE_SIGN
-    if not (signs := sample_signs(head) & ~ignored):
+    named = START_SIGN if has_name_of_markup(entry.path) else 0
+    if not (signs := sample_signs(head) & ~ignored | named):
         return True
     from engine.mapreduce.inputs.text_kinds import text_notes
 

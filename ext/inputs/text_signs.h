@@ -26,11 +26,20 @@ static inline sign_vector signs_at(const uint8_t *at) {
            (letter & (uint8_t)SIGN_CASE);
 }
 
+/* Return whether the first line may be a header of a mail, or the line before one in a mailbox. */
+static inline int begins_like_mail(const uint8_t *at, const uint8_t *end) {
+    if (end - at >= 5 && !memcmp(at, "From ", 5)) return 1;
+    if (at == end || *at < 'A' || *at > 'Z') return 0;
+    while (at < end && (*at == '-' || (uint8_t)((*at | 0x20) - 'a') < 26)) at++;
+    return at < end && *at == ':';
+}
+
 static inline int begins_like_markup(const uint8_t *at, const uint8_t *end) {
     if (end - at >= 3 && !memcmp(at, "\xEF\xBB\xBF", 3)) at += 3;
     if (end - at > 1024) end = at + 1024;
     while (at < end && *at <= ' ') at++;
     if (end - at < 4) return 0;
+    if (begins_like_mail(at, end)) return 1;
     switch (*at) {
     case '<': case '{': case '\\': case '%': return 1;
     case '[': return at[1] <= '"' ? at[1] != '!' : (at[1] | 0x20) == '{' || !memcmp(at, "[Scr", 4);

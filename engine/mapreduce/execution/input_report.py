@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from engine.kernels.lines import CASE_SIGN, SCRIPT_SIGN, sample_signs
+from engine.kernels.lines import CASE_SIGN, SCRIPT_SIGN, START_SIGN, sample_signs
 from engine.mapreduce.document_names import NAMES_MAX, NAMING_KINDS
 from engine.mapreduce.execution.attempt_failed import AttemptFailed
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.documents import DocumentReader
+from engine.mapreduce.inputs.file_types import has_name_of_markup
 from engine.mapreduce.inputs.input_warnings import CSV_FLAGS, MEANINGLESS, OWN_ATTRIBUTE, add_notes
 from engine.mapreduce.inputs.records.record_formats import MEMORY_LIST, MEMORY_TABLE, format_by_name
 from engine.mapreduce.job import Job
@@ -127,7 +128,8 @@ class InputReport:
 
     def inspect(self, job: Job, path: str, head: bytes) -> None:
         """Add notes if the words of a text that begins with `head` are evidently meaningless."""
-        if (signs := sample_signs(head)) and not self._documents.reading.field:
+        signs = sample_signs(head) | (START_SIGN if has_name_of_markup(path) else 0)
+        if signs and not self._documents.reading.field:
             self._note_signs(job, path, head, signs)
         if self._documents.reading.word_rule and "sv" in path and format_by_name(path) == "csv":
             advice = "whose header and all columns were counted; to read one, add --field NAME"

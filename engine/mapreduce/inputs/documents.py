@@ -380,7 +380,8 @@ class DocumentReader:
         head = source.fill(HEAD_BYTES)
         name = self.format_of(typed_name, head)
         if FORMATS[name].content == TEXT and not is_raw:
-            if self._kind_of and (kind := found.kind or self._kind_of(found.path, head)):
+            path = found.inner_path or found.path
+            if self._kind_of and (kind := found.kind or self._kind_of(path, head)):
                 yield from self._cut_raw(found, names, kind, size, notes)
                 return
             if not head and self.counts_documents:
@@ -487,7 +488,8 @@ class DocumentReader:
     def _cut_raw(
         self, file: OpenInput, names: tuple[str, str, str], kind: str, size: int, notes: _Notes
     ) -> Iterator[Block]:
-        is_named = not file.member and self._is_named(file.path)
+        # The messages of a mailbox are like the members of an archive.
+        is_named = not file.member and self._is_named(file.path) and kind != "mbox"
         raw = Document(*names, RAW_DOCUMENT if is_named else FOUND_DOCUMENT, "", "", (), kind)
         for found in self._extractor.cut(raw, file.source, notes.append):
             if isinstance(found, Source):

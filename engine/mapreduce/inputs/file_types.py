@@ -45,6 +45,8 @@ TAR_SUFFIXES = (".tar", ".tgz", ".tbz2", ".txz", ".tzst")
 ZIP = (b"PK\x03\x04", b"PK\x05\x06", b"PK\x07\x08")
 ZIPPED_DOCUMENTS = (".docx", ".pptx", ".xlsx", ".odt", ".odp", ".ods", ".epub")
 """Suffixes of documents that are stored as zip files."""
+MARKDOWN_SUFFIXES = (".md", ".markdown", ".mdown", ".mkd", ".mdx", ".rmd", ".qmd")
+LATEX_SUFFIXES = (".tex", ".latex", ".ltx")
 OLD_OFFICE = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"
 """First bytes of .doc, .xls and .ppt, and of the newer formats if they have a password."""
 
@@ -109,6 +111,7 @@ MIME_TYPES = (
 _PACKED = (*ZIP, *(prefix for prefixes in COMPRESSED.values() for prefix in prefixes))
 _NOT_TEXT = (*_PACKED, *UTF16_MARKS, *(prefix for row in UNSUPPORTED for prefix in row[0]))
 _NOT_TEXT_STARTS = frozenset(prefix[:2] for prefix in _NOT_TEXT)
+_MARKUP_SUFFIXES = frozenset((*MARKDOWN_SUFFIXES, *LATEX_SUFFIXES))
 _ARCHIVE_SUFFIXES = (".zip", *TAR_SUFFIXES)
 _PACKED_SUFFIXES = frozenset((*COMPRESSED_SUFFIXES, *TAR_SUFFIXES, *UNSIGNED))
 _PACKED_ENDS = frozenset(suffix[-3:] for suffix in _PACKED_SUFFIXES)
@@ -163,6 +166,11 @@ def is_plain_file(path: str, data: bytes) -> bool:
 
 def _suffix(path: str) -> str:
     return path[path.rfind(".") :].partition("#")[0].lower()  # see `format_suffix`
+
+
+def has_name_of_markup(path: str) -> bool:
+    """Return whether the name of a file shows markup that may begin like prose."""
+    return not path.endswith(".txt") and _suffix(without_compression(path)) in _MARKUP_SUFFIXES
 
 
 def _has_controls(data: bytes) -> bool:

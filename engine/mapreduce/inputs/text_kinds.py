@@ -12,8 +12,13 @@ from itertools import islice
 
 from engine.kernels.lines import CASE_SIGN, SCRIPT_SIGN, SHIFT_SIGN, START_SIGN
 from engine.mapreduce.inputs.extraction import kinds
-from engine.mapreduce.inputs.file_types import looks_like_json_lines
+from engine.mapreduce.inputs.file_types import (
+    LATEX_SUFFIXES,
+    MARKDOWN_SUFFIXES,
+    looks_like_json_lines,
+)
 from engine.mapreduce.inputs.input_warnings import MEANINGLESS
+from engine.mapreduce.inputs.records.record_formats import format_suffix
 from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
 
@@ -21,7 +26,14 @@ _HEAD_BYTES = 16 << 10
 _WINDOWS, _WINDOW_BYTES = 16, 384
 
 JSON_FORMS = ("JSON lines", "JSON")
-_DOCUMENT_NAMES = {kinds.MEDIAWIKI: "a MediaWiki dump"}
+_DOCUMENT_NAMES = {kinds.MEDIAWIKI: "a MediaWiki dump", kinds.MBOX: "a mailbox"}
+_SUFFIX_ADVICE = {
+    kinds.HTML: ".html",
+    kinds.XML: ".xml, or in .html if it is not well-formed",
+    kinds.MAIL: ".eml",
+    _DOCUMENT_NAMES[kinds.MBOX]: ".mbox",
+}
+"""The names under which texts are extracted that are not recognized by their content."""
 _STRING = rb'"(?:[^"\\\n]|\\.)*+"'
 _json = re.compile(
     rb'(?:\[\s*)*+\{\s*%b\s*:|(?:\[\s*)++%b\s*(?:,\s*"|\]\s*(?:[,\]\[]|\Z))' % (_STRING, _STRING)
@@ -32,12 +44,17 @@ _NOT_EXTRACTED = {
         "count its sentences, which `sed -n 's/^# text = //p'` prints",
     ),
     "LaTeX": (
-        re.compile(rb"(?:%.*\n\s*)*+\\(?:document(?:class|style)|(?:chapter|section)\*?\{)"),
+        re.compile(
+            rb"(?:%.*\n\s*)*+\\(?:document(?:class|style)|input\b|def\\"
+            rb"|(?:part|chapter|(?:sub)*section|begin|usepackage|newcommand)\*?[\[{])"
+        ),
         "convert it first, for example with `pandoc -t plain`",
     ),
 }
 """Markup that `--extract` does not read: how it begins, and the advice."""
 _tag = re.compile(rb"</?[A-Za-z][\w:.-]*+(?:\s[^<>]*+)?/?>")
+_markdown_markup = re.compile(rb"\A(?:---|\+\+\+)|\][(:\[]|<[a-z/!]|&\w+;")
+"""Markup that adds words: front matter, links, HTML and entities."""
 _html_tag = re.compile(rb"(?i)</(?:p|div|span|a|td|li|h[1-6]|body)>")
 
 _ENCODINGS = {
@@ -89,13 +106,18 @@ def text_notes(
 
 
 def markup_of(path: str, text: bytes) -> str:
-    """Return the kind of document, markup or JSON that a text is by its beginning, or ""."""
+    """Return the kind of document, markup or JSON that a text is, or ""."""
     head = text[:_HEAD_BYTES].removeprefix(b"\xef\xbb\xbf").lstrip()
+    if (suffix := format_suffix(path)) in LATEX_SUFFIXES:
+        return "LaTeX"
+    if suffix in MARKDOWN_SUFFIXES:
+        return kinds.MARKDOWN
     if looks_like_json_lines(head):
         return JSON_FORMS[0]
     if _json.match(head):
         return JSON_FORMS[1]
-    if (kind := kinds.kind_of(path, head)) in kinds.KINDS:
+    kind = kinds.kind_of(path, head) or (kinds.mail_kind(head) if suffix == ".txt" else "")
+    if kind in kinds.KINDS:
         return _DOCUMENT_NAMES.get(kind, kind)
     if not head.startswith(b"<"):
         return next((name for name, row in _NOT_EXTRACTED.items() if row[0].match(head)), "")
@@ -120,10 +142,14 @@ def _markup_advice(path: str, text: bytes, what: str, extracts: bool) -> str:
     harm = "whose markup was counted as words"
     if what in _NOT_EXTRACTED:
         return f"{harm}; {_NOT_EXTRACTED[what][1]}"
-    if kinds.kind_of(path, text):
+    if what == kinds.MARKDOWN and extracts and kinds.missing_package(what):
+        return f"{harm}; to read only its text, run `{kinds.install_command_for(what)}`"
+    if what == kinds.MARKDOWN and not _markdown_markup.search(text, 0, _HEAD_BYTES):
+        return ""
+    if what == kinds.MARKDOWN or kinds.kind_of(path, text):
         return "" if extracts else f"{harm}; add --extract, or use `engine count`"
-    suffix = ".html" if what == kinds.HTML else ".xml, or in .html if it is not well-formed"
-    return f"{harm}; let its name end in {suffix}" + ", and add --extract" * (not extracts)
+    advice = f"{harm}; let its name end in {_SUFFIX_ADVICE.get(what, 'the suffix of its kind')}"
+    return advice if extracts else f"{advice}, and add --extract"
 
 
 def _stateful_encoding_of(text: bytes) -> str:

@@ -12,6 +12,7 @@ PROSE = "It was a dark night, and the rain fell on the roofs of the town.\n"
 EXTRACT = "add --extract, or use `engine count`"
 SEGMENT = "add --words unicode, or use `engine count`"
 WARC = "WARC/1.0\r\nWARC-Type: warcinfo\r\n\r\n"
+MAIL = "From: a@example.org\nMessage-ID: <1@example.org>\n\nHello\n"
 KINDS = {
     "page": ("<!DOCTYPE html>\n<title>A</title>", f"HTML, .*{EXTRACT}"),
     "a.html": ('<p class="a">one</p>\n<p>caf&eacute;</p>\n', f"HTML, .*{EXTRACT}"),
@@ -24,6 +25,11 @@ KINDS = {
     "clip": ("WEBVTT\n\n00:01.000 --> 00:02.000\nHi\n", "subtitles"),
     "treebank": ("# text = Hi\n1\tHi\thi\tINTJ\t_\t_\t0\troot\t_\t_\n", "CoNLL-U"),
     "paper": ("% draft\n\\documentclass{article}\n", "LaTeX"),
+    "plain": ("% a licence\n\n\\input macros\n", "LaTeX"),
+    "chapter.tex": (PROSE, "LaTeX, .*pandoc"),
+    "links.md": ("See [this](https://example.org).\n", f"Markdown, .*{EXTRACT}"),
+    "message": (MAIL, f"mail, .*{EXTRACT}"),
+    "list.txt": (f"From a Mon Jan  5 10:00:00 2026\n{MAIL}", r"a mailbox, .*end in \.mbox"),
     "array": (json.dumps([{"id": "1", "m": [{"say": PROSE}]}]), r"JSON, .*text in 'm\.say', 'id'"),
     "indented": (json.dumps({"body": PROSE * 2000}, indent=1), "JSON, .*--field.*text in 'body'"),
     "strings": ('["one", "two"]', r"JSON, .*text in '\.'"),
@@ -50,6 +56,7 @@ HARMLESS = [
     "# Title\n\n1\tone\n",
     "1\n\nThe first chapter\n",
     "100% true\n",
+    "From: the board\nTo: all\nSubject: lunch\n\n" + PROSE,
     "Use C++ and a+b, Ctrl+Alt+Del, salt+pepper, x+ABC or +Infinity.\n",
     "key: QUJD+REVGR0hJSktM+TU5PUFFSU1RVVldY+WVo0MTIzNDU2Nzg5\n",
     "\x1b[31mred\x1b(B\x1b[m and ~{~a~}\n",

@@ -108,8 +108,22 @@ def response(url, body, *headers, media_type="text/html", status="200 OK"):
     return warc_record(url, "\r\n".join(lines).encode() + body)
 
 
+def mail(body, media_type="text/plain", *headers):
+    """Return a message or one of its parts. A `body` that is a list has the subparts."""
+    if isinstance(body, list):
+        boundary = b"b%d" % sum(map(len, body))
+        media_type += f"; boundary={boundary.decode()}"
+        body = b"".join(b"--%b\n%b\n" % (boundary, part) for part in body) + b"--%b--\n" % boundary
+    lines = ("MIME-Version: 1.0", "Subject: subject", f"Content-Type: {media_type}", *headers, "\n")
+    return "\n".join(lines).encode() + (body.encode() if isinstance(body, str) else body)
+
+
+def mbox(*messages):
+    return b"".join(b"From a@example.org Mon Jan  5 10:00:00 2026\n%b\n\n" % m for m in messages)
+
+
 def one_of_each():
-    """Return a file of each kind; the text of each is "some words"."""
+    """Return a file of each kind that shows in its bytes; the text of each is "some words"."""
     return {
         "a.html": b"<html><p>some <b>wor</b>ds",
         "a.xml": b'<?xml version="1.0"?><a>some words</a>',
@@ -118,6 +132,9 @@ def one_of_each():
         "a.odt": odt("<text:p>some words</text:p>"),
         "a.pdf": pdf(["some words"]),
         "a.srt": b"1\n00:00:01,000 --> 00:00:02,000\nsome words\n",
+        "a.eml": mail("some words"),
+        "a.mbox": mbox(mail("some words")),
+        "a.mht": mail([mail("<p>some words", "text/html")], "multipart/related"),
         "dump.xml": wiki(wiki_page("Title", "some [[a|words]]")),
         "a.warc": response("https://example.org/a", b"<p>some words"),
         "a.wet": warc_record("https://example.org/b", b"some words", "conversion", "text/plain"),

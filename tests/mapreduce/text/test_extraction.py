@@ -276,10 +276,14 @@ def test_each_kind_is_recognized_in_any_form(form, monkeypatch):
     if form == "large":
         monkeypatch.setattr(extractor, "RAW_BYTES_MAX", 10)
     files = one_of_each()
+    if form == "no suffixes":
+        del files["a.mht"]  # which is mail without its name
     summary, texts = extract(FORMS[form](files))
     assert list(texts.values()) == ["some words"] * len(files)
     assert {"Title", "https://example.org/a", "https://example.org/b"} < texts.keys()
-    assert list(counts_of(summary).values()) == [1] * len(files)
+    counts = counts_of(summary)
+    assert counts.pop("mail read") == 2  # the message of the mailbox too
+    assert list(counts.values()) == [1] * (len(files) - 2)
     assert not summary.warnings
 
 

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 
 from engine.errors import UsageError
+from engine.mapreduce.inputs.decoding.source import Source
+from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 _UNDECODABLE = "engine.undecodable"
 _UTF16_LINE_END = b"\r\0\n\0"
@@ -100,6 +102,12 @@ def is_all_utf8(pieces: Iterable[bytes], *, is_whole: bool = True) -> bool:
     except UnicodeDecodeError:
         return False
     return True
+
+
+def without_wide_encoding(source: Source) -> Source:
+    """Return a text as UTF-8 if it is in UTF-16 or UTF-32, and otherwise as it is."""
+    encoding = detect_encoding(source.fill(HEAD_BYTES)[:HEAD_BYTES], "")
+    return source if encoding == "utf-8" else Source(b"", transcode(source, encoding))
 
 
 def transcode(pieces: Iterable[bytes], encoding: str) -> Iterator[bytes]:

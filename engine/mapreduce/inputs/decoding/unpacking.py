@@ -75,6 +75,8 @@ class OpenInput(Record):
     """Number of archives around the members, if this is a bundle of the archive at `path`."""
     kind: str = ""
     """Kind of a document that is stored as a zip file, such as "docx"."""
+    inner_path: str = ""
+    """Path of the file inside all compressions, whose suffix a zip file may not show."""
 
 
 def open_data(path: str, data: bytes) -> OpenInput:
@@ -163,7 +165,7 @@ class Unpacker:
                 yield from self._unpack_tar(found, inner, depth, stack)
             elif self._selects(path, name):
                 self._has_selected = True
-                yield inner
+                yield inner._replace(inner_path=name)
 
     def _open_layers(
         self, found: OpenInput, stack: ExitStack
@@ -231,7 +233,7 @@ class Unpacker:
             head = source.fill(HEAD_BYTES)
             if name.endswith(MANIFEST) and FORMAT.encode() in head[:HEAD_BYTES]:
                 return
-            found = tuple.__new__(OpenInput, (path, member, source, None, b"", 0, ""))
+            found = tuple.__new__(OpenInput, (path, member, source, None, b"", 0, "", ""))
             if is_plain_file(path, head):
                 self._has_selected = True
                 yield found

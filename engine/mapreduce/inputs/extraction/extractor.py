@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
+from typing import TypeVar
 
 from engine.mapreduce.document_names import DOUBTFUL, NO_TEXT
 from engine.mapreduce.inputs import file_types
@@ -21,8 +23,11 @@ from engine.mapreduce.messages import InputNote
 
 RAW_BYTES_MAX = 16 << 20
 """A larger file is extracted by the worker that decodes it, which never holds all of it."""
+SECTION_BYTES = 2 << 20
+"""The same for a kind with `sections`, and their size."""
 _RETRIES = 2
 
+_Result = TypeVar("_Result")
 Note = Callable[[InputNote], object]
 
 
@@ -55,10 +60,14 @@ class Extractor:
             yield from _bundle_dump(document, source, note)
         elif KINDS[kind].cut:
             yield from self._cut_dump(document, source, note)
+        elif KINDS[kind].sections and len(source.fill(SECTION_BYTES + 1)) > SECTION_BYTES:
+            yield Source(b"", _stream(document, self._section_texts(kind, source), note))
         elif len(data := source.fill(RAW_BYTES_MAX + 1)) <= RAW_BYTES_MAX:
             yield _raw_block(document, data)
         elif kind == kinds.XML:
-            yield Source(b"", self._stream_xml(document, source, note))
+            from engine.mapreduce.inputs.extraction.xml_text import stream_text
+
+            yield Source(b"", _stream(document, stream_text(source, self._encoding), note))
         elif text := self._text(document, source, note):
             yield Source(text)
 
@@ -89,18 +98,14 @@ class Extractor:
         if skipped:
             note(count_note(dump.kind, SKIPPED, skipped))
 
-    def _stream_xml(self, document: Document, source: Source, note: Note) -> Iterator[bytes]:
-        from engine.mapreduce.inputs.extraction.xml_text import stream_text
-
-        has_text = False
-        try:
-            for piece in filter(None, stream_text(source, self._encoding)):
-                has_text = True
-                yield piece
-        except Refusal as error:
-            raise _refused(document, error, file_types.PartlyUnreadable) from error
-        if not has_text:
-            _note_empty(document, note)
+    def _section_texts(self, kind: str, source: Source) -> Iterator[bytes]:
+        separator = b""
+        for index, data in enumerate(function_of(KINDS[kind].sections)(source, SECTION_BYTES)):
+            text = _retry(partial(self._process.extract, kind, [data], (self._encoding, index)))
+            assert isinstance(text, bytes), text
+            if text:
+                yield separator + text
+                separator = b"\n\n"
 
     def text_of(self, block: Block, note: Note) -> bytes:
         """Return the text of a raw block; if it has none, it is counted here."""
@@ -108,10 +113,7 @@ class Extractor:
             raise _refused(block.document, Refusal(*block.document.layout))
         if len(block.data) <= KINDS[block.document.kind].in_worker_bytes_max:
             return self._text(block.document, [block.data], note, in_worker=True)
-        for _ in range(_RETRIES):
-            with suppress(ProcessKilled):
-                return self._text(block.document, [block.data], note)
-        return self._text(block.document, [block.data], note)
+        return _retry(partial(self._text, block.document, [block.data], note))
 
     def _text(
         self, document: Document, pieces: Iterable[bytes], note: Note, *, in_worker: bool = False
@@ -140,6 +142,27 @@ class Extractor:
         return b""
 
 
+def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator[bytes]:
+    """Yield the pieces of the text of a large document; if it has none, it is counted here."""
+    has_text = False
+    try:
+        for piece in filter(None, pieces):
+            has_text = True
+            yield piece
+    except Refusal as error:
+        raise _refused(document, error, file_types.PartlyUnreadable) from error
+    if not has_text:
+        _note_empty(document, note)
+
+
+def _retry(extract: Callable[[], _Result]) -> _Result:
+    """Return the result of a call, which is repeated if the process is killed meanwhile."""
+    for _ in range(_RETRIES):
+        with suppress(ProcessKilled):
+            return extract()
+    return extract()
+
+
 def _note_empty(document: Document, note: Note) -> None:
     """Count and name a document without text."""
     is_pdf = document.kind == kinds.PDF
@@ -162,7 +185,8 @@ def _page_block(dump: Document, number: int, page: Page) -> Block:
     """Return the raw block of a page. A refused one has an offset, and its reason as the layout."""
     path, name = f"{dump.path}/{number}", page.name or f"{dump.name}/{number}"
     layout = (page.refusal,) if page.refusal else page.context
-    document = Document(path, name, "", dump.format, "", dump.path, layout, page.kind)
+    shown = f"{dump.display_name}/{number}" if dump.display_name and not page.name else ""
+    document = Document(path, name, shown, dump.format, "", dump.path, layout, page.kind)
     return Block(document, b"", 1, 0, 0) if page.refusal else _raw_block(document, page.data or b"")
 
 

@@ -29,6 +29,8 @@ class Kind(Record):
     """For a dump of many documents: (source) -> its `Page`s."""
     bundle: str = ""
     """Function that cuts a dump of small documents into `Bundle`s; `cut` then gets each bundle."""
+    sections: str = ""
+    """Function that cuts a large document into parts, which `extract` gets with their index."""
     in_worker_bytes_max: int = -1
     """The worker itself extracts a document up to this size, since that needs no limits."""
     weight: int = 1
@@ -43,6 +45,7 @@ class Kind(Record):
 _WITH_PICTURES = 512 << 20
 HTML, XML, PDF, SUBTITLES = "HTML", "XML", "PDF", "subtitles"
 MEDIAWIKI, WARC, WET = "MediaWiki", "WARC", "WET"
+MARKDOWN, MAIL, MBOX, MHTML = "Markdown", "mail", "mbox", "MHTML"
 KINDS = {
     HTML: Kind("web_pages:html_text", ("resiliparse",)),
     XML: Kind("xml_text:xml_text", (), 5),
@@ -51,6 +54,12 @@ KINDS = {
     "odt": Kind("odt:odt_text", (), 30, _WITH_PICTURES),
     PDF: Kind("pdf:pdf_text", ("pypdfium2",), 30, _WITH_PICTURES, weight=3),
     SUBTITLES: Kind("subtitles:subtitle_text", ("pysubs2",), 10),
+    MARKDOWN: Kind(
+        "markdown:markdown_text", ("pyromark", "resiliparse"), 5, sections="markdown:sections"
+    ),
+    MAIL: Kind("mail:mail_text", (), 10),
+    MHTML: Kind("mail:mail_text", (), 10),
+    MBOX: Kind("", cut="mail:messages"),
     MEDIAWIKI: Kind(
         "mediawiki:page_text",
         cut="mediawiki:pages",
@@ -112,6 +121,10 @@ _BY_SUFFIX = {
     **dict.fromkeys((".xml", ".tei", ".nxml", ".fb2"), XML),
     **dict.fromkeys((".srt", ".vtt", ".ass", ".ssa"), SUBTITLES),
     **dict.fromkeys((".css", ".js", ".mjs", ".svg"), ASSET),
+    **dict.fromkeys(file_types.MARKDOWN_SUFFIXES, MARKDOWN),
+    **dict.fromkeys((".eml", ".emlx"), MAIL),
+    **dict.fromkeys((".mht", ".mhtml"), MHTML),
+    **dict.fromkeys((".mbox", ".mbx"), MBOX),
     ".pdf": PDF,
     ".epub": "EPUB",
     ".docx": "docx",
@@ -119,8 +132,10 @@ _BY_SUFFIX = {
     ".warc": WARC,
     ".wet": WET,
 }
-_FIRST_BYTES = frozenset(b"<%W[01\xef \t\r\n")
-"""A text that begins with another byte is only recognized by its name."""
+_TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MHTML)
+"""Kinds that may begin like any text."""
+_FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
+"""The bytes with which the patterns of `_BY_CONTENT` can begin."""
 _PROLOG = rb"(?:\s|<\?.*?\?>|<!--.*?-->)*+"
 _BY_CONTENT = (
     (PDF, rb"%PDF-"),
@@ -128,6 +143,7 @@ _BY_CONTENT = (
     (MEDIAWIKI, _PROLOG + rb"<mediawiki[\s>]"),
     (HTML, _PROLOG + rb"(?i:<!doctype\s+html|<(?:html|head|body)[\s>])"),
     (ASSET, _PROLOG + rb"<(?:!DOCTYPE\s+)?svg[\s>]"),
+    (BINARY_FILE, rb"// <!-- <mdb:mork:"),  # the index beside each mailbox of Thunderbird
     (XML, rb"\s*<\?xml\s"),
     (SUBTITLES, rb"WEBVTT\s|\s*\[Script Info\]|\s*\d+\s+\d+:\d\d:\d\d[,.]\d+ *-->"),
 )
@@ -139,8 +155,38 @@ def _content_pattern() -> re.Pattern[bytes]:
     return re.compile(rb"(?:\xef\xbb\xbf)?(?:%b)" % choices, re.DOTALL)
 
 
+MBOX_DATE = rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? \w{1,3}  ?\w{1,3} (?:\d{4} )?\d\d?:\d\d"
+"""The date in the line that begins a message in a mailbox."""
+_HEADERS = rb"(From .*\n)?(?:[!-9;-~]++:.*\n(?:[ \t].*\n)*+){2,}+(?=\r?\n|.*\Z)"
+_MACHINE_HEADERS = (
+    rb"From .{0,200} " + MBOX_DATE,
+    rb"(?:message-id|return-path):\s*<",
+    rb"mime-version: *1\.0",
+    rb"delivered-to: *[^\s@]++@",
+    rb"received: *(?:from|by) [\w-]++\.",
+    rb"x-mozilla-status:",
+)
+"""Lines that a mail program writes, and that a letter or a memo lacks."""
+
+
+@cache
+def _mail_patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
+    return re.compile(_HEADERS), re.compile(b"(?im)^(?:%b)" % b"|".join(_MACHINE_HEADERS))
+
+
+def mail_kind(head: bytes) -> str:
+    """Return `MAIL` or `MBOX` if a text begins with the headers of a real message, or else ""."""
+    headers, machine_header = _mail_patterns()
+    found = headers.match(head[:HEAD_BYTES].removeprefix(b"\xef\xbb\xbf"))
+    if found and machine_header.search(found[0]):
+        return MBOX if found[1] else MAIL
+    return ""
+
+
 def _kind_by_name(name: str) -> str:
-    return _BY_SUFFIX.get(format_suffix(name), "")
+    kind = _BY_SUFFIX.get(format_suffix(name), "")
+    # Release 0.4 counted Markdown as plain text, so a missing package must not end a job.
+    return "" if kind == MARKDOWN and missing_package(kind) else kind
 
 
 def kind_of(name: str, head: bytes) -> str:
@@ -152,8 +198,8 @@ def kind_of(name: str, head: bytes) -> str:
         return ""
     if head.startswith(file_types.OLD_OFFICE):  # whatever its name is
         return BINARY_FILE
-    suffix = name[name.rfind(".") :]
-    named = "" if suffix == ".txt" else _BY_SUFFIX.get(suffix) or _kind_by_name(name)
+    is_txt = name.endswith(".txt")
+    named = "" if is_txt else _kind_by_name(name)
     if head.find(0, 0, HEAD_BYTES) >= 0 and not head.startswith((b"%PDF-", b"WARC/")):
         from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding
 
@@ -168,8 +214,15 @@ def kind_of(name: str, head: bytes) -> str:
         and (found := _content_pattern().match(head, 0, HEAD_BYTES))
     ):
         kind = _BY_CONTENT[(found.lastindex or 0) - 1][0]
-        return named if (kind, named) in ((XML, HTML), (WARC, WET)) else kind
-    if named in ("", HTML, SUBTITLES, ASSET) or not file_types.is_plain_text(head):
+        has_raw_html = named == MARKDOWN and kind in (HTML, XML, ASSET)
+        return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
+    if is_txt:
+        return ""
+    if named == MBOX and head.startswith((b"From ", b"\xef\xbb\xbfFrom ")):
+        return MBOX
+    if named in ("", MBOX):
+        return kind if (kind := mail_kind(head)) and format_suffix(name) != ".txt" else ""
+    if named in _TRUSTED_NAMES or not file_types.is_plain_text(head):
         return named
     if named == XML:
         return XML if head.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<") else ""
@@ -199,7 +252,9 @@ def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
 
 def has_slow_documents(options: Iterable[tuple[str, str]], inputs: Iterable[InputFile]) -> bool:
     """Return whether a job with these options may take long for inputs that are small."""
-    return dict(options).get("extract", "no") != "no" and any(listed_kinds(inputs))
+    if dict(options).get("extract", "no") == "no":
+        return False
+    return any(kind != MARKDOWN for _, kind in listed_kinds(inputs))
 
 
 def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -> bool:
@@ -213,7 +268,7 @@ def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -
 
 def extraction_version() -> str:
     """Return a text that is equal for installations that get the same text from documents."""
-    return VERSION
+    return f"{VERSION} without {package}" if (package := missing_package(MARKDOWN)) else VERSION
 
 
 # --- packages ------------------------------------------------------------------------------------
@@ -225,6 +280,14 @@ def missing_package(kind: str) -> str:
     from importlib.util import find_spec
 
     return next((name for name in KINDS[kind].packages if find_spec(name) is None), "")
+
+
+def install_command_for(kind: str) -> str:
+    """Return the command that installs the packages of a kind."""
+    from engine.extras import PACKAGES, install_command
+
+    packages = KINDS[kind].packages
+    return install_command(*(one for one in PACKAGES["text"] if one.startswith(packages)))
 
 
 def check_installed(path: str, kind: str) -> None:

@@ -14,13 +14,12 @@ from collections.abc import Iterator
 from engine.kernels.lines import is_utf8
 from engine.kernels.wikitext import find_tags, strip_markup, unescape_xml
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, Source
-from engine.mapreduce.inputs.decoding.text_encodings import detect_encoding, transcode
+from engine.mapreduce.inputs.decoding.text_encodings import without_wide_encoding
 from engine.mapreduce.inputs.extraction.kinds import KINDS, MEDIAWIKI, Bundle, Page, Refusal
 
 _END = b"</page>"
 _namespace = re.compile(rb'<namespace key="(-?\d+)"[^<>]*>([^<]+)<')
 _title = re.compile(rb"<page>\s*<title>([^<]*)</title>\s*(?:<ns>(-?\d+)<)?")
-_HEAD_BYTES = 4096
 _HIDDEN_KEYS = (b"6", b"14")
 """Namespaces of files and categories, to which links are not part of the prose."""
 _NO_ARTICLE = Page(MEDIAWIKI, "", None)
@@ -33,9 +32,7 @@ _Names = tuple[str, ...]
 def bundles(source: Source) -> Iterator[Bundle]:
     """Yield the bundles of a dump, or of several that follow each other. Raises DamagedInput."""
     namespaces: tuple[_Names, _Names] = ((), ())
-    if (encoding := detect_encoding(source.fill(_HEAD_BYTES)[:_HEAD_BYTES], "")) != "utf-8":
-        source = Source(b"", transcode(source, encoding))
-    for data, count, is_too_large in _cut(source):
+    for data, count, is_too_large in _cut(without_wide_encoding(source)):
         yield Bundle(data, count, (*namespaces, is_too_large))
         if starts := find_tags(data, b"<namespace "):
             last_header = data[data.rfind(_END, 0, starts[-1]) + 1 :]

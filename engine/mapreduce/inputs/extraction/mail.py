@@ -1,0 +1,251 @@
+"""The text of mail and of saved web pages (MHTML), by the standard library's parser.
+
+The text is the body as a mail program shows it, with forwarded messages. Headers and attachments
+are left out.
+"""
+
+from __future__ import annotations
+
+import codecs
+import html
+import re
+from collections.abc import Iterator
+from email import errors
+from email.message import Message
+from email.parser import BytesParser
+
+from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
+from engine.mapreduce.inputs.decoding.text_encodings import without_wide_encoding
+from engine.mapreduce.inputs.extraction import charsets, kinds
+from engine.mapreduce.inputs.extraction.kinds import (
+    KINDS,
+    MAIL,
+    DoubtfulText,
+    NoText,
+    Page,
+    Refusal,
+)
+
+DEPTH_MAX = 40
+"""Limit of the parts inside each other; the parser compares each line with all their boundaries."""
+HEADER_CHARACTERS_MAX = 8192
+"""Limit of a header that describes a part."""
+_PARAMETERS_MAX = 100
+"""Limit of the semicolons in such a header, each of which makes the parser scan it again."""
+_KEPT_HEADERS = ("content-type", "content-transfer-encoding", "content-disposition")
+_FORWARDED = ("message/rfc822", "message/global", "message/news")
+_ENCRYPTED = ("multipart/encrypted", "application/pkcs7-mime", "application/x-pkcs7-mime")
+_DAMAGE = (
+    errors.InvalidBase64LengthDefect,
+    errors.NoBoundaryInMultipartDefect,
+    errors.StartBoundaryNotFoundDefect,
+)
+_FOOTER_CHARACTERS_MAX = 2000
+"""More text than this after the last part is not just the footer of a mailing list."""
+
+_apple_length = re.compile(rb"(\d{1,10}) *\n")
+_pgp_message = re.compile(rb"(?m)^-----BEGIN PGP MESSAGE-----$")
+_encoded_data = re.compile(
+    rb"(?m)^-----BEGIN PGP SIGNED MESSAGE-----\n(?:Hash: .*\n)*+"
+    rb"|^-----BEGIN PGP [A-Z ]+-----\n(?:\w+: .*\n|[\w+/=]* ?\n)*+(?:-----END PGP [A-Z ]+-----)?"
+    rb"|^begin [0-7]{3,4} .+\n(?:[ -`]{1,62}\n)++(?:end$)?"
+)
+"""The frames, signatures and ciphers of PGP, and files that uuencode has put into a text."""
+_tag = re.compile(r"(?i)<(?:style|script)[^<>]*+>[^<]*+|<[^<>]*+>")
+
+
+class _Part(Message):
+    """A part of a message, with limits that keep the time of the parser linear."""
+
+    def __init__(self, depth: int) -> None:
+        super().__init__()
+        self.depth = depth
+
+    def set_raw(self, name: str, value: str) -> None:
+        """Add a header if it is needed, since the parser searches all of them for each subpart."""
+        if name.lower() not in _KEPT_HEADERS or name in self:
+            return
+        if len(value) > HEADER_CHARACTERS_MAX or value.count(";") > _PARAMETERS_MAX:
+            raise Refusal(f"over the limit for the size of its header {name}")
+        super().set_raw(name, value.strip())
+
+    def get_content_maintype(self) -> str:
+        """Return the first half of the type, but keep the parser out of an encoded message."""
+        main_type = super().get_content_maintype()
+        encoding = str(self.get("content-transfer-encoding")).lower()
+        is_encoded = encoding in ("base64", "quoted-printable")
+        return "application" if main_type == "message" and is_encoded else main_type
+
+    def attach(self, payload: Message | str) -> None:
+        """Add a subpart."""
+        assert isinstance(payload, _Part), payload
+        payload.depth = self.depth + 1
+        _check_depth(payload.depth)
+        super().attach(payload)
+
+
+def _check_depth(depth: int) -> None:
+    if depth > DEPTH_MAX:
+        raise Refusal(f"over the limit of {DEPTH_MAX} parts inside each other")
+
+
+def _parse(data: bytes, depth: int) -> _Part:
+    """Return a message that is inside so many parts."""
+    _check_depth(depth)
+    return BytesParser(lambda: _Part(depth)).parsebytes(data.lstrip())
+
+
+def mail_text(data: bytes, option: str) -> bytes | DoubtfulText:
+    """Return the body of a message. Raises NoText if all of it is encrypted."""
+    data = b"".join(without_wide_encoding(Source(data))).removeprefix(codecs.BOM_UTF8)
+    if length := _apple_length.match(data):  # .emlx has it before the message, and a plist after it
+        data = data[length.end() : length.end() + int(length[1])]
+    body = _Body(option)
+    text = body.text_of(_parse(data, 0))
+    if body.is_encrypted and not text:
+        raise NoText("an encrypted mail")
+    doubt = "a part of it is encrypted" if body.is_encrypted else body.doubt
+    return DoubtfulText(text, doubt) if doubt else text
+
+
+class _Body:
+    """Collects the text of one message, and the reasons why it may be incomplete."""
+
+    def __init__(self, option: str) -> None:
+        self._option = option
+        self.is_encrypted = False
+        self.doubt = ""
+
+    def text_of(self, part: _Part) -> bytes:
+        """Return the text of a part with its subparts."""
+        media_type = part.get_content_type()
+        if media_type in _ENCRYPTED:
+            self.is_encrypted = True
+            return b""
+        if media_type in _FORWARDED and not part.is_multipart():
+            return self.text_of(_parse(_data_of(part), part.depth + 1))
+        if not part.is_multipart():
+            return self._leaf_text(part).strip()
+        if media_type.startswith("message/") and media_type not in _FORWARDED:
+            return b""  # such as the status of a delivery
+        if len((part.epilogue or "").strip()) > _FOOTER_CHARACTERS_MAX:
+            self.doubt = "text after the end of the mail was left out"
+        parts = [one for one in part.get_payload() if isinstance(one, _Part)]
+        if media_type == "multipart/alternative":
+            # Plain text comes first, since it needs no package and has no hidden parts.
+            parts.sort(key=lambda one: one.get_content_type() != "text/plain")
+            return next(filter(None, map(self.text_of, parts)), b"")
+        texts = (self.text_of(one) for one in parts if not _is_attachment(one))
+        return b"\n\n".join(filter(None, texts))
+
+    def _leaf_text(self, part: Message) -> bytes:
+        media_type = part.get_content_type()
+        if media_type not in ("text/plain", "text/html") and "multipart/" not in media_type:
+            return b""
+        data = _data_of(part)
+        if _is_damaged(part, data):
+            self.doubt = "its MIME structure is damaged"
+        label = part.get_content_charset("").removesuffix("-i")  # as in Hebrew's iso-8859-8-i
+        if label.endswith("utf-7"):  # which web pages must not use
+            data = data.decode("utf-7", "replace").encode("utf-8", "replace")
+        if media_type == "text/html":
+            return self._html_text(data, label)
+        text = charsets.to_utf8(data, self._option, label).replace(b"\r\n", b"\n")
+        if _pgp_message.search(text):
+            self.is_encrypted = True
+        text = _encoded_data.sub(b"", text)
+        if str(part.get_param("format")).lower() == "flowed":
+            return _join_flowed(text, deletes_space=str(part.get_param("delsp")).lower() == "yes")
+        return text
+
+    def _html_text(self, data: bytes, label: str) -> bytes:
+        if not kinds.missing_package(kinds.HTML):
+            from engine.mapreduce.inputs.extraction.web_pages import html_text
+
+            return html_text(data, self._option, label)
+        # Release 0.4 counted mail without any package, so its absence must not end a job.
+        command = kinds.install_command_for(kinds.HTML)
+        self.doubt = f"its HTML was only stripped of tags; to read it properly, run `{command}`"
+        source = charsets.to_utf8(data, self._option, label).decode()
+        return html.unescape(_tag.sub(" ", source)).encode()
+
+
+def _data_of(part: Message) -> bytes:
+    """Return the content of a part without subparts, with its transfer encoding undone."""
+    data = part.get_payload(decode=True)
+    assert isinstance(data, bytes), data
+    return data
+
+
+def _is_attachment(part: Message) -> bool:
+    """Return whether a subpart is a file, and neither a forwarded message nor an encrypted one."""
+    if part.is_multipart() or part.get_content_type() in (*_FORWARDED, *_ENCRYPTED):
+        return False
+    if disposition := part.get_content_disposition():
+        return disposition == "attachment"
+    return part.get_param("name") is not None
+
+
+def _is_damaged(part: Message, data: bytes) -> bool:
+    """Return whether the data of a part may have headers or encoded text in it."""
+    if any(isinstance(one, errors.MissingHeaderBodySeparatorDefect) for one in part.defects):
+        return b"\ncontent-t" in data.lower()  # a faulty line has ended the headers too early
+    return any(isinstance(one, _DAMAGE) for one in part.defects)
+
+
+def _join_flowed(text: bytes, *, deletes_space: bool) -> bytes:
+    """Join each line that ends with a space to the next one of the same quotation (RFC 3676)."""
+    pieces: list[bytes] = []
+    open_depth = -1  # of the quotation, if the line before goes on
+    for line in text.split(b"\n"):
+        depth = len(line) - len(line.lstrip(b">"))
+        content = line[depth:].removeprefix(b" ")
+        if depth != open_depth or not content:
+            pieces.append(b"\n" + b">" * depth + b" " if depth else b"\n")
+        goes_on = content.endswith(b" ") and content != b"-- "
+        pieces.append(content[:-1] if goes_on and deletes_space else content)
+        open_depth = depth if goes_on else -1
+    return b"".join(pieces)
+
+
+# --- mailboxes -----------------------------------------------------------------------------------
+
+_FIRST_HEADERS = rb"from|to|date|subject|received|return-path|delivered-to|message-id|x-[\w-]{1,99}"
+_separator = re.compile(
+    rb"\nFrom (?:.{0,300} %b.{0,100}\n|.{0,300}\n(?=(?i:%b):))" % (kinds.MBOX_DATE, _FIRST_HEADERS)
+)
+"""The line between two messages. Not all programs escape the lines of a body that begin so."""
+_SEPARATOR_BYTES_MAX = 1024
+_escaped_from = re.compile(rb"\n>(?=>*From )")
+_deleted = re.compile(rb"(?:.+\n){0,4}X-Mozilla-Status: \w{3}[89a-fA-F]")
+"""Thunderbird keeps a deleted message in its file until that is compacted."""
+
+
+def messages(source: Source) -> Iterator[Page]:
+    """Yield the messages of an mbox file; those that are marked as deleted have no data."""
+    for data in _cut(without_wide_encoding(source)):
+        if data is None:
+            yield Page(MAIL, "", b"", (), KINDS[MAIL].too_large)
+        elif _deleted.match(data):
+            yield Page(MAIL, "", None)
+        elif data.strip():
+            yield Page(MAIL, "", _escaped_from.sub(b"\n", data))
+
+
+def _cut(source: Source) -> Iterator[bytes | None]:
+    """Yield the bytes between separators, or None for more than the limit of a message."""
+    parts: list[bytes] = []
+    size, limit = 0, KINDS[MAIL].bytes_max
+    rest = b"\n" + source.read(len(codecs.BOM_UTF8)).removeprefix(codecs.BOM_UTF8)
+    while piece := source.read(PIECE_BYTES):
+        rest, start = rest + piece, 0
+        for found in _separator.finditer(rest):
+            parts.append(rest[start : found.start()])
+            yield b"".join(parts) if size + len(parts[-1]) <= limit else None
+            parts, size, start = [], 0, found.end()
+        end = max(start, len(rest) - _SEPARATOR_BYTES_MAX)  # one may begin in the bytes after it
+        size += end - start
+        if size <= limit:
+            parts.append(rest[start:end])
+        rest = rest[end:]
+    yield b"".join([*parts, rest]) if size + len(rest) <= limit else None
