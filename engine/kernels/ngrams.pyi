@@ -49,6 +49,9 @@ class NgramTable:
     def words(self) -> int:
         """N-grams counted since the last `clear` or `write_section`."""
     @property
+    def left_out(self) -> int:
+        """Occurrences of stop words since then."""
+    @property
     def malformed(self) -> int:
         """Calls of `add` since then that found malformed UTF-8 at or after `start`."""
     @property

@@ -18,6 +18,7 @@ typedef struct {
     int per_line;
     uint32_t partitions;
     uint64_t malformed_texts; /* with bytes that are not UTF-8, since the last clearing */
+    uint64_t left_out;        /* occurrences of stop words, since the last clearing */
     int error;                /* after COUNT_ERRNO */
     int document_ended;       /* behind the last word of the log */
 
@@ -75,7 +76,7 @@ static count_result ngram_add_stop_word(ngram_counter *counter, const uint8_t *t
 static void ngram_counter_clear(ngram_counter *counter) {
     vocabulary_clear(&counter->vocabulary);
     ngram_log_clear(&counter->log);
-    counter->malformed_texts = 0;
+    counter->malformed_texts = counter->left_out = 0;
 }
 
 /* Return the layout of the records if the log has `words` distinct words and `more` documents. */
@@ -199,6 +200,8 @@ static size_t ngram_append(ngram_counter *counter, size_t count) {
         ids[i] |= counter->flags[i] | (chain == 1) * NGRAM_BEGINS_CHAIN | ends * NGRAM_ENDS_HERE;
         ngrams += (longest - shortest + 1) & -(size_t)ends;
     }
+    for (size_t at = 0; counter->vocabulary.stop_words && at < i; at++)
+        counter->left_out += (ids[at] & NGRAM_ID_MASK) == STOP_WORD;
     counter->chain = chain;
     counter->log.words += i;
     counter->log.ngrams += ngrams;

@@ -49,7 +49,7 @@ cdef extern from "ngram_section.h" nogil:
         ngram_log log
         const word_rule *rule
         uint32_t partitions
-        uint64_t malformed_texts
+        uint64_t malformed_texts, left_out
         size_t stop
         int error
     ctypedef struct found_context "ngram_context":
@@ -132,6 +132,10 @@ cdef class NgramTable:
     @property
     def words(self):
         return self.counter.log.ngrams
+
+    @property
+    def left_out(self):
+        return self.counter.left_out
 
     @property
     def malformed(self):

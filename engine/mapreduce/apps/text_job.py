@@ -29,6 +29,8 @@ COUNT_OPTIONS: dict[str, Any] = {"min_count": NOT_SET, "by": NOT_SET, "table": N
 """Further options of the word count."""
 BOUNDARY_RULES = ("unicode", "prose")
 """Values of the option `words` that use Unicode's word boundaries, and so need a `WordRule`."""
+STOP_WORDS_COUNTER = "stop words"
+"""Counter of the stop words that a count of n-grams with the option `table` has left out."""
 NGRAM_MAX = 8
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""

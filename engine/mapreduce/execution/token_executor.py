@@ -23,7 +23,7 @@ from engine.errors import UsageError
 from engine.kernels.tokens import PADDING
 from engine.kernels.words import WordTable, WordTooLong, partition
 from engine.mapreduce import progress
-from engine.mapreduce.apps.text_job import text_option
+from engine.mapreduce.apps.text_job import STOP_WORDS_COUNTER, text_option
 from engine.mapreduce.apps.word_finder import DOCUMENT_END
 from engine.mapreduce.apps.wordcount import make_finder
 from engine.mapreduce.execution.executor import (
@@ -283,6 +283,8 @@ class TokenExecutor(CountExecutor):
         """Add a table to the open section, and empty it."""
         writer, first = self._run_writer(), self._partition_of(group)
         self._records += table.words
+        if not isinstance(table, WordTable) and table.left_out and text_option(self.job, "table"):
+            self.job.increment(STOP_WORDS_COUNTER, table.left_out)
         self._keys_written += table.keys
         place = (writer.fd, writer.position + self._section_bytes)
         numbers = (self.config.job, self._first_task, self._attempts[-1])
