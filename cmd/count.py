@@ -31,6 +31,7 @@ examples:
   engine count texts --by document --out counts.parquet
   engine count chats.jsonl --field messages.content --top 50
   engine count austen --against dickens --html keywords.html
+  engine count texts --lower --collocations --min-documents 3
   engine count texts --out freq.csv --resume  # after a crash
 """
 PRINTED_ROWS = 10
@@ -63,6 +64,9 @@ def count_arguments(parser: Declarations) -> None:
     help_text = f"rows of each group, or all (default: {PRINTED_ROWS}; with --out, all)"
     parser.option("--top", "K", help_text, type=_top)
     parser.repeatable("--against", "INPUT", "compare with this corpus, by log-likelihood")
+    parser.flag("--collocations", "rank pairs of neighbouring words by log-likelihood")
+    help_text = "leave out what occurs in less than K documents"
+    parser.option("--min-documents", "K", help_text, type=positive_int, default=1)
     parser.option("--html", "FILE", "write a page with the top words and the Zipf plot")
     help_text = "csv, tsv, jsonl or parquet (default: by the name of --out); alone, for stdout"
     parser.option("--format", "NAME", help_text, dest="output_format", default="")
@@ -99,7 +103,12 @@ def _count(flags: Namespace) -> None:
     if flags.out == "-" and flags.json:
         raise UsageError("The table and --json both need standard output; give --out FILE.")
     flags.app, flags.out = "wordcount", flags.out and without_file_scheme(flags.out)
-    counts = WordCounts(make_request(flags), tuple(flags.against))
+    counts = WordCounts(
+        make_request(flags),
+        tuple(flags.against),
+        collocations=flags.collocations,
+        min_documents=flags.min_documents,
+    )
     file = None if flags.out is None else TableFile(counts, flags.top or None)
     if flags.html is not None:
         _check_page(flags, counts)
@@ -164,7 +173,7 @@ def _print_result(
         for warning in file.warnings:
             print_notice(warning)
     if not first:
-        print_notice("the table has no rows; lower --min-count.")
+        print_notice(f"the table has no rows; {counts.advice_for_empty_table()}.")
     places = {"table": file and file.path, "page": flags.html}
     paths = {name: shown_path(path) for name, path in places.items() if path}
     summaries = counts.summaries
@@ -173,18 +182,23 @@ def _print_result(
     if flags.json:
         from engine_cmd.mr.results import print_json_object, summary_json
 
-        result, *others = map(summary_json, summaries)
+        result, *others = (
+            summary_json(summary) | {"totals": _totals_json(counts, index)}
+            for index, summary in enumerate(summaries)
+        )
         top = [dict(zip(counts.columns, row, strict=True)) for row in rows]
         result |= {"output": paths.get("table", ""), "page": paths.get("page", ""), "top": top}
         result |= {"rows": file.rows if file else len(top)}
         print_json_object(result | ({"against": others[0]} if others else {}))
         return
     lines = []
-    for title, summary in zip(("count", "against"), summaries, strict=False):
+    for index, summary in enumerate(summaries):
         for sample in summary.samples:
             print_notice(f"skipped: {sample}")
-        lines += summary_lines(title, counts.requests[0], summary)
-        lines += [f"  {text}" for text in [documents_line(summary)] if text]
+        lines += summary_lines("against" if index else "count", counts.requests[0], summary)
+        lines += [
+            f"  {text}" for text in (documents_line(summary), _totals_line(counts, index)) if text
+        ]
     lines += [f"{name} in {path}" for name, path in paths.items()]
     print_lines(*lines, stderr=flags.out == "-")
     table = map(Verbatim, _aligned(counts.columns, rows))
@@ -192,11 +206,34 @@ def _print_result(
         print_lines(*batch)
 
 
+def _totals_json(counts: WordCounts, corpus: int) -> dict[str, int] | None:
+    by_size = counts.totals(corpus).by_size
+    return None if by_size is None else {str(size): total for size, total in by_size.items()}
+
+
+def _totals_line(counts: WordCounts, corpus: int) -> str:
+    """Return the line with the divisors of the table, or "" if the summary has that number."""
+    totals = counts.totals(corpus)
+    if counts.collocations:
+        return f"scores: from {totals.describe()}"
+    if totals.by_size and list(totals.by_size.values()) == [counts.summaries[corpus].words]:
+        return ""
+    return f"per million: of {totals.describe()}"
+
+
+def _number_format(column: str, columns: Sequence[str]) -> str:
+    if "million" in column:
+        return ",.1f"
+    if "log" not in column and column != "pmi":
+        return ","
+    return "+,.2f" if "log_ratio" in columns else ",.2f"
+
+
 def _aligned(columns: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> Iterator[str]:
     """Yield the lines of a table. The word is last, since its width on a terminal is unknown."""
     at = columns.index("word")
     names = columns[at + 1 :]
-    forms = [",.1f" if "million" in name else "+,.2f" if "log" in name else "," for name in names]
+    forms = [_number_format(name, names) for name in names]
     titles = [name.replace("_", " ") for name in names]
     headings, columns_max = [titles], terminal_width(sys.stdout)
     if columns_max and len("  ".join(titles)) + WORD_WIDTH > columns_max:

@@ -9,8 +9,14 @@ then by count descending, then by the bytes of their words. A comparison is sort
 log-likelihood instead. In a run, lines `= TOTAL 0` follow the line of each group. `Table` merges
 the runs of all parts.
 
+For collocations, the parts have words and pairs `FIRST SECOND`. `write_words` collects the words in
+a *vocabulary*, and `sort_pairs` joins the pairs of a part with it. In its runs, the counts of both
+words follow those words. Pairs are sorted by log-likelihood, taken as negative if they are rarer
+than chance.
+
 *Totals* are eight sums of counts. With `by_size` there is one for each number of spaces in a word;
-otherwise only the first is used. They include the rows that `top` and `min_count` leave out.
+otherwise only the first is used. They include the rows that `top`, `min_count` and
+`min_documents` leave out.
 
 All functions release the GIL, and raise OSError, also for a malformed file. Now and then they call
 `report` with the number of rows that they have read or written since; its exception ends them.
@@ -39,7 +45,8 @@ class Batch:
     words: Texts
     numbers: list[ReadableBuffer]
     """Two columns of int64, then those of float64: count, documents, per million; or for a
-    comparison both counts, both per million, log-likelihood and log ratio."""
+    comparison both counts, both per million, log-likelihood and log ratio; or for collocations
+    count, documents, log-likelihood, PMI and logDice."""
     def __len__(self) -> int: ...
     def row(self, at: int) -> tuple[Any, ...]:
         """Return the group, if there are groups, the word and the numbers. Raises IndexError."""
@@ -61,6 +68,7 @@ def sort_part(
     totals: Sequence[int] | None = None,
     other_totals: Sequence[int] | None = None,
     min_count: int = 1,
+    min_documents: int = 0,
     top: int | None = None,
 ) -> tuple[list[tuple[list[bytes], list[int], list[int]]], list[int]]:
     """Write the runs of a part to a file; return them, and the totals of a part without groups.
@@ -70,15 +78,50 @@ def sort_part(
     its end. A key is the first 256 bytes of a text that has the order of the table.
 
     A comparison needs the part of the other corpus that has the same words (`against`), and the
-    totals of both corpora; its `min_count` applies to the sum of both counts. `top` limits the rows
-    of each group. Rows beyond `memory` are sorted in files in `folder`.
+    totals of both corpora; `min_count` and `min_documents` apply to the sums over both. `top`
+    limits the rows of each group. Rows beyond `memory` are sorted in files in `folder`.
+    """
+
+def write_words(
+    parts: Iterable[str],
+    file: BinaryIO,
+    memory: int,
+    *,
+    report: Callable[[int], object],
+    min_count: int = 1,
+    min_documents: int = 0,
+) -> tuple[int, list[int]]:
+    """Merge the single words of parts into a file, which is a part again.
+
+    Returns the number of its rows, and the totals by size of the parts, which have no groups.
+    """
+
+def sort_pairs(
+    part: str,
+    file: BinaryIO,
+    folder: str,
+    memory: int,
+    *,
+    block_rows: int,
+    report: Callable[[int], object],
+    vocabulary: str,
+    vocabulary_rows: int,
+    totals: Sequence[int],
+    min_count: int = 1,
+    min_documents: int = 0,
+    top: int | None = None,
+) -> list[tuple[list[bytes], list[int], list[int]]]:
+    """Write the runs of the collocations of a part to a file, and return them as `sort_part` does.
+
+    The file `vocabulary` has both words of each pair within the limits, and may exceed `memory`.
+    The first of the `totals` is the number of words in the corpus. `top` limits each run.
     """
 
 class Table:
     """The merged rows of segments (path, start, end), each of which has whole blocks of a run.
 
-    `other_totals` make it a comparison. Groups need no `totals`. Each segment needs at least 4 KiB
-    of memory, and its longest line.
+    `other_totals` make it a comparison, and `collocations` reads the runs of `sort_pairs`. Groups
+    need no `totals`. Each segment needs at least 4 KiB of memory, and its longest line.
     """
 
     def __init__(
@@ -90,6 +133,7 @@ class Table:
         by_size: bool = False,
         totals: Sequence[int] | None = None,
         other_totals: Sequence[int] | None = None,
+        collocations: bool = False,
     ) -> None: ...
     def skip(self, rows: int) -> None:
         """Leave out the next rows."""

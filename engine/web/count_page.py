@@ -1,4 +1,4 @@
-"""The page of `engine count --html`: top words, Zipf plot and comparison, without a script."""
+"""The page of `engine count --html`: top words, Zipf plot, comparison or collocations."""
 
 from __future__ import annotations
 
@@ -27,9 +27,13 @@ Row = tuple[Any, ...]
 
 
 class _Ranking:
-    """The first rows of a corpus or a group, and the points of its Zipf curve."""
+    """The first rows of a corpus or a group, and the points of its Zipf curve.
 
-    def __init__(self, name: str) -> None:
+    `limits` are the lowest count and number of documents of these rows. The curve has all words.
+    """
+
+    def __init__(self, name: str, limits: tuple[int, int]) -> None:
+        self._min_count, self._min_documents = limits
         self.name = name[: CHARACTERS_MAX + 1]
         self.rows: list[Row] = []
         self.points: list[tuple[float, float]] = []
@@ -37,9 +41,12 @@ class _Ranking:
 
     def add(self, batch: Batch, start: int, end: int) -> None:
         """Add consecutive rows of a batch."""
-        first = range(start, end)[: ROWS - len(self.rows)]
-        self.rows += (_short(batch.row(at)[-4:]) for at in first)
-        counts = memoryview(batch.numbers[0]).cast("q")[start:end]
+        counts, documents = (memoryview(one).cast("q")[start:end] for one in batch.numbers[:2])
+        for at, count in enumerate(counts):
+            if len(self.rows) == ROWS or count < max(self._min_count, self._min_documents):
+                break
+            if documents[at] >= self._min_documents:
+                self.rows.append(_short(batch.row(start + at)[-4:]))
         while self._next_rank <= self._size + len(counts):
             self.points.append((self._next_rank, counts[self._next_rank - self._size - 1]))
             self._next_rank = int(self._next_rank * RANK_STEP) + 1
@@ -54,16 +61,7 @@ class _Ranking:
 def render_page(counts: WordCounts) -> bytes:
     """Return the whole page; its size does not depend on that of the corpus."""
     names = [corpus_name(request) for request in counts.requests]
-    rankings = [
-        ranking
-        for index, name in enumerate(names)
-        for ranking in _rankings(name, counts.batches(None, corpus=index))
-    ]
-    note = f"The first {GROUPS_MAX} groups; --out writes all." if rankings[GROUPS_MAX:] else ""
-    del rankings[GROUPS_MAX:]
-    lists = "".join(
-        _table(one.name, ("count", "documents", "per million"), one.rows, 1) for one in rankings
-    )
+    sections = _collocations(counts, names[0]) if counts.collocations else _words(counts, names)
     warnings = "".join(f"<li>{escape_text(text[:1000])}</li>" for text in counts.warnings())
     if warnings:
         warnings = f'<h2>Warnings</h2><ul class="card messages">{warnings}</ul>'
@@ -71,16 +69,48 @@ def render_page(counts: WordCounts) -> bytes:
     return (
         f"{page_head(HEAD, title, STYLE, saved=True)}"
         f"<h1>{title} <span>· engine count</span></h1>\n<main>\n{_facts(counts)}\n"
-        f'<section id="warnings">{warnings}</section>\n'
+        f'<section id="warnings">{warnings}</section>\n{sections}</main>\n</body>\n</html>\n'
+    ).encode()
+
+
+def _words(counts: WordCounts, names: list[str]) -> str:
+    """Return the sections of the comparison, the most frequent words and the Zipf plot."""
+    # The limits of a comparison are for both corpora together, so the list of one cannot use them.
+    limits = (counts.min_count, counts.min_documents) if len(names) == 1 else (1, 1)
+    rankings = [
+        ranking
+        for index, name in enumerate(names)
+        for ranking in _rankings(name, counts.batches(None, corpus=index), limits)
+    ]
+    totals = ", and of ".join(counts.totals(index).describe() for index in range(len(names)))
+    note = f"Per million: of {totals}."
+    if rankings[GROUPS_MAX:]:
+        note += f" The first {GROUPS_MAX} groups; --out writes all."
+    del rankings[GROUPS_MAX:]
+    lists = "".join(
+        _table(one.name, ("count", "documents", "per million"), one.rows, 1) for one in rankings
+    )
+    return (
         f'<section id="comparison">{_comparison(counts, names)}</section>\n'
         f'<section id="top"><h2>Most frequent</h2><p class="note">{note}</p>'
         f'<div class="lists">{lists}</div></section>\n'
         f'<section id="zipf">{plot_html(_zipf_plot(rankings))}</section>\n'
-        "</main>\n</body>\n</html>\n"
-    ).encode()
+    )
 
 
-def _rankings(name: str, batches: Iterable[Batch]) -> list[_Ranking]:
+def _collocations(counts: WordCounts, name: str) -> str:
+    rows = list(map(_short, counts.rows(2 * ROWS)))
+    table = _table(name, ("count", "documents", "G²", "PMI", "logDice"), rows, 3)
+    return (
+        '<section id="collocations"><h2>Collocations</h2><p class="note">The log-likelihood G² '
+        "measures the evidence that two words do not meet by chance, and PMI and logDice how "
+        "closely they belong together. Pairs that are rarer than chance have a negative PMI, and "
+        f"come after all others. Scores are from {counts.totals(0).describe()}.</p>"
+        f'<div class="lists">{table}</div></section>\n'
+    )
+
+
+def _rankings(name: str, batches: Iterable[Batch], limits: tuple[int, int]) -> list[_Ranking]:
     """Return the ranking of a corpus, or those of its groups up to one beyond `GROUPS_MAX`."""
     found: dict[str, _Ranking] = {}
     for batch in batches:
@@ -88,7 +118,7 @@ def _rankings(name: str, batches: Iterable[Batch]) -> list[_Ranking]:
         indexes = [] if batch.groups is None else memoryview(batch.group_indexes).cast("i").tolist()
         starts = [0, *(indexes.index(n) for n in range(1, min(len(groups), GROUPS_MAX + 2)))]
         for group, start, end in zip(groups, starts, [*starts[1:], len(batch)], strict=False):
-            found.setdefault(group, _Ranking(group or "(empty)")).add(batch, start, end)
+            found.setdefault(group, _Ranking(group or "(empty)", limits)).add(batch, start, end)
             if len(found) > GROUPS_MAX:
                 return list(found.values())
     return list(found.values())
@@ -144,8 +174,9 @@ def _table(title: str, headings: Sequence[str], rows: list[Row], measure: int) -
     """Return a table whose words have bars as long as their cells at the index `measure`."""
     head = "".join(f'<th scope="col">{text}</th>' for text in ("word", *headings))
     body = "" if rows else f'<tr><td colspan="{len(headings) + 1}">none</td></tr>'
+    longest = max((abs(row[measure]) for row in rows), default=0) or 1
     for row in rows:
-        width = 100 * row[measure] / rows[0][measure]
+        width = 100 * abs(row[measure]) / longest
         bar = f'<svg aria-hidden="true"><rect width="{width:.1f}%" height="100%"/></svg>'
         cells = "".join(f"<td>{_cell(value)}</td>" for value in row[1:])
         body += f'<tr><th scope="row">{bar}<bdi>{_text(row[0])}</bdi></th>{cells}</tr>'

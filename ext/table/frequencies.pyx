@@ -6,7 +6,7 @@ from cpython.buffer cimport PyBuffer_FillInfo
 from cpython.exc cimport PyErr_CheckSignals
 from libc.errno cimport EBADMSG, errno
 from libc.math cimport fabs, log, log2
-from libc.stdint cimport UINT64_MAX, int32_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, UINT64_MAX, int32_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, realloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 from posix.fcntl cimport O_CLOEXEC, O_RDONLY, open as open_file
@@ -25,6 +25,8 @@ cdef extern from "table_lines.h" nogil:
     ctypedef unsigned long long Key "__uint128_t"
 
     Key table_prefix(const char *word, size_t length)
+    char *put_decimal "table_put_decimal"(char *place, uint64_t number)
+    uint64_t table_mix(uint64_t hash, Key bytes)
     const char *table_line_end(const char *at)
     const char *table_find_any(const char *at, const char *end, const char *wanted)
     void __builtin_prefetch(const void *address)
@@ -45,6 +47,8 @@ include "table_merge.pxi"
 include "table_measures.pxi"
 include "table_sort.pxi"
 include "table_runs.pxi"
+include "table_vocabulary.pxi"
+include "table_pairs.pxi"
 include "table_batch.pxi"
 
 
@@ -55,7 +59,7 @@ cdef enum:
 def add_up(part, bint by_size, report):
     cdef Progress progress = Progress(report)
     cdef Merge lines = merge_of(whole_files([part]), WINDOW_BYTES_MAX, NULL)
-    cdef Measures measures = measures_of(by_size, None, None)
+    cdef Measures measures = measures_of(by_size, None, None, False)
     with nogil:
         while lines.first.line != END:
             measures.totals[size_of(&measures, &lines.first.row)] += lines.first.row.count
@@ -64,16 +68,64 @@ def add_up(part, bint by_size, report):
     return measures.totals
 
 
+def write_words(parts, file, uint64_t memory, *, report, uint64_t min_count=1,
+                uint64_t min_documents=0):
+    cdef Limits limits = Limits(min_count, min_documents)
+    cdef Measures measures = measures_of(True, None, None, False)
+    cdef Progress progress = Progress(report)
+    cdef Merge lines = merge_of(whole_files(list(parts)), memory // 4, NULL)
+    cdef Bytes output = Bytes()
+    cdef const Row *row
+    cdef uint64_t written = 0
+    cdef bint is_pair
+    with nogil:
+        while lines.first.line != END:
+            row = &lines.first.row
+            is_pair = first_word_length(row.word, row.length) < row.length
+            measures.totals[is_pair] += row.count
+            if not is_pair and is_within(&limits, row):
+                add_line(output, row)
+                written += 1
+            if output.size >= RUN_BUFFER_BYTES:
+                with gil:
+                    file.write(output)
+                output.size = 0
+            lines.step()
+            progress.add_row()
+    file.write(output)
+    return written, measures.totals
+
+
+def sort_pairs(part, file, folder, uint64_t memory, *, uint64_t block_rows, report, vocabulary,
+               uint64_t vocabulary_rows, totals, uint64_t min_count=1, uint64_t min_documents=0,
+               top=None):
+    cdef PairSorter job = PairSorter()
+    cdef Measures measures = measures_of(False, totals, None, True)
+    if top == 0 or not block_rows:
+        raise ValueError("top or block_rows is 0")
+    job.limits = Limits(min_count, min_documents)
+    job.part = merge_of(whole_files([part]), WINDOW_BYTES_MAX, NULL)
+    job.progress = Progress(report)
+    job.output = RunWriter(file, block_rows, job.progress)
+    job.sorter = Sorter(folder, memory, UINT64_MAX if top is None else top, job.progress)
+    job.sorter.measures = job.output.measures = &measures
+    if top is None:
+        job.sorter.expect(os.path.getsize(part))
+    job.sort(vocabulary, vocabulary_rows)
+    return job.output.finish()
+
+
 def sort_part(part, file, folder, uint64_t memory, *, uint64_t block_rows, report, against=None,
               bint has_groups=False, bint by_size=False, totals=None, other_totals=None,
-              uint64_t min_count=1, top=None):
+              uint64_t min_count=1, uint64_t min_documents=0, top=None):
     cdef PartSorter job = PartSorter()
     paths = [part] if against is None else [part, against]
     if top == 0 or not block_rows or (has_groups and against is not None):
         raise ValueError("top or block_rows is 0, or a comparison has groups")
     if (against is None) != (other_totals is None):
         raise ValueError("a comparison needs the totals of both corpora")
-    job.measures, job.min_count = measures_of(by_size, totals, other_totals), min_count
+    job.measures = measures_of(by_size, totals, other_totals, False)
+    job.limits = Limits(min_count, min_documents)
     job.parts = merge_of(whole_files(paths), memory // 4, NULL)
     job.progress = Progress(report)
     job.output = RunWriter(file, block_rows, job.progress)
@@ -87,12 +139,10 @@ def sort_part(part, file, folder, uint64_t memory, *, uint64_t block_rows, repor
         if has_groups:
             job.sort_groups()
         elif job.measures.compares:
-            job.sort_pairs()
+            job.sort_comparison()
         else:
             job.sort_words()
-    job.output.end_run()
-    job.output.flush()
-    return job.output.runs, job.measures.totals
+    return job.output.finish(), job.measures.totals
 
 
 @cython.final
@@ -102,7 +152,7 @@ cdef class PartSorter:
     cdef Sorter sorter
     cdef RunWriter output
     cdef Progress progress
-    cdef uint64_t min_count
+    cdef Limits limits
     # Most rows have the lowest count, and are in order as they come. They form a run of their own.
     cdef bint passes_rarest
     cdef Bytes word
@@ -116,7 +166,7 @@ cdef class PartSorter:
             return damaged(self.parts.first)
         with gil:
             self.output.end_run()
-        return self.write_sorted()
+        return self.output.add_sorted(self.sorter)
 
     cdef int sort_groups(self) except -1 nogil:
         cdef Reader *reader = self.parts.first
@@ -127,45 +177,41 @@ cdef class PartSorter:
             memset(self.measures.totals, 0, sizeof(self.measures.totals))
             advance(reader)
             self.collect_rows()
-            self.write_sorted()
+            self.output.add_sorted(self.sorter)
         return 0
 
-    cdef int sort_pairs(self) except -1 nogil:
+    cdef int sort_comparison(self) except -1 nogil:
         """Join the words of the two corpora."""
         cdef uint64_t counts[2]
-        cdef Row row
+        cdef Row row, sums
         while self.parts.first.line != END:
             self.word.size = counts[0] = counts[1] = 0
             self.word.add_padded(self.parts.first.row.word, self.parts.first.row.length)
-            row = Row(self.word.data, self.word.size, 0, 0)
+            row = sums = Row(self.word.data, self.word.size, 0, 0)
             while self.parts.first.line != END and not compare_words(&row, &self.parts.first.row):
                 counts[self.parts.first - self.parts.readers] = self.parts.first.row.count
+                sums.count += self.parts.first.row.count
+                sums.other += self.parts.first.row.other
                 self.parts.step()
                 self.progress.add_row()
             row.count, row.other = counts[0], counts[1]
-            if row.count + row.other >= self.min_count:
+            if is_within(&self.limits, &sums):
                 self.sorter.add(&row)
-        return self.write_sorted()
+        return self.output.add_sorted(self.sorter)
 
     cdef int collect_rows(self) except -1 nogil:
         """Take the rows up to the next group."""
         cdef Reader *reader = self.parts.first
         while reader.line == ROW:
             self.measures.totals[size_of(&self.measures, &reader.row)] += reader.row.count
-            if self.passes_rarest and reader.row.count == self.min_count:
-                self.output.add(&reader.row)
-            elif reader.row.count >= self.min_count:
-                self.sorter.add(&reader.row)
+            if is_within(&self.limits, &reader.row):
+                if self.passes_rarest and reader.row.count == self.limits.min_count:
+                    self.output.add(&reader.row)
+                else:
+                    self.sorter.add(&reader.row)
             advance(reader)
             self.progress.add_row()
         return 0
-
-    cdef int write_sorted(self) except -1 nogil:
-        cdef Row row
-        self.sorter.finish()
-        while self.sorter.take(&row):
-            self.output.add(&row)
-        return self.sorter.clear()
 
 
 @cython.final
@@ -177,9 +223,11 @@ cdef class Table:
     cdef bint busy
 
     def __cinit__(self, segments, uint64_t memory, *, bint has_groups=False, bint by_size=False,
-                  totals=None, other_totals=None):
+                  totals=None, other_totals=None, bint collocations=False):
+        if collocations and (has_groups or not totals or not totals[0]):
+            raise ValueError("collocations need a total, and have no groups")
         self.has_groups, self.group = has_groups, Bytes()
-        self.measures = measures_of(by_size, totals, other_totals)
+        self.measures = measures_of(by_size, totals, other_totals, collocations)
         self.runs = merge_of(list(segments), memory, NULL if has_groups else &self.measures)
 
     def skip(self, uint64_t rows):
@@ -193,7 +241,7 @@ cdef class Table:
             leave(&self.busy)
 
     def read(self, size_t rows_max):
-        cdef Batch batch = Batch(rows_max, self.has_groups, self.measures.compares)
+        cdef Batch batch = Batch(rows_max, self.has_groups, columns_of(&self.measures))
         enter(&self.busy)
         try:
             with nogil:
@@ -209,7 +257,10 @@ cdef class Table:
             if self.has_groups and not batch.groups.ends_with(self.group):
                 batch.groups.add(self.group.data, self.group.size)
                 text_bytes += self.group.size
-            batch.add(&self.runs.first.row, &self.measures)
+            if self.measures.collocations:
+                batch.add_collocation(self.runs.first, self.measures.totals[0])
+            else:
+                batch.add(&self.runs.first.row, &self.measures)
             # Each line of text has the name of the group too.
             text_bytes += self.runs.first.row.length + self.group.size // 16
             self.leave_row()

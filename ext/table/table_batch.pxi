@@ -9,6 +9,11 @@ cdef enum:
     LOG_RATIO
     COLUMNS_MAX
 
+cdef enum:  # the columns of a collocation after COUNT and OTHER
+    PAIR_LOG_LIKELIHOOD = 2
+    PMI
+    LOG_DICE
+
 cdef enum:
     KNOWN_FRACTIONS = 4096
 
@@ -20,6 +25,13 @@ cdef struct FractionText:
     uint64_t bits
     char text[PADDING]
     size_t length
+
+
+cdef size_t columns_of(const Measures *measures) noexcept:
+    """Return the number of columns with numbers."""
+    if measures.collocations:
+        return LOG_DICE + 1
+    return COLUMNS_MAX if measures.compares else PER_MILLION + 1
 
 
 @cython.final
@@ -69,15 +81,17 @@ cdef class Batch:
     cdef readonly list numbers
     cdef Number *columns[COLUMNS_MAX]
     cdef size_t column_count
+    cdef PairCounts counts  # of the last collocation, whose scores the next one often has too
+    cdef double pmi, log_dice
 
-    def __cinit__(self, size_t rows_max, bint has_groups, bint compares):
+    def __cinit__(self, size_t rows_max, bint has_groups, size_t column_count):
         cdef Bytes column
         self.words, self.numbers = Texts(), []
         self.words.offsets.grow(4 * rows_max + 4)
         if has_groups:
             self.groups, self.group_indexes = Texts(), Bytes()
             self.group_indexes.grow(4 * rows_max)
-        self.column_count = COLUMNS_MAX if compares else PER_MILLION + 1
+        self.column_count = column_count
         for index in range(self.column_count):
             column = Bytes()
             column.grow(8 * rows_max)
@@ -101,6 +115,21 @@ cdef class Batch:
             self.columns[<int>OTHER_PER_MILLION][at].fraction = per_million(b, total_b)
             self.columns[<int>LOG_LIKELIHOOD][at].fraction = log_likelihood(a, b, total_a, total_b)
             self.columns[<int>LOG_RATIO][at].fraction = log_ratio(a, b, total_a, total_b)
+        return 0
+
+    cdef inline int add_collocation(self, const Reader *reader, double words) except -1 nogil:
+        cdef size_t at = self.words.count
+        if not reader.words_length or not reader.counts.rarer <= reader.counts.commoner <= words:
+            return damaged(reader)
+        self.words.add(reader.row.word, reader.words_length)
+        self.columns[<int>COUNT][at].whole = reader.row.count
+        self.columns[<int>OTHER][at].whole = reader.row.other
+        if not are_equal(&self.counts, &reader.counts):
+            self.counts = reader.counts
+            self.pmi, self.log_dice = pmi(&self.counts, words), log_dice(&self.counts)
+        self.columns[<int>PAIR_LOG_LIKELIHOOD][at].fraction = score_of(reader.rank)
+        self.columns[<int>PMI][at].fraction = self.pmi
+        self.columns[<int>LOG_DICE][at].fraction = self.log_dice
         return 0
 
     cdef seal(self):

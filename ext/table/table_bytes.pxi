@@ -71,10 +71,6 @@ cdef class Bytes:
         return 0
 
     cdef inline int add_decimal(self, uint64_t number) except -1 nogil:
-        cdef char digits[20 + PADDING]
-        cdef size_t at = 20
-        while number or at == 20:
-            at -= 1
-            digits[at] = c'0' + number % 10
-            number //= 10
-        return self.add_padded(digits + at, 20 - at)
+        cdef char *place = self.extend(20)
+        self.size = put_decimal(place, number) - self.data
+        return 0

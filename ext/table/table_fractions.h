@@ -6,17 +6,39 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "table_lines.h"
+
 #define FRACTION_DIGITS 8
 
-/* Write a finite value in at most 15 bytes, and return their number. The C library only rounds,
- * since its decimal point depends on the locale. */
-static size_t table_format_fraction(char *text, double value) {
-    char rounded[48], digits[FRACTION_DIGITS], *to = text;
-    snprintf(rounded, sizeof rounded, "%.*e", FRACTION_DIGITS - 1, fabs(value));
+/* Write the rounded digits of a value that is not negative, and return the exponent of the first.
+ *
+ * A multiplication by an exact power of ten errs by less than 1e-8, which decides nearly all values.
+ * The C library rounds the others. Its text is not used, since its point depends on the locale. */
+static int table_round_fraction(char *digits, double value) {
+    static const double powers[] = {1e0, 1e1, 1e2,  1e3,  1e4,  1e5,  1e6,  1e7,  1e8,  1e9,
+                                    1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19};
+    if (value >= 1e-11 && value < 1e7) {
+        int shift = 1;
+        while (value * powers[shift] < 1e7) shift++;
+        double scaled = value * powers[shift];
+        uint64_t nearest = (uint64_t)(scaled + 0.5);
+        if (nearest < 100000000 && fabs(scaled - (double)nearest) < 0.499999) {
+            table_put_digits(digits, table_digits(nearest));
+            return FRACTION_DIGITS - 1 - shift;
+        }
+    }
+    char rounded[48];
+    snprintf(rounded, sizeof rounded, "%.*e", FRACTION_DIGITS - 1, value);
     const char *exponent_text = strrchr(rounded, 'e');
-    int exponent = atoi(exponent_text + 1), count = FRACTION_DIGITS;
     digits[0] = rounded[0];
     memcpy(digits + 1, exponent_text - (FRACTION_DIGITS - 1), FRACTION_DIGITS - 1);
+    return atoi(exponent_text + 1);
+}
+
+/* Write a finite value in at most 15 bytes, and return their number. `text` has room for 23. */
+static size_t table_format_fraction(char *text, double value) {
+    char digits[FRACTION_DIGITS], *to = text;
+    int exponent = table_round_fraction(digits, fabs(value)), count = FRACTION_DIGITS;
     while (count > 1 && digits[count - 1] == '0') count--;
 
     if (signbit(value)) *to++ = '-';
@@ -24,7 +46,10 @@ static size_t table_format_fraction(char *text, double value) {
         *to++ = digits[0];
         if (count > 1) *to++ = '.';
         for (int at = 1; at < count; at++) *to++ = digits[at];
-        while (*exponent_text) *to++ = *exponent_text++;
+        *to++ = 'e';
+        *to++ = exponent < 0 ? '-' : '+';
+        if (abs(exponent) < 10) *to++ = '0';
+        to = table_put_decimal(to, (uint64_t)abs(exponent));
     } else if (exponent < 0) { /* 0.00125 */
         *to++ = '0';
         *to++ = '.';

@@ -18,6 +18,44 @@ static inline __uint128_t table_prefix(const char *word, size_t length) {
     return (__uint128_t)high << 64 | __builtin_bswap64(table_load(word + 8) & table_load(mask + 8));
 }
 
+/* The eight digits of a number below 10^8, as values from 0 to 9. The first is the lowest byte. */
+static inline uint64_t table_digits(uint64_t number) {
+    uint64_t halves = number / 10000 | number % 10000 << 32;
+    uint64_t hundreds = halves * 10486 >> 20 & 0x0000007F0000007FULL;
+    uint64_t pairs = hundreds | (halves - 100 * hundreds) << 16;
+    uint64_t tens = pairs * 103 >> 10 & 0x000F000F000F000FULL;
+    return tens | (pairs - 10 * tens) << 8;
+}
+
+/* Write eight bytes for the result of `table_digits`. */
+static inline void table_put_digits(char *place, uint64_t digits) {
+    uint64_t text = digits | 0x3030303030303030ULL;
+    text = table_load((char *)&text); /* in the byte order of this machine */
+    memcpy(place, &text, 8);
+}
+
+/* Write a number and return its end. Up to 7 bytes after it are overwritten. */
+static inline char *table_put_decimal(char *place, uint64_t number) {
+    if (number >= 100000000) {
+        place = table_put_decimal(place, number / 100000000);
+        table_put_digits(place, table_digits(number % 100000000));
+        return place + 8;
+    }
+    uint64_t digits = table_digits(number);
+    int zeros = __builtin_ctzll(digits | 1ULL << 56) / 8;
+    table_put_digits(place, digits >> 8 * zeros);
+    return place + 8 - zeros;
+}
+
+/* Continue a hash with 16 bytes. */
+static inline uint64_t table_mix(uint64_t hash, __uint128_t bytes) {
+    for (int shift = 64; shift >= 0; shift -= 64) {
+        __uint128_t product = (__uint128_t)(hash ^ (uint64_t)(bytes >> shift)) * 0x9E3779B97F4A7C15ULL;
+        hash = (uint64_t)(product >> 64) ^ (uint64_t)product;
+    }
+    return hash;
+}
+
 /* The lowest set bit of the result is in the first byte that is a newline. */
 static inline uint64_t table_newlines(const char *bytes) {
     uint64_t value = table_load(bytes) ^ 0x0A0A0A0A0A0A0A0AULL;

@@ -1,4 +1,5 @@
-# The figures of a row that depend on totals: frequency per million, log-likelihood and log ratio.
+# The figures of a row that depend on totals: frequency per million, log-likelihood and log ratio,
+# and the scores of a collocation.
 
 cdef enum:
     SIZES = 8  # of n-grams
@@ -6,14 +7,24 @@ cdef enum:
 cdef struct Measures:
     bint by_size
     bint compares
+    bint collocations
     uint64_t totals[SIZES]
     uint64_t other_totals[SIZES]
 
+cdef struct Limits:
+    uint64_t min_count
+    uint64_t min_documents
 
-cdef Measures measures_of(bint by_size, totals, other_totals):
+
+cdef inline bint is_within(const Limits *limits, const Row *row) noexcept nogil:
+    return row.count >= limits.min_count and row.other >= limits.min_documents
+
+
+cdef Measures measures_of(bint by_size, totals, other_totals, bint collocations):
     cdef Measures measures
     memset(&measures, 0, sizeof(measures))
     measures.by_size, measures.compares = by_size, other_totals is not None
+    measures.collocations = collocations
     if totals is not None:
         measures.totals = totals
     if other_totals is not None:
@@ -59,11 +70,85 @@ cdef inline double log_ratio(double a, double b, double total_a, double total_b)
     return log2((max(a, 0.5) / total_a) / (max(b, 0.5) / total_b))
 
 
+cdef inline PairCounts pair_counts(uint64_t pair, uint64_t first, uint64_t second) noexcept nogil:
+    return PairCounts(pair, min(first, second), max(first, second))
+
+
+cdef inline size_t read_counts(const Row *row, PairCounts *counts) noexcept nogil:
+    """Parse the text `FIRST SECOND RARER_COUNT COMMONER_COUNT` of a collocation. Returns the
+    length of its words, or 0 if it is malformed."""
+    counts[0] = PairCounts(row.count, 0, 0)
+    cdef const char *end = number_before(row.word, row.word + row.length, &counts.commoner)
+    if end is not NULL:
+        end = number_before(row.word, end, &counts.rarer)
+    return end - row.word if end is not NULL and 0 < counts.pair <= counts.rarer else 0
+
+
+cdef inline bint are_equal(const PairCounts *a, const PairCounts *b) noexcept nogil:
+    return a.pair == b.pair and a.rarer == b.rarer and a.commoner == b.commoner
+
+
+cdef inline double cell_term(double observed, double excess, double margins,
+                             double total) noexcept nogil:
+    """Return observed * log(observed / expected) for a cell of a contingency table.
+
+    `margins` is the product of the sums of its row and its column, and `excess` is observed *
+    total - margins. Near a ratio of 1, the series of log(1 + x) is faster and more precise.
+    """
+    if not observed:
+        return 0
+    if fabs(excess) * 1024 >= margins:
+        return observed * log(observed * total / margins)
+    cdef double x = excess / margins
+    return observed * x * (1 - x * (0.5 - x * (1.0 / 3 - x * (0.25 - x * 0.2))))
+
+
+cdef inline uint64_t pair_rank(const PairCounts *counts, uint64_t words) noexcept nogil:
+    """Return the rank of a pair, which has the bits of Dunning's G2 (1993); see `score_of`."""
+    # In "a a a", the cell for neither word would be negative. A larger total makes it 0.
+    cdef double total = max(words, counts.rarer + counts.commoner - counts.pair)
+    cdef double a = counts.rarer, b = counts.commoner, both = counts.pair
+    cdef double only_a = a - both, only_b = b - both, neither = total - a - only_b
+    cdef double excess = both * neither - only_a * only_b
+    cdef double score = 2 * (
+        cell_term(both, excess, a * b, total)
+        + cell_term(only_a, -excess, a * (total - b), total)
+        + cell_term(only_b, -excess, (total - a) * b, total)
+        + cell_term(neither, excess, (total - a) * (total - b), total))
+    cdef uint64_t bits = 0
+    if score > 0:
+        memcpy(&bits, &score, 8)
+    # Pairs that are rarer than chance follow the others, and the strongest evidence is last.
+    return <uint64_t>INT64_MAX - bits if excess >= 0 else <uint64_t>INT64_MAX + 1 + bits
+
+
+cdef inline double score_of(uint64_t rank) noexcept nogil:
+    """Return the log-likelihood of a pair with this rank."""
+    cdef uint64_t middle = INT64_MAX
+    cdef uint64_t bits = middle - rank if rank <= middle else rank - middle - 1
+    cdef double score
+    memcpy(&score, &bits, 8)
+    return score
+
+
+cdef inline double pmi(const PairCounts *counts, double words) noexcept nogil:
+    return log2(counts.pair * words / (<double>counts.rarer * counts.commoner))
+
+
+cdef inline double log_dice(const PairCounts *counts) noexcept nogil:
+    """Return the logDice of Rychlý (2008)."""
+    return 14 + log2(2.0 * counts.pair / (counts.rarer + counts.commoner))
+
+
 cdef inline uint64_t rank_of(const Measures *measures, const Row *row) noexcept nogil:
     """Return a number that is the smaller, the earlier the row is in its group."""
     cdef uint64_t bits = row.count
     cdef double keyness
     cdef size_t size
+    cdef PairCounts counts
+    if measures.collocations:
+        read_counts(row, &counts)
+        return pair_rank(&counts, measures.totals[0])
     if measures.compares:
         size = size_of(measures, row)
         keyness = fabs(log_likelihood(

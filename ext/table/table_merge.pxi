@@ -15,10 +15,17 @@ cdef struct Row:
     uint64_t count
     uint64_t other  # the documents; in a comparison, the count in the other corpus
 
+cdef struct PairCounts:  # the scores do not depend on the order of the two words
+    uint64_t pair
+    uint64_t rarer
+    uint64_t commoner
+
 cdef struct Reader:
     Key key
     uint64_t rank
     Row row  # of a GROUP, the word is its name
+    PairCounts counts  # of a collocation
+    size_t words_length  # of a collocation, as `read_counts` returns it
     Line line
     const char *path
     uint64_t offset
@@ -192,8 +199,15 @@ cdef class Merge:
             reader.row.word = reader.window
             return
         reader.key = table_prefix(reader.row.word, reader.row.length)
-        if self.measures is not NULL:
+        if self.measures is NULL:
+            return
+        if not self.measures.collocations:
             reader.rank = rank_of(self.measures, &reader.row)
+            return
+        cdef PairCounts before = reader.counts
+        reader.words_length = read_counts(&reader.row, &reader.counts)
+        if not are_equal(&before, &reader.counts):
+            reader.rank = pair_rank(&reader.counts, self.measures.totals[0])
 
     cdef inline bint comes_before(self, size_t a, size_t b) noexcept nogil:
         if self.readers[a].rank != self.readers[b].rank:
@@ -228,7 +242,8 @@ cdef class Merge:
 
     cdef inline int step(self) except -1 nogil:
         advance(self.first)
-        self.settle()
+        if self.count > 1:
+            self.settle()
         return 0
 
 

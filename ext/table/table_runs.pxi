@@ -45,6 +45,14 @@ cdef class RunWriter:
                 self.flush()
         return self.progress.add_row()
 
+    cdef int add_sorted(self, Sorter sorter) except -1 nogil:
+        """Add all rows of a sorter, and clear it."""
+        cdef Row row
+        sorter.finish()
+        while sorter.take(&row):
+            self.add(&row)
+        return sorter.clear()
+
     cdef int begin_block(self, const Row *row) except -1 with gil:
         group = self.group.data[:min(self.group.size, <size_t>KEY_BYTES_MAX)]
         rank = (<object>rank_of(self.measures, row)).to_bytes(8, "big")
@@ -82,6 +90,12 @@ cdef class RunWriter:
         self.keys, self.rows_before, self.offsets = [], [], []
         self.rows = self.block_rows_left = 0
         return 0
+
+    cdef list finish(self):
+        """Write the rest, and return the indexes of all runs."""
+        self.end_run()
+        self.flush()
+        return self.runs
 
     cdef int flush(self) except -1:
         self.file.write(self.lines)

@@ -27,6 +27,7 @@ cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogi
     cdef int shift
     cdef Entry entry
     cdef Entry *source = entries
+    cdef Entry *target = spare
     if count <= INSERTION_ROWS_MAX:
         for at in range(1, count):
             entry, place = entries[at], at
@@ -37,7 +38,9 @@ cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogi
         return
     for at in range(count):
         differing |= entries[at].rank ^ entries[0].rank
-    for shift in range(0, 64, 8):
+    # The upper half decides the order of nearly all scores, so the lower one is left for the ties.
+    cdef int lowest = 32 if differing >> 32 else 0
+    for shift in range(lowest, 64, 8):
         if differing >> shift & 255:
             memset(starts, 0, sizeof(starts))
             for at in range(count):
@@ -46,11 +49,23 @@ cdef void sort_entries(Entry *entries, Entry *spare, size_t count) noexcept nogi
                 starts[at + 1] += starts[at]
             for at in range(count):
                 place = source[at].rank >> shift & 255
-                spare[starts[place]] = source[at]
+                target[starts[place]] = source[at]
                 starts[place] += 1
-            source, spare = spare, source
+            source, target = target, source
     if source != entries:
         memcpy(entries, source, count * sizeof(Entry))
+    if lowest:
+        sort_ties(entries, spare, count)
+
+
+cdef void sort_ties(Entry *entries, Entry *spare, size_t count) noexcept nogil:
+    """Sort each series of entries whose ranks have the same upper half."""
+    cdef size_t start = 0, end
+    for end in range(1, count + 1):
+        if end == count or (entries[end].rank ^ entries[start].rank) >> 32:
+            if end - start > 1:
+                sort_entries(entries + start, spare, end - start)
+            start = end
 
 
 @cython.final
@@ -115,10 +130,16 @@ cdef class Sorter:
         return 0
 
     cdef inline int add(self, const Row *row) except -1 nogil:
-        cdef uint64_t rank = rank_of(self.measures, row)
+        if self.store(row, rank_of(self.measures, row)):
+            with gil:
+                self.spill()
+        return 0
+
+    cdef inline int store(self, const Row *row, uint64_t rank) except -1 nogil:
+        """Add a row to those in memory; return whether that is full."""
         cdef size_t count
         if self.has_cutoff and rank >= self.cutoff:
-            return 0
+            return False
         cdef Entry *entry = <Entry *>self.entries.extend(sizeof(Entry))
         entry.rank, entry.offset = rank, self.rows.size
         cdef Stored *stored = <Stored *>self.rows.extend(sizeof(Stored) + row.length)
@@ -126,11 +147,10 @@ cdef class Sorter:
         copy_padded(<char *>(stored + 1), row.word, row.length)
         count = self.entries.size // sizeof(Entry)
         if self.rows.size + 2 * self.entries.size > self.memory - self.memory // 4:
-            with gil:
-                self.spill()
-        elif count >= TRIM_ROWS_MIN and count // 2 >= self.top:
+            return True
+        if count >= TRIM_ROWS_MIN and count // 2 >= self.top:
             self.sort()
-        return 0
+        return False
 
     cdef int sort(self) except -1 nogil:
         """Sort the rows in memory, and drop those that cannot be among the top ones."""

@@ -23,6 +23,8 @@ from engine.terminal import print_notice
 def count(
     *inputs: Path | Iterable[Path],
     against: Path | Iterable[Path] = (),
+    collocations: bool = False,
+    min_documents: int | None = None,
     top: int | None = None,
     arrow: bool = False,
     stop_words: Path | Iterable[str] | None = None,
@@ -46,19 +48,21 @@ def count(
     `arrow` it returns a `pyarrow.Table` with the columns of `engine count --out`, which takes far
     less memory. For a result that does not fit into memory, use that command.
 
-    `top` limits the rows of each group. `against` is a corpus to compare with, and requires
+    `top` limits the rows of each group, and `min_documents` leaves out those of fewer documents.
+    `against` is a corpus to compare with, and `collocations` ranks pairs of words; both require
     `arrow`. `stop_words` is a language, a file or the words themselves. `lemmas` is a file, or a
-    dict with the lemma of each form. `options` are the flags of
-    `engine count` for words and fields, such as `lower=True`, `ngram="1-3"`, `field="text"` or
-    `by="document"`. The other arguments are those of `run`.
+    dict with the lemma of each form. `options` are the flags of `engine count` for words and
+    fields, such as `lower=True`, `ngram="1-3"`, `field="text"` or `by="document"`. The other
+    arguments are those of `run`.
 
     Raises an `engine.errors.EngineError`; warnings go to stderr.
     """
     others = input_names([against or ()])
     if others and not arrow:
         raise UsageError("A comparison has several figures for each word; add arrow=True.")
-    if top is not None and (type(top) is not int or top < 1):
-        raise UsageError(f"top is a whole number above 0, or None for all words, not {top!r:.80}.")
+    if collocations and not arrow:
+        raise UsageError("Collocations have several scores for each pair; add arrow=True.")
+    _check_limits(top=top, min_documents=min_documents)
     if not isinstance(on, str) and not hasattr(on, "createDataFrame"):
         raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
     if arrow and find_spec("pyarrow") is None:  # it is not imported yet, since workers are forked
@@ -88,7 +92,9 @@ def count(
             lemmas = _saved_list(folder, "lemmas.json", dict(lemmas))
         options["lemmas"] = lemmas
         request = request._replace(options=(*request.options, *_job_options(options)))
-        counts = WordCounts(request, others)
+        counts = WordCounts(
+            request, others, collocations=bool(collocations), min_documents=min_documents or 1
+        )
         with counts.session():
             counts.run(folder)
             for warning in counts.warnings():
@@ -98,6 +104,13 @@ def count(
             from engine.mapreduce.counting.arrow_tables import arrow_table
 
             return arrow_table(counts.columns, counts.batches(top, PIECE_ROWS))
+
+
+def _check_limits(**limits: object) -> None:
+    for name, value in limits.items():
+        if value is not None and (type(value) is not int or value < 1):
+            expected = "a whole number above 0, or None for all words"
+            raise UsageError(f"{name} is {expected}, not {value!r:.80}.")
 
 
 def _saved_list(folder: WorkFolder, name: str, listed: object) -> str:

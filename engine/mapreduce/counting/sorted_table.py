@@ -3,6 +3,9 @@
 Each part is sorted by a task of its own. The indexes of the sorted runs then lead to any range of
 the table's rows, so further tasks merge, format and compress a range each. A piece always has
 `PIECE_ROWS` rows, except the last. So the bytes do not depend on the number of parts or tasks.
+
+The order of a comparison depends on the totals, and that of collocations on the counts of all
+single words, so earlier tasks find these.
 """
 
 from __future__ import annotations
@@ -39,6 +42,11 @@ class TableSource(Record):
     by_size: bool
     min_count: int
     top: int | None
+    min_documents: int = 1
+    collocations: bool = False
+    """Whether the parts have words and pairs, and the table has the pairs with their scores."""
+    stop_words: int = 0
+    """For collocations, the number of words of the corpus that the parts lack."""
 
 
 class SortedTable:
@@ -53,16 +61,29 @@ class SortedTable:
             "has_groups": source.has_groups,
             "by_size": source.by_size,
         }
+        self._limits: dict[str, Any] = {
+            "min_count": source.min_count,
+            "min_documents": source.min_documents,
+        }
         if source.other_parts:
             self._add_up_both()
         block_rows = max(BLOCK_ROWS_MIN, source.rows // _BLOCKS_MAX)
-        self._runs = self._sort(block_rows)
+        of_parts = (self._sort_pairs if source.collocations else self._sort)(block_rows)
+        runs = [Run(self._runs_place(n), *run) for n, found in enumerate(of_parts) for run in found]
+        self._runs = Runs(runs)
         self.rows = self._runs.rows
         if source.top is not None and not source.has_groups:
             self.rows = min(self.rows, source.top)
         # A task skips up to a block of each run before its first row, which must cost little.
-        task_rows = max(task_rows, 4 * block_rows * len(source.parts))
+        task_rows = max(task_rows, 2 * block_rows * max(len(runs), 2 * len(source.parts)))
         self._task_rows = -(-task_rows // PIECE_ROWS) * PIECE_ROWS
+
+    @property
+    def totals(self) -> list[Sequence[int]]:
+        """Return the totals of the corpus, and of any other one. With groups they mean nothing."""
+        return [
+            self._measures[name] for name in ("totals", "other_totals") if name in self._measures
+        ]
 
     def _add_up_both(self) -> None:
         """Find the totals of both corpora, on which the order of a comparison depends."""
@@ -75,24 +96,68 @@ class SortedTable:
         self._measures["totals"] = _sums(totals[: len(source.parts)])
         self._measures["other_totals"] = _sums(totals[len(source.parts) :])
 
-    def _sort(self, block_rows: int) -> Runs:
+    def _sort(self, block_rows: int) -> list[Sequence[Any]]:
+        """Return the runs of each part."""
         source = self._source
-        limits = {"min_count": source.min_count, "top": source.top, "block_rows": block_rows}
+        settings = self._measures | self._limits | {"top": source.top, "block_rows": block_rows}
         tasks = [
             self._task(
                 "sort",
                 part=part,
                 against=source.other_parts[number] if source.other_parts else None,
-                settings=self._measures | limits,
-                place=f"{self._folder}/runs-{number}",
+                settings=settings,
+                place=self._runs_place(number),
             )
             for number, part in enumerate(source.parts)
         ]
-        written = source.rows if source.top is None and source.min_count == 1 else 0
-        results = list(self._run(Phase("sort", tasks, source.rows + written)))
+        results = self._run_sort(tasks)
         self._measures.setdefault("totals", _sums(totals for _, totals in results))
-        placed = zip(tasks, results, strict=True)
-        return Runs([Run(task["place"], *run) for task, (runs, _) in placed for run in runs])
+        return [runs for runs, _ in results]
+
+    def _sort_pairs(self, block_rows: int) -> list[Sequence[Any]]:
+        """Return the runs of each part of a table of collocations."""
+        source, vocabulary = self._source, f"{self._folder}/vocabulary"
+        settings = self._limits | {"top": source.top, "block_rows": block_rows}
+        settings["vocabulary_rows"] = self._write_vocabulary(vocabulary)
+        settings["totals"] = self._measures["totals"]
+        tasks = [
+            self._task(
+                "sort_pairs",
+                part=part,
+                vocabulary=vocabulary,
+                settings=settings,
+                place=self._runs_place(number),
+            )
+            for number, part in enumerate(source.parts)
+        ]
+        return self._run_sort(tasks)
+
+    def _write_vocabulary(self, place: str) -> int:
+        """Write the single words of all parts to one file, and return their number.
+
+        This also finds the totals. A word below the limits is left out, since its pairs are too.
+        """
+        source = self._source
+        tasks = [
+            self._task("write_words", parts=[part], limits=self._limits, place=f"{place}-{number}")
+            for number, part in enumerate(source.parts)
+        ]
+        results = list(self._run(Phase("totals", tasks, source.rows)))
+        totals = _sums(totals for _, totals in results)
+        totals[0] += source.stop_words
+        self._measures |= {"collocations": True, "totals": totals}
+        places, rows = [task["place"] for task in tasks], sum(rows for rows, _ in results)
+        merge = self._task("write_words", parts=places, limits=self._limits, place=place)
+        list(self._run(Phase("totals", [merge], rows)))
+        return rows
+
+    def _runs_place(self, number: int) -> str:
+        return f"{self._folder}/runs-{number}"
+
+    def _run_sort(self, tasks: list[Task]) -> list[Any]:
+        source = self._source
+        is_whole = source.top is None and source.min_count == source.min_documents == 1
+        return list(self._run(Phase("sort", tasks, source.rows * (2 if is_whole else 1))))
 
     def _task(self, step: str, **arguments: object) -> Task:
         return {"step": step, "folder": self._folder, **arguments}

@@ -73,6 +73,46 @@ def _sort(
     return result
 
 
+def _write_words(
+    files: TaskFiles,
+    memory: int,
+    report: Report,
+    *,
+    parts: Sequence[str],
+    limits: dict[str, int],
+    place: str,
+) -> Any:
+    with open(files.draft_path, "wb") as file:
+        paths = list(map(files.fetch, parts))
+        result = frequencies.write_words(paths, file, memory, report=report, **limits)
+    files.store(place)
+    return result
+
+
+def _sort_pairs(
+    files: TaskFiles,
+    memory: int,
+    report: Report,
+    *,
+    part: str,
+    vocabulary: str,
+    settings: dict[str, Any],
+    place: str,
+) -> Any:
+    with open(files.draft_path, "wb") as file:
+        runs = frequencies.sort_pairs(
+            files.fetch(part),
+            file,
+            files.path,
+            memory,
+            report=report,
+            vocabulary=files.fetch(vocabulary),
+            **settings,
+        )
+    files.store(place)
+    return runs
+
+
 def _write(
     files: TaskFiles,
     memory: int,
@@ -135,4 +175,10 @@ def read_batches(
         yield batch
 
 
-_STEPS: dict[str, Callable[..., Any]] = {"add_up": _add_up, "sort": _sort, "write": _write}
+_STEPS: dict[str, Callable[..., Any]] = {
+    "add_up": _add_up,
+    "write_words": _write_words,
+    "sort": _sort,
+    "sort_pairs": _sort_pairs,
+    "write": _write,
+}

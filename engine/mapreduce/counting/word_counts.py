@@ -9,10 +9,11 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.json_text import json_text
 from engine.kernels.frequencies import Batch
 from engine.mapreduce import client
-from engine.mapreduce.apps.text_job import YES
+from engine.mapreduce.apps.text_job import STOP_WORDS_COUNTER, YES
 from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
+from engine.mapreduce.counting.totals import Totals, totals_by_size
 from engine.mapreduce.counting.work_folder import WorkFolder
 from engine.mapreduce.inputs.extraction.kinds import depends_on_extraction, extraction_version
 from engine.mapreduce.inputs.input_files import public_name
@@ -34,6 +35,7 @@ COMPARISON_COLUMNS = (
     "word", "count", "other_count", "per_million", "other_per_million", "log_likelihood",
     "log_ratio",
 )  # fmt: skip
+COLLOCATION_COLUMNS = ("word", "count", "documents", "log_likelihood", "pmi", "log_dice")
 SPARK_REDUCERS = 10
 _NUMBER_MAX = (1 << 63) - 1
 
@@ -54,15 +56,26 @@ class WordCounts:
     The constructor raises UsageError; `run` counts them. With 0 `reducers` it chooses their number.
     """
 
-    def __init__(self, request: Request, against: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self,
+        request: Request,
+        against: tuple[str, ...] = (),
+        *,
+        collocations: bool = False,
+        min_documents: int = 1,
+    ) -> None:
         given = dict(request.options)
         self._given_rule = given.get("words")
         rule = {"words": "prose"} if _needs_prose(given, bool(against)) else {}
         options = DEFAULT_OPTIONS | rule | given | {"table": "yes"}
         # The job keeps rare words, since they are part of the totals.
         self.min_count = _min_count(options.pop("min_count", "1"))
-        self.by = options.get("by")
-        self._has_sizes = "-" in options.get("ngram", "")
+        self.min_documents = min(min_documents, _NUMBER_MAX)
+        self.by, self.collocations = options.get("by"), collocations
+        if collocations:
+            _check_collocations(options, against)
+            options["ngram"] = "1-2"
+        self._ngram = options.get("ngram", "1")
         if against and self.by is not None:
             raise UsageError("--against compares whole corpora; leave out --by.")
         if "-" in request.inputs and "-" in against:
@@ -71,9 +84,12 @@ class WordCounts:
         self.requests = [request, request._replace(inputs=against)][: 1 + bool(against)]
         """The job of each corpus."""
         self.summaries: list[Summary] = []
+        self._stop_words = 0
         self._tables: dict[TableSource, SortedTable] = {}
         self._memory = memory_to_fill(request.memory or default_memory(1))
         self.columns: tuple[str, ...] = COMPARISON_COLUMNS if against else COLUMNS
+        if collocations:
+            self.columns = COLLOCATION_COLUMNS
         if self.by is not None:
             self.columns = ("group" if self.by.lower() in COLUMNS else self.by, *COLUMNS)
 
@@ -133,7 +149,10 @@ class WordCounts:
                 for warning in summary.warnings:
                     error.add_note(f"engine: {warning}")
                 raise error
-            self.summaries.append(self._with_advice(summary, request)._replace(output=""))
+            counters = dict(summary.counters)
+            self._stop_words = counters.pop(STOP_WORDS_COUNTER, 0)
+            summary = summary._replace(output="", counters=counters)
+            self.summaries.append(self._with_advice(summary, request))
 
     def _with_advice(self, summary: Summary, request: Request) -> Summary:
         """Return a summary with a warning in place of its counts of apostrophes and italics."""
@@ -148,16 +167,24 @@ class WordCounts:
 
         With the index of a `corpus`, it is the table of all words of that one alone.
         """
+        return self._table_of(self._source(top, corpus))
+
+    def _source(self, top: int | None, corpus: int | None = None) -> TableSource:
         indexes = range(len(self.requests)) if corpus is None else [corpus]
-        source = TableSource(
+        return TableSource(
             parts=self._parts(indexes[0]),
             other_parts=self._parts(1) if len(indexes) > 1 else (),
             rows=sum(self.summaries[index].distinct for index in indexes),
             has_groups=self.by is not None,
-            by_size=self._has_sizes,
+            by_size="-" in self._ngram,
             min_count=self.min_count if corpus is None else 1,
             top=top and min(top, _NUMBER_MAX),
+            min_documents=self.min_documents if corpus is None else 1,
+            collocations=self.collocations,
+            stop_words=self._stop_words if self.collocations else 0,
         )
+
+    def _table_of(self, source: TableSource) -> SortedTable:
         if source not in self._tables:
             self._tables[source] = self._sort(source, self._folder.new_sort_folder())
         return self._tables[source]
@@ -182,13 +209,47 @@ class WordCounts:
         try:
             yield from self.table(top, corpus).batches(rows_max, self._memory)
         except OSError as error:
-            where = error.filename or self._folder.path
-            raise JobFailed(f"{where}: {error.strerror or error}.") from error
+            raise self._failure(error) from error
+
+    def _failure(self, error: OSError) -> JobFailed:
+        return JobFailed(f"{error.filename or self._folder.path}: {error.strerror or error}.")
 
     def rows(self, top: int | None) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of `batches`, with a cell for each of `columns`."""
         for batch in self.batches(top):
             yield from map(batch.row, range(len(batch)))
+
+    def totals(self, corpus: int) -> Totals:
+        """Return the totals of a corpus. A table with its words must have been made before."""
+        if self.by is not None:
+            return Totals(None, False)
+        parts = self._parts(corpus)
+        sums = next(
+            table.totals[0 if source.parts == parts else 1]
+            for source, table in self._tables.items()
+            if parts in (source.parts, source.other_parts)
+        )
+        by_size = totals_by_size(self._ngram, sums)
+        if self.collocations:
+            return Totals({1: by_size[1]}, False)
+        return Totals(by_size, "stop_words" in dict(self.requests[corpus].options))
+
+    def advice_for_empty_table(self) -> str:
+        """Return which limits have left the table without rows. Raises JobFailed."""
+        source = self._source(top=1)
+        alone = {
+            "--min-count": source._replace(min_documents=1),
+            "--min-documents": source._replace(min_count=1),
+        }
+        try:
+            if self.collocations and not self._table_of(source).totals[0][1]:
+                return "the text has no two neighbouring words that are counted"
+            if self.min_count == 1 or self.min_documents == 1:
+                return "lower --min-count" if self.min_documents == 1 else "lower --min-documents"
+            too_high = [flag for flag, one in alone.items() if not self._table_of(one).rows]
+        except OSError as error:
+            raise self._failure(error) from error
+        return f"lower {' and '.join(too_high) or ' or '.join(alone)}"
 
     def warnings(self) -> list[str]:
         """Return the warnings of the jobs."""
@@ -223,6 +284,14 @@ def _min_count(text: str) -> int:
     if text.isascii() and text.isdigit() and len(text) < 20 and 1 <= int(text) <= _NUMBER_MAX:
         return int(text)
     raise UsageError(f"--min-count {text}: give a number from 1 to 2^63 - 1.")
+
+
+def _check_collocations(options: dict[str, str], against: tuple[str, ...]) -> None:
+    if against or "by" in options:
+        flag = "--against" if against else "--by"
+        raise UsageError(f"--collocations ranks the pairs of one whole corpus; leave out {flag}.")
+    if options.get("ngram", "2") not in ("2", "1-2"):
+        raise UsageError("--collocations ranks pairs of words; leave out --ngram.")
 
 
 def _check_paths(names: tuple[str, ...]) -> None:

@@ -190,17 +190,18 @@ def test_resume_keeps_only_finished_jobs_in_the_remote_folder(s3, bucket, result
 
 
 @pytest.mark.parametrize("scratch", ["s3://{bucket}/scratch", "local://{here}/scratch"])
-def test_table_of_several_pieces_is_sorted_at_a_url(s3, bucket, count, monkeypatch, scratch):
+@pytest.mark.parametrize("flags", [(), ("--collocations",)])
+def test_table_of_several_pieces_is_sorted_at_a_url(s3, bucket, count, monkeypatch, scratch, flags):
     """Threads take the place of executors, with ranges that begin in the middle of the runs."""
     Path("a.txt").write_text(" ".join(f"w{number % 5000}" for number in range(7000)))
     monkeypatch.setattr(sorted_table, "PIECE_ROWS", 2000)
     monkeypatch.setattr(sorted_table, "BLOCK_ROWS_MIN", 100)
     monkeypatch.setattr(remote_work, "_REQUEST_BYTES", 30_000)
-    expected = local_table(count)
+    assert count("--out", "f.csv", *flags).code == 0
     scratch = scratch.format(bucket=bucket, here=os.getcwd())
     monkeypatch.setattr(WorkFolder, "_choose_remote_parent", lambda *_: scratch)
-    assert count("--out", "remote.csv", "--reducers", 2).code == 0
-    assert Path("remote.csv").read_bytes() == expected
+    assert count("--out", "remote.csv", "--reducers", 2, *flags).code == 0
+    assert Path("remote.csv").read_bytes() == Path("f.csv").read_bytes()
     assert (objects(s3, bucket), list(Path().glob("scratch/*"))) == ({}, [])
 
 

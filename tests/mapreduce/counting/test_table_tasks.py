@@ -29,7 +29,10 @@ TABLES = [
     ("--by", "document", "--ngram", "1-2"),
     ("--by", "folder", "--top", 170),
     ("--against", "texts/b", "--ngram", 2),
+    ("--collocations",),
+    ("--collocations", "--top", 333),
 ]
+WITH_STOP_WORDS = ("--collocations", "--stop-words", "texts/stop.txt")
 
 
 def cut_finely(monkeypatch, piece_rows=100, block_rows=3):
@@ -190,10 +193,14 @@ sys.exit(main(["count", "texts", "--ngram", "2", *sys.argv[3:]]))
 
 @pytest.mark.processes
 @pytest.mark.new_interpreters
-@pytest.mark.parametrize("place", ["runs-1", "pieces-3"])
-def test_kill_in_a_task_and_resume_with_other_workers_give_the_same_bytes(count, place):
+@pytest.mark.parametrize(
+    ("place", "kind"), [("runs-1", ()), ("pieces-3", ()), ("vocabulary", WITH_STOP_WORDS)]
+)
+def test_kill_in_a_task_and_resume_with_other_workers_give_the_same_bytes(count, place, kind):
+    Path("texts/stop.txt").write_text("wé1 wé2")
+
     def run(place, number, workers, name, *flags):
-        flags = ("--workers", workers, "--out", name, *flags)
+        flags = ("--workers", workers, "--out", name, *kind, *flags)
         return engine(place, int(number), *flags, code=STRIKE_IN_A_TASK).code
 
     many = os.cpu_count() + 1
@@ -213,23 +220,27 @@ from engine.mapreduce.counting.table_formats import TableFormat
 from engine.mapreduce.counting.table_threads import ThreadRunner
 from engine.runtime.system import own_peak_memory
 
-rows, parts = int(sys.argv[1]), ("part-0", "part-1", "part-2")
+rows, has_pairs, parts = int(sys.argv[1]), sys.argv[2] == "pairs", ("part-0", "part-1", "part-2")
 for number, part in enumerate(parts):
     with open(part, "w") as file:
-        file.writelines(f"word {n:09} {2 + n % 1000} 1\\n" for n in range(number, rows, 3))
-source = TableSource(parts, (), rows, False, False, 1, None)
+        for n in range(number, rows, 3):
+            file.write(f"word{n:09} {2 + n % 1000} 1\\n")
+            if has_pairs:
+                file.write(f"word{n:09} word{n * 7919 % rows:09} 1 1\\n")
+source = TableSource(parts, (), rows, False, False, 1, None, collocations=has_pairs)
 table = SortedTable(source, ".", ThreadRunner(3, 8 << 20, False))
-list(table.write(TableFormat("csv", "", False, "abcd")))
+list(table.write(TableFormat("csv", "", False, "abcdef" if has_pairs else "abcd")))
 print(table.rows, own_peak_memory())
 """
 
 
 @pytest.mark.processes
 @pytest.mark.new_interpreters
-def test_ten_times_the_rows_need_no_more_memory():
+@pytest.mark.parametrize("kind", ["words", "pairs"])
+def test_ten_times_the_rows_need_no_more_memory(kind):
     peaks = []
     for rows in (200_000, 2_000_000):
-        written, peak = map(int, engine(rows, code=MEASURE_THE_TABLE).out.split())
+        written, peak = map(int, engine(rows, kind, code=MEASURE_THE_TABLE).out.split())
         assert written == rows
         peaks.append(peak)
     assert peaks[1] - peaks[0] < 16 << 20  # all rows would take 140 MB

@@ -180,7 +180,14 @@ def test_word_count_runs_its_kernel_and_decodes_on_executors(cluster, corpus):
     assert "latin.txt: 2 bytes are not UTF-8" in summary.warnings[0]
 
 
-@pytest.mark.parametrize("flags", [("--by", "document", "--ngram", "1-2"), ("--against", "few")])
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ("--by", "document", "--ngram", "1-2"),
+        ("--against", "few"),
+        ("--collocations", "--stop-words", "english"),
+    ],
+)
 def test_count_writes_the_table_of_a_local_run(cluster, project, capsys, flags):
     count = InProcess(capsys, "count", "texts", *flags)
     assert count("--out", "spark.csv", "--reducers", 3, *flags_of(cluster)).code == 0

@@ -80,3 +80,13 @@ def test_page_shows_the_first_of_many_groups(tab, tmp_path):
         (f"{number:02}.txt", f"only{number}", 25) for number in range(12)
     ]
     assert "The first 12 groups" in tab.text("#top")
+
+
+def test_page_shows_collocations(tab, tmp_path):
+    words = [f"w{number} {HOSTILE} York w{number % 7} w{number % 3}" for number in range(100)]
+    (tmp_path / "a.txt").write_text(" ".join(words))
+    top = show(tab, tmp_path, "a.txt", "--collocations")
+    [(name, rows)] = tab.run(TABLES.replace("SECTION", "#collocations"))
+    scores = [f"{top[0][column]:.1f}" for column in ("log_likelihood", "pmi", "log_dice")]
+    assert (name, rows[0]) == ("a.txt", [f"{HOSTILE} York", "100", "1", *scores])
+    assert [row[0] for row in rows[:10]] == [row["word"] for row in top]

@@ -1,0 +1,35 @@
+"""`Totals`: the numbers by which the figures of a table are divided, and their description."""
+
+from __future__ import annotations
+
+from engine.record import Record
+from engine.static_typing import Sequence
+
+
+class Totals(Record):
+    """The totals of one corpus."""
+
+    by_size: dict[int, int] | None
+    """The total for each size of n-grams; None if each group has totals of its own."""
+    lacks_stop_words: bool
+
+    def describe(self) -> str:
+        """Return a phrase such as `15 words and 12 2-grams`."""
+        if self.by_size is None:
+            return "the total of each group, which is count / per million * 1,000,000"
+        *others, last = (f"{total:,} {_unit(size, total)}" for size, total in self.by_size.items())
+        listed = f"{', '.join(others)} and {last}" if others else last
+        return f"{listed} without stop words" if self.lacks_stop_words else listed
+
+
+def totals_by_size(ngram: str, sums: Sequence[int]) -> dict[int, int]:
+    """Return the totals of a table for the value of --ngram, by the sizes that were counted."""
+    shortest, is_range, longest = ngram.partition("-")
+    if not is_range:
+        return {int(ngram): sums[0]}
+    return {size: sums[size - 1] for size in range(int(shortest), int(longest) + 1)}
+
+
+def _unit(size: int, total: int) -> str:
+    name = "word" if size == 1 else f"{size}-gram"
+    return name if total == 1 else f"{name}s"
