@@ -1,25 +1,31 @@
-"""Benchmark of `engine count`: its sorted table, and counts by document against scikit-learn.
+"""Benchmark of `engine count`: its sorted table, counts by document, and collocations.
 
 The row `table` compares the command with its defaults, written as CSV, with *P*: `engine mr run
 wordcount` on the same generated text. The row `documents` cuts that text into files of 20 kB, and
-compares `--by document`, written as Parquet, with `CountVectorizer`, which writes no matrix.
+compares `--by document`, written as Parquet, with `CountVectorizer`, which writes no matrix. The
+row `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV,
+and runs NLTK's `BigramCollocationFinder` once, which writes no table.
 
 The words of this text are its runs of letters and digits. The CSV is compared with a table made in
 plain Python; of the Parquet file, the totals of all words and the rows of about 50 documents are.
+Of the collocations, the first 1,000 are compared with those of NLTK.
 """
 
 from __future__ import annotations
 
 import argparse
+import csv
 import re
 import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import cached_property, partial
 from importlib import import_module
+from itertools import islice
+from math import isclose
 from pathlib import Path
 
-from harness.rounds import Competitor
+from harness.rounds import Competitor, Result
 from harness.targets import Target
 from harness.workload import engine_command, make_parser
 
@@ -31,6 +37,7 @@ from jobs.inputs import parse_size, size_name
 from jobs.report import MB
 
 VECTORIZER = Peer("CountVectorizer", "count_vectorizer.py", "sklearn")
+NLTK = Peer("NLTK", "nltk_collocations.py", "nltk")
 CHECKED_DOCUMENTS = 50
 
 
@@ -45,6 +52,25 @@ def count_words(path: Path) -> Counter[str]:
 
 def ranked(counts: Counter[str]) -> list[tuple[str, int]]:
     return sorted(counts.items(), key=lambda pair: (-pair[1], pair[0]))
+
+
+def check_collocations(expected: dict[str, float], folder: Path) -> str:
+    """Compare the first scores of a table with those of NLTK, if that has run.
+
+    Pairs with the same score may be in another order, since NLTK rounds differently.
+    """
+    if not expected:
+        return "n/a"
+    with open(folder / "answer.csv", newline="") as file:
+        rows = list(islice(csv.DictReader(file), len(expected)))
+    last = min(expected.values())
+    for row, score in zip(rows, expected.values(), strict=True):
+        found = float(row["log_likelihood"])
+        if not all(
+            isclose(found, one, rel_tol=1e-6) for one in (score, expected.get(row["word"], last))
+        ):
+            return f"the score of {row['word']!r} differs"
+    return "equal"
 
 
 class CountTable(Corpora):
@@ -135,8 +161,52 @@ class CountTable(Corpora):
         self.goals.append(Target(f"{title}: speed of {names}", speed, 7, "x", at_least=True))
         self.goals.append(Target(memory, ours.tree / peer.tree if speed else None, 1, "x"))
 
+    def collocations(self) -> None:
+        title = f"collocations of {size_name(self.text.bytes)}"
+        given, workers, scores = self.text.inputs, self.options.workers, {}
+        start = [*engine_command(), "count", *map(str, given.paths), f"--workers={workers}"]
 
-ROWS = {"table": CountTable.table, "documents": CountTable.documents}
+        def pair(flag: str, check: Callable[[Path], str] | None) -> list[Competitor]:
+            def written(folder: Path) -> list[str]:
+                return [*start, flag, f"--out={folder}/answer.csv"]
+
+            return [
+                Competitor(flag, "engine", workers, lambda folder: [*start, flag]),
+                Competitor(f"{flag} --out", "engine", workers, written, check),
+            ]
+
+        results = self.measure_nltk(scores)
+        taking = pair("--ngram=1-2", None)
+        taking += pair("--collocations", partial(check_collocations, scores))
+        results += self.measure(self.text.bytes, taking, [given], self.options.rounds)
+        rows = self.add_rows(title, *results)
+        for end in ("", " --out"):
+            self.add_ratio(title, rows, f"--collocations{end}", [f"--ngram=1-2{end}"], 1.5)
+
+    def measure_nltk(self, scores: dict[str, float]) -> list[Result]:
+        """Run NLTK once if it is installed, and add its first pairs to `scores`."""
+        program, given = competitors.command_prefix(NLTK, self.build), self.text.inputs
+        if isinstance(program, str):
+            self.missing[NLTK.name] = f"{program}, or name an interpreter with --peers-python"
+            return []
+
+        def command(folder: Path) -> list[str]:
+            return [*program, str(folder / "answer"), *map(str, given.paths)]
+
+        def keep_scores(folder: Path) -> str:
+            lines = (folder / "answer").read_text().splitlines()
+            scores.update((pair, float(score)) for pair, score in csv.reader(lines))
+            return "n/a"
+
+        peer = Competitor(NLTK.name, "peer", 1, command, keep_scores)
+        return self.measure(self.text.bytes, [peer], [given], 0)
+
+
+ROWS = {
+    "table": CountTable.table,
+    "documents": CountTable.documents,
+    "collocations": CountTable.collocations,
+}
 
 
 def parse() -> argparse.Namespace:
@@ -145,7 +215,7 @@ def parse() -> argparse.Namespace:
     add("--only", nargs="+", choices=ROWS, default=list(ROWS), metavar="NAME", help=", ".join(ROWS))
     add("--workers", type=int, default=2, help="processes (default %(default)s)")
     add("--size", type=parse_size, default="400M", help="of the text (default %(default)s)")
-    add("--peers-python", default=sys.executable, metavar="PATH", help="has scikit-learn")
+    add("--peers-python", default=sys.executable, metavar="PATH", help="has scikit-learn and NLTK")
     add("--timeout", type=float, default=600, help="seconds for all runs of one program")
     add("--quick", action="store_true", help="20 MB and one round, to test the programs")
     options = parser.parse_args()

@@ -53,6 +53,12 @@ def test_count_checks_its_tables(tmp_path):
     assert "totals differ" in ran.err
 
 
+def test_count_checks_its_collocations_against_nltk(tmp_path):
+    pytest.importorskip("nltk")
+    ran = benchmark("count", tmp_path, "--size", "200K", "--rounds", "0", "--only", "collocations")
+    assert (ran.code, ran.out.count("| equal |")) == (0, 1), ran.err
+
+
 def run_corpora(folder, *arguments):
     """Return the result of the command, and its saved results."""
     sizes = "--size", "200K", "--short-size", "50K", "--large-size", "400K"
