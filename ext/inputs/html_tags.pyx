@@ -21,6 +21,7 @@ HINTED = "hinted"
 cdef struct Hint:
     uint64_t key  # of the name of an attribute
     const uint8_t *text
+    uint64_t letters  # of the text
 
 
 cdef struct State:
@@ -63,23 +64,34 @@ cdef inline const uint8_t *scan_name(
 
 cdef inline const uint8_t *scan_rest(const uint8_t *at, const uint8_t *end) noexcept nogil:
     """Return the position after a tag whose name ends at `at`, or NULL if it is unusual."""
-    cdef uint8_t quote
+    cdef const uint8_t *quote
+    cdef const uint8_t *next_tag
     if at == end or at[0] not in b"> /\t\n\r\f":
         return NULL
-    while at < end and at[0] != c'<':
+    next_tag = <const uint8_t *>memchr(at, c'<', end - at)
+    if next_tag:
+        end = next_tag
+    while at < end:
         if at[0] == c'>':
             return at + 1
         if at[0] in b"\"'":
-            quote = at[0]
             if at[-1] != c'=':
                 return NULL
-            at += 1
-            while at < end and at[0] != quote and at[0] != c'<':
-                at += 1
-            if at == end or at[0] != quote:
+            quote = <const uint8_t *>memchr(at + 1, at[0], end - at - 1)
+            if quote == NULL:
                 return NULL
+            at = quote
         at += 1
     return NULL
+
+
+cdef inline uint64_t letters_of(const uint8_t *at, const uint8_t *end) noexcept nogil:
+    """Return a bit for each letter of a text, in any case. Other bytes share these bits."""
+    cdef uint64_t letters = 0
+    while at < end:
+        letters |= <uint64_t>1 << (at[0] & 31)
+        at += 1
+    return letters
 
 
 cdef inline bint contains(
@@ -216,7 +228,9 @@ cdef class TagRewriter:
             encoded = name.encode("ascii")
             first = encoded
             scan_name(first, first + len(encoded), &self.hints[number].key)
-            self.hints[number].text = self.hint_texts[number]
+            encoded = self.hint_texts[number]
+            first = self.hints[number].text = encoded
+            self.hints[number].letters = letters_of(first, first + len(encoded))
 
     def rewrite(self, bytes source not None):
         cdef const uint8_t *first = source
@@ -240,17 +254,21 @@ cdef class TagRewriter:
     cdef bint has_hint(self, const uint8_t *at, const uint8_t *end) noexcept nogil:
         """Return whether one of the attributes of a tag has a hint."""
         cdef const uint8_t *value
-        cdef uint64_t key
-        cdef int hint
+        cdef const Hint *hint
+        cdef uint64_t key, letters
+        cdef int number
         while at < end:
             value = scan_name(at, end, &key)
             if value == at:
                 at += 1
                 continue
-            at = scan_value(value, end)
-            for hint in range(self.hint_count):
-                if self.hints[hint].key == key and contains(value, at, self.hints[hint].text):
-                    return True
+            at, letters = scan_value(value, end), 0
+            for number in range(self.hint_count):
+                hint = &self.hints[number]
+                if hint.key == key:
+                    letters = letters or letters_of(value, at)
+                    if not hint.letters & ~letters and contains(value, at, hint.text):
+                        return True
         return False
 
     cdef uint8_t *rewrite_into(

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cached_property
-
 from engine.mapreduce.inputs.extraction.embedded import Embedded
 from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
@@ -43,6 +41,14 @@ def _is_on(name: str, attributes: dict[str, str]) -> bool:
     return value == "superscript" if name == "vertAlign" else value not in _OFF
 
 
+def _target(relations: dict[str, dict[str, str]], kind: str, default: str) -> str:
+    """Return the part of the first relationship of a kind, such as "styles"."""
+    for relation in relations.values():
+        if relation.get("Type", "").endswith(f"/{kind}"):
+            return relation.get("Target", default)
+    return default
+
+
 class _StyleReader(Walker):
     """Reads the styles of a document."""
 
@@ -72,10 +78,15 @@ class _Document:
         self.package, self.embedded = package, embedded
         self.hidden_notes: set[tuple[str, str]] = set()
         """Notes whose references are hidden: ("footnote" or "endnote", ID)."""
+        self.parts = [main, *(name for name in _NOTES if name in package.names)]
+        self.relations: dict[str, dict[str, dict[str, str]]] = {part: {} for part in self.parts}
+        for part in self.parts:
+            with embedded.optional(f"{part}.rels"):
+                self.relations[part] = package.relations(part)
         reader = _StyleReader()
-        for relation in package.relations(main).values():
-            if relation.get("Type", "").endswith("/styles") and relation["Target"] in package.names:
-                embedded.text_of(relation["Target"], lambda name: reader.read(package.pieces(name)))
+        if (styles := _target(self.relations[main], "styles", "word/styles.xml")) in package.names:
+            with embedded.optional(styles):
+                reader.read(package.pieces(styles))
         self.styles, self.default_style = reader.styles, reader.default
 
 
@@ -103,14 +114,10 @@ class _PartWalker(Walker):
 
     def __init__(self, document: _Document, part: str) -> None:
         super().__init__(_WORD)
-        self._document, self._part = document, part
+        self._document, self._relations = document, document.relations[part]
         self._paragraphs = [_Paragraph({})]
         """Stack of open paragraphs, since a text box has its own."""
         self._follows_drop_cap = self._is_custom_mark = False
-
-    @cached_property
-    def _relations(self) -> dict[str, dict[str, str]]:
-        return self._document.package.relations(self._part)
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         paragraph, parent = self._paragraphs[-1], self.open[-1][0]
@@ -196,11 +203,7 @@ class _PartWalker(Walker):
 def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
     """Return the body of a document, followed by its footnotes and endnotes."""
     package = Package(data)
-    main = "word/document.xml"
-    for relation in package.relations("").values():
-        if relation.get("Type", "").endswith("/officeDocument"):
-            main = relation["Target"]
+    main = _target(package.relations(""), "officeDocument", "word/document.xml")
     document = _Document(package, main, Embedded(package, option, outer))
-    parts = [main, *(name for name in _NOTES if name in package.names)]
-    texts = [_PartWalker(document, part).read(package.pieces(part)) for part in parts]
+    texts = [_PartWalker(document, part).read(package.pieces(part)) for part in document.parts]
     return document.embedded.result("\n\n".join(filter(None, texts)))

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import posixpath
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.extraction import charsets, kinds
 from engine.mapreduce.inputs.extraction.kinds import KINDS, DoubtfulText, Refusal
 from engine.mapreduce.inputs.extraction.process import function_of
 from engine.mapreduce.inputs.extraction.zipped import Package
+from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 NESTING_MAX = 4
 _NESTING_KINDS = ("docx", "odt")
@@ -32,21 +33,26 @@ class Embedded:
 
         By default, the part is a whole document of any kind. It is only read once.
         """
-        try:
-            if name not in self._texts:
-                self._texts[name] = ""
-                self._texts[name] = (read or self._read_document)(name)
-            else:
+        with self.optional(name):
+            if name in self._texts:
                 self._outermost.charge(len(self._texts[name]))
+            else:
+                self._texts[name] = ""  # which stays if the part cannot be read
+                self._texts[name] = (read or self._read_document)(name)
+            return self._texts[name]
+        return ""
+
+    @contextmanager
+    def optional(self, name: str) -> Iterator[None]:
+        """Turn an error in reading a part into a warning about the document."""
+        try:
+            yield
         except Refusal as error:
             self.leave_out(name, str(error))
         except (MemoryError, ImportError):
             raise
         except Exception as error:  # libraries have many errors for bad data
             self.leave_out(name, f"damaged ({str(error) or type(error).__name__:.100})")
-        else:
-            return self._texts[name]
-        return ""
 
     def leave_out(self, name: str, reason: str) -> None:
         """Record a part that is not read. The reason follows "is"."""
@@ -81,13 +87,14 @@ class Embedded:
 
 def _kind_of(name: str, data: bytes) -> str:
     """Return the kind of a part, or "" for plain text. Raises Refusal if it has no reader."""
-    suffix = posixpath.splitext(name)[1].lower()
     if data.startswith(file_types.ZIP) and "word/document.xml" in Package(data).names:
         return "docx"
     kind = kinds.kind_of(name, data)
-    if not kind and file_types.is_plain_text(data) and suffix not in (".mht", ".rtf"):
-        is_markup = suffix != ".txt" and data.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<")
-        return kinds.HTML if is_markup else ""
-    if kind not in KINDS or KINDS[kind].cut or kind == kinds.XML:  # which is Word's own here
+    head = charsets.to_utf8(data[:HEAD_BYTES], "")
+    if not kind and file_types.is_plain_text(head):
+        is_fragment = head.lstrip().startswith(b"<") and not name.endswith(".txt")
+        return kinds.HTML if is_fragment else ""
+    # XML is Word's own format here, whose runs the general reader would take for words.
+    if kind not in KINDS or KINDS[kind].cut or kind == kinds.XML:
         raise Refusal("in an unsupported format")
     return kind

@@ -11,7 +11,7 @@ RAISED, RAISED_END = "\ufdd2", "\ufdd3"
 """Start and end of superscript text."""
 GAP = "\ufdd4"
 """The certain end of a word. It becomes a space where the text on both sides would be one word."""
-_raised = re.compile(f"{RAISED}{RAISED}*+([^{RAISED}{RAISED_END}]*+){RAISED_END}+")
+_raised = re.compile(f"{RAISED}(?<!{RAISED}.){RAISED}*+([^{RAISED}{RAISED_END}]*+){RAISED_END}+")
 _letter_mark = re.compile(r"(?:[a-f]|[ivx]+|TM)(?:,.*)?")
 _gap_in_word = re.compile(rf"{GAP}(?:(?<=[\w\u0300-\u036f].)|(?<=\d[.,;].)){GAP}*+(?=\w)")
 

@@ -123,7 +123,7 @@ def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | D
         raise Refusal("encrypted")
     styles, embedded = Styles(), Embedded(package, option, outer)
     if "styles.xml" in package.names:
-        reader = _ContentWalker(_ODT, styles, package, None)
-        embedded.text_of("styles.xml", lambda name: reader.read(package.pieces(name)))
+        with embedded.optional("styles.xml"):
+            _ContentWalker(_ODT, styles, package, None).read(package.pieces("styles.xml"))
     walker = _ContentWalker(_ODT, styles, package, embedded)
     return embedded.result(walker.read(package.pieces("content.xml")))

@@ -27,7 +27,7 @@ _SKIPPED = (
     *("rt", "rp", "annotation", "annotation-xml"),  # readings of ideographs, sources of formulas
 )
 """Elements that are left out. The library gets only those of a page: it searches for each."""
-_HIDING_STYLES = ("display:none", "visibility:hidden", "visibility:collapse")
+_STYLES = ("display:none", "visibility:", "vertical-align:super")
 _NOTE_NAMES = ("noteref", "footnote", "fnanchor")
 _DROP_CAP_NAMES = ("dropcap", "drop-cap")
 _rewriter = html_tags.TagRewriter(
@@ -42,7 +42,7 @@ _rewriter = html_tags.TagRewriter(
     | dict.fromkeys(("script", "style", "iframe", "text", *_SKIPPED), html_tags.KEEP),
     [
         ("hidden", ""),
-        *(("style", style) for style in (*_HIDING_STYLES, "vertical-align:super")),
+        *(("style", style) for style in _STYLES),
         *(("class", name) for name in (*_NOTE_NAMES, *_DROP_CAP_NAMES)),
         ("epub:type", "noteref"),
         ("role", "noteref"),
@@ -50,7 +50,7 @@ _rewriter = html_tags.TagRewriter(
 )
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
-_DROP_CAP_CHARACTERS_MAX = 3
+_initial = re.compile(r"\W?[^\W\d]\W?")
 """A letter, which may have a quotation mark or an apostrophe."""
 
 
@@ -95,7 +95,7 @@ def _apply_attributes(tree: Any, node: Any) -> None:
         node.remove()
         return
     is_invisible = style.get("visibility") in ("hidden", "collapse")
-    if is_invisible and not node.query_selector("[style*=visible i]"):
+    if is_invisible and not node.query_selector('[style*="visible"]'):
         node.replace_with(tree.create_text_node(" "))  # it still takes up its room
         return
     roles = " ".join(node.getattr(name, "") for name in ("class", "epub:type", "role")).lower()
@@ -112,7 +112,7 @@ def _apply_attributes(tree: Any, node: Any) -> None:
 def _join_drop_cap(tree: Any, node: Any) -> None:
     """Move an initial that is a block of its own to the rest of its word."""
     letter = node.text.strip()
-    if not 0 < len(letter) <= _DROP_CAP_CHARACTERS_MAX:
+    if not _initial.fullmatch(letter):
         return
     rest, block = node.next, node.next_element_sibling
     if rest is not None and rest != block and rest.text.strip():
