@@ -60,8 +60,8 @@ AS_PARQUET = 'give a built-in job its column with --field, or your own records =
 TO_PARQUET = "convert it to Parquet, for example with {} and pyarrow.parquet.write_table"
 PARQUET = "a Parquet file"
 _PDF, _DOCX, _EPUB = "a PDF document", "a Word document", "an e-book (EPUB)"
-_ODT = "an OpenDocument text"
-_EXTRACTED = {_PDF: "PDF", _DOCX: "docx", _EPUB: "EPUB", _ODT: "odt"}
+_ODT, _PPTX = "an OpenDocument text", "a PowerPoint presentation"
+_EXTRACTED = {_PDF: "PDF", _DOCX: "docx", _EPUB: "EPUB", _ODT: "odt", _PPTX: "pptx"}
 """Names of these files in `extraction.kinds`."""
 
 UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
@@ -96,7 +96,7 @@ UNSUPPORTED_IF_BINARY: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
 OFFICE = (
     ("word/", _DOCX, AS_TEXT),
     ("xl/", "an Excel workbook", AS_CSV),
-    ("ppt/", "a PowerPoint presentation", AS_TEXT),
+    ("ppt/", _PPTX, AS_TEXT),
     ("", "an Office document", AS_TEXT),
 )
 """Folders inside Office Open XML files."""

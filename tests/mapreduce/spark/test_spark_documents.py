@@ -15,8 +15,14 @@ pytestmark = pytest.mark.processes
 def test_words_and_counts_of_documents_are_those_of_a_local_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     pages = (wiki_page(str(n), "[[a|page]] " * 100, space=n % 2) for n in range(400))
-    write(one_of_each() | {"large.xml": wiki(*pages), "cut.pdf": "%PDF-1.4"})
-    options = (("extract", "yes"), ("input-skip-unreadable", "yes"))
+    others = {
+        "large.xml": wiki(*pages),
+        "cut.pdf": "%PDF-1.4",
+        "a.rtf": r"{\rtf1",
+        "a.md": "[a](b)",
+    }
+    write(one_of_each() | others)
+    options = (("extract", "yes"),)
     request = Request("wordcount", ("in",), "local", reducers=2, options=options)
     here = client.run(request._replace(workers=2))
     (tmp_path / "cluster").mkdir()
@@ -31,6 +37,7 @@ def test_words_and_counts_of_documents_are_those_of_a_local_run(tmp_path, monkey
     finally:
         cluster.close()
     assert files_of("spark") == files_of("local")
-    assert (there.words, there.warnings) == (20_020, here.warnings)
+    assert (there.words, there.warnings) == (20_029, here.warnings)
+    assert there.notes["named_documents"] == here.notes["named_documents"]
     assert counts_of(there) == counts_of(here)
     assert counts_of(there)["MediaWiki skipped"] == 200

@@ -51,6 +51,31 @@ def docx(body, prolog="", **parts):
     return zipped({"word/document.xml": document, "[Content_Types].xml": "<Types/>", **others})
 
 
+def pptx(*slides, prolog="", **parts):
+    """Return a presentation with the XML of its slides, whose files are in the opposite order.
+
+    The `parts` belong to the first slide, and are named after the types of their relationships.
+    """
+
+    def part(xml):
+        return f'{prolog}<p:x xmlns:p="p" xmlns:a="a" xmlns:r="r">{xml}</p:x>'
+
+    def relations(targets):
+        entry = '<Relationship Id="{0}" Type="t/{0}" Target="{1}"/>'
+        return f"<x>{''.join(entry.format(*pair) for pair in targets.items())}</x>"
+
+    names = [f"slide{number}" for number in range(len(slides), 0, -1)]
+    order = "".join(f'<p:sldId id="1" r:id="{name}"/>' for name in names)
+    members = {f"ppt/slides/{name}.xml": part(xml) for name, xml in zip(names, slides, strict=True)}
+    members |= {f"ppt/{name}.xml": part(xml) for name, xml in parts.items()}
+    members |= {
+        "ppt/presentation.xml": part(f"<p:sldIdLst>{order}</p:sldIdLst>"),
+        "ppt/_rels/presentation.xml.rels": relations({n: f"slides/{n}.xml" for n in names[::-1]}),
+        f"ppt/slides/_rels/{names[0]}.xml.rels": relations({n: f"../{n}.xml" for n in parts}),
+    }
+    return zipped(members | {"[Content_Types].xml": "<Types/>"})
+
+
 def odt(body, manifest="<manifest/>"):
     content = f'<office:document xmlns:office="o" xmlns:text="t">{body}</office:document>'
     kind = "application/vnd.oasis.opendocument.text"
@@ -130,6 +155,7 @@ def one_of_each():
         "a.epub": epub(["c.xhtml"], {"book/c.xhtml": "<p>some words</p>"}),
         "a.docx": docx("<w:p><w:r><w:t>some words</w:t></w:r></w:p>"),
         "a.odt": odt("<text:p>some words</text:p>"),
+        "a.pptx": pptx("<a:p><a:r><a:t>some words</a:t></a:r></a:p>"),
         "a.pdf": pdf(["some words"]),
         "a.srt": b"1\n00:00:01,000 --> 00:00:02,000\nsome words\n",
         "a.eml": mail("some words"),

@@ -14,6 +14,8 @@ import psutil
 import pytest
 from mapreduce.input_jobs import entry_of
 from mapreduce.text.sample_documents import (
+    mail,
+    mbox,
     one_of_each,
     response,
     wiki,
@@ -138,13 +140,17 @@ def test_plain_text_word_documents_and_dumps_need_no_package():
 
 
 @pytest.mark.parametrize(
-    ("victim", "kind", "count"), [("job", "MediaWiki", 60_000), ("extraction", "WARC", 12_000)]
+    ("victim", "kind", "count"),
+    [("job", "MediaWiki", 60_000), ("extraction", "WARC", 12_000), ("job", "mail", 12_000)],
 )
 def test_dump_has_the_same_counts_after_a_kill(victim, kind, count):
     texts = [f"w{'a' * (n % 7)} w{'b' * (n % 9)}" for n in range(count)]
     if kind == "WARC":
         no_text = response("u", b"", media_type="image/png")
         write({"a.warc": b"".join(response("u", text.encode()) + no_text for text in texts)})
+    elif kind == "mail":
+        no_text = mail("", "application/pkcs7-mime")
+        write({"Inbox": b"".join(mbox(mail(text), no_text) for text in texts)})
     else:
         no_text = wiki_page("T", "no", space=1)
         write({"a.xml": wiki(*(wiki_page("A", f"[[{text}]]") + no_text for text in texts))})

@@ -15,8 +15,10 @@ from mapreduce.text.sample_documents import (
     docx,
     epub,
     extract,
+    mail,
     odt,
     pdf,
+    pptx,
     response,
     wiki,
     wiki_page,
@@ -64,6 +66,12 @@ CIPHER = '<e><CipherReference URI="book/c.xhtml"/></e>'
 HOSTILE = {
     "entities.xml": (lambda: f"{LAUGHS}<a>&e10;</a>", "expansion of entities"),
     "entities.docx": (lambda: docx("<w:t>&e10;</w:t>", LAUGHS), "expansion of entities"),
+    "entities.pptx": (lambda: pptx("<a:t>&e10;</a:t>", prolog=LAUGHS), "amplification"),
+    "deep.pptx": (lambda: pptx("<a:x>" * 5000 + "</a:x>" * 5000), "nested too deeply"),
+    "bomb.pptx": (lambda: with_size(pptx(""), 1 << 31), "256 MiB when it is unpacked"),
+    "deep.eml": (lambda: mail("", "message/rfc822") * 100, "40 parts inside each other"),
+    "bomb.eml.gz": (lambda: gzipped(mail(""), 4000), "limit of 64 MiB"),
+    "line.md.gz": (lambda: gzipped(b"", 4000), "64 MiB for one line"),
     "deep.xml": (lambda: "<a>" * 100_000, "1,000 elements inside each other"),
     "bomb.docx": (lambda: with_size(docx(""), 1 << 31), "256 MiB when it is unpacked"),
     "understated.docx": (lambda: with_size(docx(" " * MB), 10), "damaged"),
@@ -145,7 +153,14 @@ def test_nothing_that_a_document_names_is_opened():
         text = "a&e0;&e1;&e2;&e3;"
         include = f'<include xmlns="http://www.w3.org/2001/XInclude" href="{secret}" parse="text"/>'
         action = b"/OpenAction<</S/URI/URI(%b)>>" % url.encode()
+        frames = f'<img src="{url}"><iframe src="{pipe}"></iframe>a'
+        outside = mail(mail(""), f'message/external-body; access-type=local-file; name="{pipe}"')
+        page = mail(frames, "text/html", f"Content-Location: {url}")
         files = {
+            "a.md": f"![]({url}) ![[{pipe}]] {frames}",
+            "a.eml": mail([mail("a"), outside], "multipart/mixed"),
+            "a.mht": mail([page], "multipart/related"),
+            "a.pptx": pptx("<a:p><a:t>a</a:t></a:p>", prolog=prolog.replace("%p;", "")),
             "a.xml": f"{prolog}<a>{text}{include}</a>",
             "a.docx": docx(f"<w:t>{text}</w:t>", prolog),
             "a.html": f'<script src="{url}"></script><iframe src="{secret}"></iframe>a',
@@ -154,7 +169,7 @@ def test_nothing_that_a_document_names_is_opened():
             "remote.epub": epub([url], {}),
         }
         summary, texts = extract(files, **SKIPPING)
-        assert (set(texts.values()), len(texts)) == ({"a"}, 4)
+        assert (set(texts.values()), len(texts)) == ({"a"}, 8)
         assert counts_of(summary)["EPUB skipped"] == 2
         server.setblocking(False)
         with pytest.raises(BlockingIOError):

@@ -11,7 +11,7 @@ from support import import_or_skip
 from engine.mapreduce.client import Request, run
 from engine.mapreduce.execution.executor import Executor
 from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.extraction import extractor, kinds
+from engine.mapreduce.inputs.extraction import extractor, kinds, markdown_sections
 
 import_or_skip("pyromark", "text")
 pytestmark = pytest.mark.processes
@@ -67,11 +67,9 @@ def test_large_document_has_the_same_words_in_sections(size, monkeypatch):
 
 
 def test_line_over_the_limit_is_refused(monkeypatch):
-    from engine.mapreduce.inputs.extraction import markdown
-
     monkeypatch.setitem(kinds.KINDS, "Markdown", kinds.KINDS["Markdown"]._replace(bytes_max=100))
     with pytest.raises(kinds.Refusal, match="for one line"):
-        list(markdown.sections(Source(b"a " * 1000), 10))
+        list(markdown_sections.sections(Source(b"a " * 1000), 10))
 
 
 def die(*_, **__):

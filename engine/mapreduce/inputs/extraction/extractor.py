@@ -23,8 +23,8 @@ from engine.mapreduce.messages import InputNote
 
 RAW_BYTES_MAX = 16 << 20
 """A larger file is extracted by the worker that decodes it, which never holds all of it."""
-SECTION_BYTES = 2 << 20
-"""The same for a kind with `sections`, and their size."""
+SECTION_BYTES = 1 << 20
+"""The same for a kind with `sections`, and their size: a table takes 300 times as much memory."""
 _RETRIES = 2
 
 _Result = TypeVar("_Result")

@@ -52,10 +52,14 @@ KINDS = {
     "EPUB": Kind("epub:epub_text", ("resiliparse",), 10, _WITH_PICTURES),
     "docx": Kind("docx:docx_text", (), 30, _WITH_PICTURES),
     "odt": Kind("odt:odt_text", (), 30, _WITH_PICTURES),
+    "pptx": Kind("pptx:pptx_text", (), 30, _WITH_PICTURES),
     PDF: Kind("pdf:pdf_text", ("pypdfium2",), 30, _WITH_PICTURES, weight=3),
     SUBTITLES: Kind("subtitles:subtitle_text", ("pysubs2",), 10),
     MARKDOWN: Kind(
-        "markdown:markdown_text", ("pyromark", "resiliparse"), 5, sections="markdown:sections"
+        "markdown:markdown_text",
+        ("pyromark", "resiliparse"),
+        5,
+        sections="markdown_sections:sections",
     ),
     MAIL: Kind("mail:mail_text", (), 10),
     MHTML: Kind("mail:mail_text", (), 10),
@@ -129,9 +133,11 @@ _BY_SUFFIX = {
     ".epub": "EPUB",
     ".docx": "docx",
     ".odt": "odt",
+    ".pptx": "pptx",
     ".warc": WARC,
     ".wet": WET,
 }
+_BINARY_KINDS = (PDF, "EPUB", "docx", "odt", "pptx", WARC, WET)
 _TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MHTML)
 """Kinds that may begin like any text."""
 _FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
@@ -206,7 +212,7 @@ def kind_of(name: str, head: bytes) -> str:
         head = head[:HEAD_BYTES]
         if (encoding := detect_encoding(head, "")) != "utf-8":
             head = head.decode(encoding, "ignore").encode()
-        elif file_types.is_binary(head) and named not in (PDF, "EPUB", "docx", "odt", WARC, WET):
+        elif file_types.is_binary(head) and named not in _BINARY_KINDS:
             return BINARY_FILE
     if (
         head

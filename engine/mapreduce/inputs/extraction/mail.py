@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from email import errors
 from email.message import Message
-from email.parser import BytesParser
+from email.parser import BytesFeedParser
 
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import without_wide_encoding
@@ -92,7 +92,10 @@ def _check_depth(depth: int) -> None:
 def _parse(data: bytes, depth: int) -> _Part:
     """Return a message that is inside so many parts."""
     _check_depth(depth)
-    return BytesParser(lambda: _Part(depth)).parsebytes(data.lstrip())
+    parser = BytesFeedParser(lambda: _Part(depth))
+    for piece in Source(data.lstrip()):  # all at once would take several times the memory
+        parser.feed(piece)
+    return parser.close()
 
 
 def mail_text(data: bytes, option: str) -> bytes | DoubtfulText:

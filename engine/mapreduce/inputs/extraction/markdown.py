@@ -7,15 +7,11 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
 
 from pyromark import Markdown, Options
 from pyromark.event import BrokenLink
 
-from engine.mapreduce.inputs.decoding.source import Source
-from engine.mapreduce.inputs.decoding.text_encodings import without_wide_encoding
 from engine.mapreduce.inputs.extraction import charsets
-from engine.mapreduce.inputs.extraction.kinds import KINDS, MARKDOWN, Refusal
 from engine.mapreduce.inputs.extraction.web_pages import html_text
 
 _OPTIONS = (
@@ -57,7 +53,7 @@ _section = Markdown(options=_OPTIONS, broken_link_callback=_link_elsewhere)
 
 
 def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes:
-    """Return the text of a document, or of the one of its `sections` with this index."""
+    """Return the text of a document, or of the one of its sections with this index."""
     source = charsets.to_utf8(data, option).decode().replace("\r\n", "\n")
     if not section and (found := _front_matter.match(source)):
         source = source[found.end() :]
@@ -71,40 +67,3 @@ def _without_placeholders(page: str) -> str:
         if len(re.findall(rf"(?i)</{name}\b", page)) < count:
             page = re.sub(rf"(?i)<{name}(?:\s[^<>]*+)?>", " ", page)
     return page
-
-
-# --- large documents -----------------------------------------------------------------------------
-
-_fence = re.compile(rb"\n {0,3}(`{3,}+(?=[^`\n]*$)|~{3,}+)(.*)", re.MULTILINE)
-
-
-def sections(source: Source, size: int) -> Iterator[bytes]:
-    """Yield a document in parts of at most `size` bytes, or of one longer line. Raises Refusal."""
-    source, fence = without_wide_encoding(source), b""
-    while data := source.read(_section_size(source, size)):
-        data = fence + b"\n" + data if fence else data  # code goes on in the next section
-        fence = _open_fence(data)
-        yield data
-
-
-def _section_size(source: Source, size: int) -> int:
-    """Return the size of the next section, which ends after a paragraph if that is possible."""
-    while len(data := source.peek(size)) == size:
-        for ends in ((b"\n\n", b"\n\r\n"), (b"\n",), (b"\r",)):
-            if found := [at + len(end) for end in ends if (at := data.rfind(end)) >= 0]:
-                return max(found)
-        if size >= KINDS[MARKDOWN].bytes_max:
-            raise Refusal(f"{KINDS[MARKDOWN].too_large} for one line")
-        size *= 2
-    return size
-
-
-def _open_fence(data: bytes) -> bytes:
-    """Return the fence of the block of code in which a text ends, or nothing."""
-    opened = b""
-    for fence, rest in _fence.findall(b"\n" + data):
-        if not opened:
-            opened = fence
-        elif fence.startswith(opened) and not rest.strip():
-            opened = b""
-    return opened
