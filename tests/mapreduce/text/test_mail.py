@@ -127,7 +127,6 @@ def test_encrypted_and_damaged_messages_are_named_also_as_inputs():
         ("notes", b"From Mon 10:30 on\nPlace: here\nTime: now\n\na", ""),
         ("memo", b"Subject: lunch\nFrom: the board\nTo: all\nReceived: by hand\n\na", ""),
         ("manual", b"Subject: headers\nMIME-Version: 1.0\nis the first of them.\n", ""),
-        ("story.mbox", b"Once upon a time\n", ""),
     ],
 )
 def test_mail_is_recognized_by_its_headers_and_prose_is_not(name, head, kind):
@@ -145,6 +144,12 @@ def test_each_message_of_a_mailbox_is_a_document():
     assert texts == {"Inbox.gz/1": body.replace("\n>", "\n"), "Inbox.gz/4": "e"}
     assert counts_of(summary) == {"mail read": 2, "mail skipped": 2}
     assert "Inbox.gz/3 in " in summary.warnings[0]
+
+
+@pytest.mark.parametrize("end", [b"\r\n", b"\r"])
+def test_mailbox_may_have_other_line_ends(end):
+    box = mbox(mail("a"), mixed(mail("b"))).replace(b"\n", end)
+    assert extract({"a.mbox": box})[1] == {"a.mbox/1": "a", "a.mbox/2": "b"}
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1000, 1025])

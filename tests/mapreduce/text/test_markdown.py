@@ -21,6 +21,7 @@ CASES = {
     "emphasis": ("# a {#b}\n_c_ un**d**o ~~e~~ f_g &eacute;", "a\n\nc undo e f_g é"),
     "yaml": ("---\ntitle: a\ntags:\n- b\n---\nc", "c"),
     "toml": ("+++\r\ntitle = 'a'\r\n+++\r\nc", "c"),
+    "returns": ("---\ra: b\r---\r# c\r\r[d](e)", "c\n\nd"),
     "rules": ("---\na\n\n---\nb: c\n\n---\nd", "a\n\nb: c\n\nd"),
     "table": ("|a|b|\n|-|:-:|\n|c|d|", "a\n\nb\n\nc\n\nd"),
     "lists": ("1. a\n2. b\n\n- [x] c\n\n> [!NOTE]\n> d", "a\n\nb\n\nc\n\nd"),
@@ -74,6 +75,17 @@ def test_line_over_the_limit_is_refused(monkeypatch):
 
 def die(*_, **__):
     raise Killed
+
+
+def test_killed_job_of_an_earlier_release_over_plain_text_is_resumed():
+    write({"a": "word", "b.txt": "word", "c.txt.gz": gzip.compress(b"word")})
+    options = (("extract", "yes"),)
+    request = Request("wordcount", ("in",), "out", on="inline", reducers=1, options=options)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kinds, "VERSION", "")
+        patch.setattr(Executor, "reduce", die)
+        run_until_killed(request)
+    assert run(request._replace(resume=True)).attempts["committed"] == request.reducers
 
 
 @pytest.mark.parametrize("earlier", ["release", "installation"])

@@ -138,7 +138,7 @@ _BY_SUFFIX = {
     ".wet": WET,
 }
 _BINARY_KINDS = (PDF, "EPUB", "docx", "odt", "pptx", WARC, WET)
-_TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MHTML)
+_TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML)
 """Kinds that may begin like any text."""
 _FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
 """The bytes with which the patterns of `_BY_CONTENT` can begin."""
@@ -224,9 +224,7 @@ def kind_of(name: str, head: bytes) -> str:
         return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
     if is_txt:
         return ""
-    if named == MBOX and head.startswith((b"From ", b"\xef\xbb\xbfFrom ")):
-        return MBOX
-    if named in ("", MBOX):
+    if not named:
         return kind if (kind := mail_kind(head)) and format_suffix(name) != ".txt" else ""
     if named in _TRUSTED_NAMES or not file_types.is_plain_text(head):
         return named
@@ -269,7 +267,9 @@ def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -
     `counted` has the kinds that the job has read. These are not enough, since an earlier version
     took some documents for plain text.
     """
-    return any(kind in KINDS for kind in counted) or any(listed_kinds(inputs))
+    if any(kind in KINDS for kind in counted):
+        return True
+    return any(kind or format_suffix(path) != ".txt" for path, kind in listed_kinds(inputs))
 
 
 def extraction_version() -> str:

@@ -25,6 +25,7 @@ from engine.mapreduce.inputs.extraction.kinds import (
     Page,
     Refusal,
 )
+from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 DEPTH_MAX = 40
 """Limit of the parts inside each other; the parser compares each line with all their boundaries."""
@@ -226,7 +227,10 @@ _deleted = re.compile(rb"(?:.+\n){0,4}X-Mozilla-Status: \w{3}[89a-fA-F]")
 
 def messages(source: Source) -> Iterator[Page]:
     """Yield the messages of an mbox file; those that are marked as deleted have no data."""
-    for data in _cut(without_wide_encoding(source)):
+    source = without_wide_encoding(source)
+    if b"\n" not in source.peek(HEAD_BYTES):  # lines end as on the classic Mac OS
+        source = Source(b"", (piece.replace(b"\r", b"\n") for piece in source))
+    for data in _cut(source):
         if data is None:
             yield Page(MAIL, "", b"", (), KINDS[MAIL].too_large)
         elif _deleted.match(data):

@@ -54,7 +54,7 @@ _section = Markdown(options=_OPTIONS, broken_link_callback=_link_elsewhere)
 
 def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes:
     """Return the text of a document, or of the one of its sections with this index."""
-    source = charsets.to_utf8(data, option).decode().replace("\r\n", "\n")
+    source = charsets.to_utf8(data, option).decode().replace("\r\n", "\n").replace("\r", "\n")
     if not section and (found := _front_matter.match(source)):
         source = source[found.end() :]
     page = _without_words.sub("", (_whole if section is None else _section).html(source))
