@@ -93,14 +93,14 @@ cdef inline double cell_term(double observed, double excess, double margins,
     """Return observed * log(observed / expected) for a cell of a contingency table.
 
     `margins` is the product of the sums of its row and its column, and `excess` is observed *
-    total - margins. Near a ratio of 1, the series of log(1 + x) is faster and more precise.
+    total - margins. Near a ratio of 1, the series of log((1 + x) / (1 - x)) is faster and more
+    precise than `log`.
     """
-    if not observed:
-        return 0
-    if fabs(excess) * 1024 >= margins:
-        return observed * log(observed * total / margins)
-    cdef double x = excess / margins
-    return observed * x * (1 - x * (0.5 - x * (1.0 / 3 - x * (0.25 - x * 0.2))))
+    if fabs(excess) * 8 >= margins:
+        return observed * log(observed * total / margins) if observed else 0
+    cdef double x = excess / (2 * margins + excess), y = x * x
+    cdef double rest = 1.0 / 7 + y * (1.0 / 9 + y * (1.0 / 11))
+    return 2 * observed * x * (1 + y * (1.0 / 3 + y * (1.0 / 5 + y * rest)))
 
 
 cdef inline uint64_t pair_rank(const PairCounts *counts, uint64_t words) noexcept nogil:

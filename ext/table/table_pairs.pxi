@@ -19,7 +19,7 @@ cdef struct StagedPair:
     Pair pair
     size_t offset  # of its text in `staged_text`
     Slot *home
-    uint64_t rank
+    PairCounts counts
 
 
 cdef inline Row second_word(const Pair *pair) noexcept nogil:
@@ -157,17 +157,21 @@ cdef class PairSorter:
         return 0
 
     cdef int sort_staged(self) except -1 nogil:
+        """Add the staged pairs to the sorter. Short loops let the processor overlap them."""
+        cdef uint64_t ranks[STAGED_PAIRS]
         cdef size_t at
         for at in range(self.staged_count):
-            self.score(self.staged + at)
+            self.add_counts(self.staged + at)
         for at in range(self.staged_count):
-            if self.sorter.store(&self.staged[at].pair.row, self.staged[at].rank):
+            ranks[at] = pair_rank(&self.staged[at].counts, self.sorter.measures.totals[0])
+        for at in range(self.staged_count):
+            if self.sorter.store(&self.staged[at].pair.row, ranks[at]):
                 self.empty_sorter()
         self.staged_count = self.staged_text.size = 0
         return 0
 
-    cdef inline int score(self, StagedPair *staged) except -1 nogil:
-        """Find the rank of a pair, and add the counts of both words to its text."""
+    cdef inline int add_counts(self, StagedPair *staged) except -1 nogil:
+        """Look up the second word of a pair, and add the counts of both words to its text."""
         cdef Row *row = &staged.pair.row
         cdef char *text = self.staged_text.data + staged.offset
         row.word = text
@@ -176,7 +180,7 @@ cdef class PairSorter:
         if not second_count:
             return damaged(self.part.first)
         cdef PairCounts counts = pair_counts(row.count, staged.pair.first_count, second_count)
-        staged.rank = pair_rank(&counts, self.sorter.measures.totals[0])
+        staged.counts = counts
         row.length = put_count(put_count(text + row.length, counts.rarer), counts.commoner) - text
         return 0
 

@@ -191,7 +191,7 @@ cdef class Sorter:
             return False
         if (self.taken + PREFETCHED) * sizeof(Entry) < self.entries.size:
             __builtin_prefetch(self.rows.data + entry[PREFETCHED].offset)
-            __builtin_prefetch(self.rows.data + entry[PREFETCHED].offset + sizeof(Stored) + 15)
+            __builtin_prefetch(self.rows.data + entry[PREFETCHED].offset + sizeof(Stored) + 31)
         stored = <Stored *>(self.rows.data + entry.offset)
         row.word, row.length = <const char *>(stored + 1), stored.length
         row.count, row.other = stored.count, stored.other

@@ -3,7 +3,7 @@
 
 cdef enum:
     PREFIX_BYTES = 16
-    SLOT_BYTES_PER_WORD = 48  # a third of the slots stays empty
+    SLOT_BYTES_PER_WORD = 64  # half of the slots stay empty
 
 cdef struct Slot:
     Key prefix  # the whole word, if that is shorter than PREFIX_BYTES
