@@ -16,7 +16,7 @@ class Totals(Record):
     def describe(self) -> str:
         """Return a phrase such as `15 words and 12 2-grams`."""
         if self.by_size is None:
-            return "the total of each group, which is count / per million * 1,000,000"
+            return "each group, whose total is count / per million * 1,000,000"
         *others, last = (f"{total:,} {_unit(size, total)}" for size, total in self.by_size.items())
         listed = f"{', '.join(others)} and {last}" if others else last
         return f"{listed} without stop words" if self.lacks_stop_words else listed

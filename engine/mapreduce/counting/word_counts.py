@@ -9,7 +9,7 @@ from engine.errors import JobFailed, RefusedError, UsageError
 from engine.json_text import json_text
 from engine.kernels.frequencies import Batch
 from engine.mapreduce import client
-from engine.mapreduce.apps.text_job import STOP_WORDS_COUNTER, YES
+from engine.mapreduce.apps.text_job import NOT_SET, STOP_WORDS_COUNTER, YES
 from engine.mapreduce.counting.sorted_table import SortedTable, TableSource
 from engine.mapreduce.counting.table_tasks import BATCH_ROWS
 from engine.mapreduce.counting.table_threads import ThreadRunner
@@ -75,7 +75,7 @@ class WordCounts:
         if collocations:
             _check_collocations(options, against)
             options["ngram"] = "1-2"
-        self._ngram = options.get("ngram", "1")
+        self._ngram = options.get("ngram", "1").replace(NOT_SET, "1")
         if against and self.by is not None:
             raise UsageError("--against compares whole corpora; leave out --by.")
         if "-" in request.inputs and "-" in against:
@@ -232,7 +232,8 @@ class WordCounts:
         by_size = totals_by_size(self._ngram, sums)
         if self.collocations:
             return Totals({1: by_size[1]}, False)
-        return Totals(by_size, "stop_words" in dict(self.requests[corpus].options))
+        stop_words = dict(self.requests[corpus].options).get("stop_words", NOT_SET)
+        return Totals(by_size, stop_words != NOT_SET)
 
     def advice_for_empty_table(self) -> str:
         """Return which limits have left the table without rows. Raises JobFailed."""

@@ -106,6 +106,10 @@ def test_summary_has_no_further_line_if_its_number_is_the_divisor(count, size, t
     assert result_of(count, "--ngram", size)["totals"] == {size: total}
 
 
+def test_option_that_is_set_to_its_default_has_the_totals_of_words(count):
+    assert result_of(count, "--set", "ngram=(none)")["totals"] == {"1": 12}
+
+
 @pytest.mark.parametrize("page", [(), ("--html", "p.html")])
 def test_comparison_gives_the_totals_of_both_corpora(count, page):
     flags = ("--against", "other", "--stop-words", "stop.txt", *page)
@@ -115,5 +119,5 @@ def test_comparison_gives_the_totals_of_both_corpora(count, page):
 
 
 def test_summary_of_groups_says_how_to_get_their_totals(count):
-    assert "each group, which is count / per million" in count("--by", "folder").out
+    assert "each group, whose total is count / per million" in count("--by", "folder").out
     assert result_of(count, "--by", "folder")["totals"] is None
