@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from mapreduce.text.sample_documents import WORD_SPACE, epub, extract, odt, zipped
+from mapreduce.text.sample_documents import WORD_SPACE, epub, extract, odt, one_of_each, zipped
 
 from engine.mapreduce.inputs.decoding.source import Source
 from engine.mapreduce.inputs.extraction import embedded, kinds, xml_walker
@@ -225,7 +225,8 @@ def test_docx_leaves_out_the_note_of_a_hidden_reference():
 
 
 INNER = word_document(paragraph(run("café")))
-DRAWING = "<d><a:p><a:r><a:t>café</a:t></a:r></a:p><c:v>1</c:v></d>"
+DIAGRAM = "<d><p><r><t>café</t></r></p></d>"
+CHART = "<c><strCache><v>café</v></strCache><numCache><v>1</v></numCache></c>"
 MHT = "MIME-Version: 1.0\nContent-Type: text/html\nContent-Transfer-Encoding: base64\n\nY2Fmw6k="
 PARTS = {
     "a.mht": (chunk, MHT),
@@ -236,8 +237,8 @@ PARTS = {
     "a.dat": (chunk, INNER),
     "a.docx": ('<o:OLEObject ProgID="Word.Document.12" r:id="{}"/>'.format, INNER),
     "a.odt": ('<o:OLEObject r:id="{}"/>'.format, odt("<text:p>café</text:p>")),
-    "data.xml": ('<dgm:relIds r:dm="{}" r:lo="other"/>'.format, DRAWING),
-    "chart.xml": ('<c:chart r:id="{}"/>'.format, DRAWING),
+    "data.xml": ('<dgm:relIds r:dm="{}" r:lo="other"/>'.format, DIAGRAM),
+    "chart.xml": ('<c:chart r:id="{}"/>'.format, CHART),
 }
 
 
@@ -246,6 +247,17 @@ def test_docx_has_an_embedded_part_in_its_place(name):
     element, content = PARTS[name]
     body = paragraph(run("a")) + element(name) + paragraph(run("b"))
     assert docx_text(word_document(body, {name: content}), "") == "a\n\ncafé\n\nb"
+
+
+def test_docx_has_the_text_of_an_embedded_presentation():
+    data = word_document('<o:OLEObject r:id="a.pptx"/>', {"a.pptx": one_of_each()["a.pptx"]})
+    assert docx_text(data, "") == "some words"
+
+
+@pytest.mark.parametrize(("baseline", "text"), [(30000, "H 2"), (0, "H2"), (-25000, "H2")])
+def test_drawing_separates_a_superscript_number(baseline, text):
+    drawing = f'<d><p><r><t>H</t></r><r><rPr baseline="{baseline}"/><t>2</t></r></p></d>'
+    assert docx_text(word_document('<c:chart r:id="a.xml"/>', {"a.xml": drawing}), "") == text
 
 
 @pytest.mark.parametrize(

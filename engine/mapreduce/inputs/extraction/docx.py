@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from engine.mapreduce.inputs.extraction.embedded import Embedded
 from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
+from engine.mapreduce.inputs.extraction.pptx import drawing_text
 from engine.mapreduce.inputs.extraction.styles import Styles
 from engine.mapreduce.inputs.extraction.xml_walker import (
     BLOCK,
@@ -13,7 +16,7 @@ from engine.mapreduce.inputs.extraction.xml_walker import (
     attribute,
     names,
 )
-from engine.mapreduce.inputs.extraction.zipped import Package
+from engine.mapreduce.inputs.extraction.zipped import Package, targets
 
 _WORD = Vocabulary(
     names("p"),
@@ -39,14 +42,6 @@ def _is_on(name: str, attributes: dict[str, str]) -> bool:
         return attribute(attributes, "dropCap") in ("drop", "margin")
     value = attribute(attributes, "val")
     return value == "superscript" if name == "vertAlign" else value not in _OFF
-
-
-def _target(relations: dict[str, dict[str, str]], kind: str, default: str) -> str:
-    """Return the part of the first relationship of a kind, such as "styles"."""
-    for relation in relations.values():
-        if relation.get("Type", "").endswith(f"/{kind}"):
-            return relation.get("Target", default)
-    return default
 
 
 class _StyleReader(Walker):
@@ -84,7 +79,8 @@ class _Document:
             with embedded.optional(f"{part}.rels"):
                 self.relations[part] = package.relations(part)
         reader = _StyleReader()
-        if (styles := _target(self.relations[main], "styles", "word/styles.xml")) in package.names:
+        styles = next(iter(targets(self.relations[main], "styles")), "word/styles.xml")
+        if styles in package.names:
             with embedded.optional(styles):
                 reader.read(package.pieces(styles))
         self.styles, self.default_style = reader.styles, reader.default
@@ -193,17 +189,14 @@ class _PartWalker(Walker):
         elif relation.get("TargetMode") == "External":
             embedded.leave_out(relation.get("Target", key), "a link to another file")
         else:
-            read = self._drawing_text if name in _DRAWINGS else None
+            read = partial(drawing_text, self._document.package) if name in _DRAWINGS else None
             self.insert(embedded.text_of(relation["Target"], read))
-
-    def _drawing_text(self, part: str) -> str:
-        return Walker(_WORD).read(self._document.package.pieces(part))
 
 
 def docx_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
     """Return the body of a document, followed by its footnotes and endnotes."""
     package = Package(data)
-    main = _target(package.relations(""), "officeDocument", "word/document.xml")
+    main = next(iter(targets(package.relations(""), "officeDocument")), "word/document.xml")
     document = _Document(package, main, Embedded(package, option, outer))
     texts = [_PartWalker(document, part).read(package.pieces(part)) for part in document.parts]
     return document.embedded.result("\n\n".join(filter(None, texts)))

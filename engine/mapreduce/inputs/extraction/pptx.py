@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
-from engine.mapreduce.inputs.extraction.zipped import Package
+from engine.mapreduce.inputs.extraction.note_marks import RAISED, RAISED_END, separate_marks
+from engine.mapreduce.inputs.extraction.zipped import Package, targets
 
 _MARGINS = ("sldNum", "dt", "hdr", "ftr")
 """Types of the placeholders that are left out, like the headers and footers of docx."""
@@ -18,27 +19,25 @@ _SHAPES = ("sp", "grpSp", "graphicFrame")
 def pptx_text(data: bytes, option: str) -> str:
     """Return the slides in their order, each followed by its SmartArt, charts and notes."""
     package = Package(data)
-    main = next(iter(_targets(package.relations(""), "officeDocument")), "ppt/presentation.xml")
+    main = next(iter(targets(package.relations(""), "officeDocument")), "ppt/presentation.xml")
     relations = package.relations(main)
     parts: list[str] = []
     for slide in dict.fromkeys(relations[key]["Target"] for key in _slide_keys(package, main)):
         related = package.relations(slide)
-        parts += [slide, *(part for kind in _PARTS_OF_SLIDES for part in _targets(related, kind))]
-    roots = (ElementTree.fromstring(package.read(part)) for part in dict.fromkeys(parts))
-    texts = (text.strip() for root in roots for text in _paragraphs(root, set()))
-    return "\n\n".join(filter(None, texts))
+        parts += [slide, *(part for kind in _PARTS_OF_SLIDES for part in targets(related, kind))]
+    return "\n\n".join(filter(None, (drawing_text(package, part) for part in dict.fromkeys(parts))))
+
+
+def drawing_text(package: Package, part: str) -> str:
+    """Return the text of a slide, a chart or SmartArt; the last two are the same in docx."""
+    paragraphs = _paragraphs(ElementTree.fromstring(package.read(part)), set())
+    return "\n\n".join(filter(None, (separate_marks(text).strip() for text in paragraphs)))
 
 
 def _slide_keys(package: Package, main: str) -> list[str]:
     """Return the IDs of the relationships from a presentation to its slides, in their order."""
     entries = ElementTree.fromstring(package.read(main)).iterfind("{*}sldIdLst/{*}sldId")
     return [value for entry in entries for name, value in entry.items() if name.endswith("}id")]
-
-
-def _targets(relations: dict[str, dict[str, str]], kind: str) -> list[str]:
-    """Return the parts to which the relationships of one type lead."""
-    inside = (one for one in relations.values() if one.get("TargetMode") != "External")
-    return [one["Target"] for one in inside if one["Type"].endswith(f"/{kind}")]
 
 
 def _name(element: Element) -> str:
@@ -73,10 +72,17 @@ def _runs(parent: Element) -> Iterator[str]:
     for element in parent:
         name = _name(element)
         if name == "t":
-            yield element.text or ""
+            text = element.text or ""
+            yield RAISED + text + RAISED_END if _is_raised(parent) else text
         elif name == "br":
             yield "\n"
         elif name == "fld":
             yield " "
         elif name != "Fallback":
             yield from _runs(element)
+
+
+def _is_raised(run: Element) -> bool:
+    """Return whether a run is superscript, which a positive `baseline` says."""
+    properties = run.find("{*}rPr")
+    return properties is not None and not properties.get("baseline", "0").startswith(("0", "-"))

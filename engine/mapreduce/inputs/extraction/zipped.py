@@ -74,3 +74,9 @@ class Package:
         """Return the name of the part that an address in the part `name` stands for."""
         path = posixpath.normpath(posixpath.join("/", posixpath.dirname(name), address))[1:]
         return path if path in self.names else unquote(path)
+
+
+def targets(relations: dict[str, dict[str, str]], kind: str) -> list[str]:
+    """Return the parts to which the relationships of one type lead, such as "styles"."""
+    inside = (one for one in relations.values() if one.get("TargetMode") != "External")
+    return [one["Target"] for one in inside if one.get("Type", "").endswith(f"/{kind}")]
