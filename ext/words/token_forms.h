@@ -12,6 +12,7 @@
 #define FORM_BYTES_MAX 256 /* a longer word stays as it is: some stemmers take quadratic time */
 #define FORM_EDGES 1024    /* starts and ends of the words of a batch */
 #define FORM_SLOTS_MIN ((size_t)1 << 13)
+#define FORM_SLOTS_LARGE ((size_t)1 << 19) /* from here on, the table only doubles */
 #define INLINE_BYTES 15    /* of a form or a replacement in a slot */
 #define IN_ARENA 255
 
@@ -36,7 +37,7 @@ typedef struct {
 
 typedef struct {
     form_slot *slots;
-    size_t slot_count, forms; /* a power of two, of which at most half are used */
+    size_t slot_count, forms; /* a power of two, of which at most 3/4 are used */
     size_t memory;            /* half of it for the slots, and the rest for growing and the arena */
     token_buffer arena, out;
     ngram_list_edges *list_edges;
@@ -114,7 +115,7 @@ static form_slot *form_find(const form_cache *cache, form_key key, const uint8_t
 /* Move the forms into a larger table, if the memory allows one. Returns whether it does. */
 static int form_cache_grow(form_cache *cache) {
     form_slot *old = cache->slots;
-    size_t old_count = cache->slot_count, count = 4 * old_count;
+    size_t old_count = cache->slot_count, count = old_count * (old_count < FORM_SLOTS_LARGE ? 4 : 2);
     while (count > old_count && count * sizeof(form_slot) > cache->memory / 2) count /= 2;
     form_slot *slots = count > old_count ? memory_map_table(count * sizeof(form_slot)) : NULL;
     if (!slots) return 0;
@@ -128,7 +129,7 @@ static int form_cache_grow(form_cache *cache) {
 /* Keep a new form with its replacement. A full cache is emptied first. */
 static void form_keep(form_cache *cache, form_key key, const uint8_t *form, const uint8_t *replacement,
                       form_entry entry) {
-    int has_slot = 2 * cache->forms < cache->slot_count || form_cache_grow(cache);
+    int has_slot = 4 * cache->forms < 3 * cache->slot_count || form_cache_grow(cache);
     if (!has_slot || cache->arena.used > cache->memory / 6) {
         memset(cache->slots, 0, cache->slot_count * sizeof(form_slot));
         cache->forms = cache->arena.used = 0;
