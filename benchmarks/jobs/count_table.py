@@ -1,10 +1,11 @@
-"""Benchmark of `engine count`: its sorted table, counts by document, and collocations.
+"""Benchmark of `engine count`: its sorted table, counts by document, stems and collocations.
 
 The row `table` compares the command with its defaults, written as CSV, with *P*: `engine mr run
 wordcount` on the same generated text. The row `documents` cuts that text into files of 20 kB, and
 compares `--by document`, written as Parquet, with `CountVectorizer`, which writes no matrix. The
 row `collocations` compares `--collocations` with `--ngram 1-2`, both printed and written as CSV,
-and runs NLTK's `BigramCollocationFinder` once, which writes no table.
+and runs NLTK's `BigramCollocationFinder` once, which writes no table. The row `words` compares
+`--words prose` and `--stem english` with the defaults, all written as CSV.
 
 The words of this text are its runs of letters and digits. The CSV is compared with a table made in
 plain Python; of the Parquet file, the totals of all words and the rows of about 50 documents are.
@@ -54,6 +55,11 @@ def ranked(counts: Counter[str]) -> list[tuple[str, int]]:
     return sorted(counts.items(), key=lambda pair: (-pair[1], pair[0]))
 
 
+def totals_in(table: Path) -> dict[str, int]:
+    rows = (line.split(",") for line in table.read_text().splitlines()[1:])
+    return {row[0]: int(row[1]) for row in rows}
+
+
 def check_collocations(expected: dict[str, float], folder: Path) -> str:
     """Compare the first scores of a table with those of NLTK, if that has run.
 
@@ -93,9 +99,14 @@ class CountTable(Corpora):
 
         return forms.written_once(self.text, "table", write) / "table.csv"
 
+    def check_stems(self, path: Path) -> str:
+        stem, expected = import_module("Stemmer").Stemmer("english").stemWord, Counter[str]()
+        for word, count in totals_in(self.expected).items():
+            expected[stem(word)] += count
+        return "equal" if totals_in(path) == expected else "the stems differ"
+
     def check_totals(self, totals: dict[str, int]) -> str:
-        rows = (line.split(",") for line in self.expected.read_text().splitlines()[1:])
-        return "equal" if totals == {row[0]: int(row[1]) for row in rows} else "totals differ"
+        return "equal" if totals == totals_in(self.expected) else "totals differ"
 
     def check_csv(self, path: Path) -> str:
         return "equal" if path.read_bytes() == self.expected.read_bytes() else "the table differs"
@@ -136,6 +147,18 @@ class CountTable(Corpora):
         self.add_ratio(
             title, self.beside_plain(title, self.text, given, ours), ours.name, ["P"], 1.6
         )
+
+    def words(self) -> None:
+        import_module("Stemmer")
+        title, given = f"words of {size_name(self.text.bytes)}", self.text.inputs
+        taking = [self.count(given, "answer.csv", self.check_csv)]
+        checks = {"--words=prose": self.check_csv, "--stem=english": self.check_stems}
+        for flag, check in checks.items():
+            taking.append(self.count(given, "answer.csv", check, flag)._replace(name=flag))
+        results = self.measure(self.text.bytes, taking, [given], self.options.rounds)
+        rows = self.add_rows(title, *results)
+        self.add_ratio(title, rows, "--words=prose", ["engine count"], 1.1)
+        self.add_ratio(title, rows, "--stem=english", ["engine count"], 1.5)
 
     def documents(self) -> None:
         import_module("pyarrow")
@@ -204,6 +227,7 @@ class CountTable(Corpora):
 
 ROWS = {
     "table": CountTable.table,
+    "words": CountTable.words,
     "documents": CountTable.documents,
     "collocations": CountTable.collocations,
 }

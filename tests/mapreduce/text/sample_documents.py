@@ -11,7 +11,7 @@ from support import import_or_skip
 
 from engine.mapreduce.client import run
 
-for package in ("resiliparse", "fastwarc", "pypdfium2", "pysubs2"):
+for package in ("resiliparse", "fastwarc", "pypdfium2", "pysubs2", "pyromark"):
     import_or_skip(package, "text")
 
 SKIPPING = {"input-skip-unreadable": "yes"}
