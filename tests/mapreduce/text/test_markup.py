@@ -14,7 +14,7 @@ from engine.mapreduce.inputs.extraction.docx import docx_text
 from engine.mapreduce.inputs.extraction.epub import epub_text
 from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
 from engine.mapreduce.inputs.extraction.odt import odt_text
-from engine.mapreduce.inputs.extraction.web_pages import html_text
+from engine.mapreduce.inputs.extraction.web_pages import html_text, page_text
 from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_text
 
 # --- XML -----------------------------------------------------------------------------------------
@@ -366,3 +366,11 @@ def test_odt_gives_the_visible_words(body):
         "Formula/content.xml": "<math><mi>x</mi></math>",
     }
     assert odt_text(zipped(members), "") == ODT[body]
+
+
+@pytest.mark.parametrize(("shown", "hidden", "is_doubtful"), [(1, 1000, True), (200, 500, False)])
+def test_page_that_hides_nearly_all_of_its_text_has_a_warning(shown, hidden, is_doubtful):
+    page = f"<p>{'menu ' * shown}</p><div hidden>{'story ' * hidden}</div>"
+    found = page_text(page.encode(), "")
+    assert isinstance(found, DoubtfulText) == is_doubtful
+    assert (found.text if is_doubtful else found).split() == [b"menu"] * shown

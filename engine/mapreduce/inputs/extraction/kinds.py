@@ -47,7 +47,7 @@ HTML, XML, PDF, SUBTITLES = "HTML", "XML", "PDF", "subtitles"
 MEDIAWIKI, WARC, WET = "MediaWiki", "WARC", "WET"
 MARKDOWN, MAIL, MBOX, MHTML = "Markdown", "mail", "mbox", "MHTML"
 KINDS = {
-    HTML: Kind("web_pages:html_text", ("resiliparse",)),
+    HTML: Kind("web_pages:page_text", ("resiliparse",)),
     XML: Kind("xml_text:xml_text", (), 5),
     "EPUB": Kind("epub:epub_text", ("resiliparse",), 10, _WITH_PICTURES),
     "docx": Kind("docx:docx_text", (), 30, _WITH_PICTURES),

@@ -18,6 +18,7 @@ from engine.kernels import html_tags
 from engine.kernels.html_tags import HINTED, LINE_END
 from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
+from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END, separate_marks
 
 _EMPTY = ("img", "input", "area", "embed")
@@ -48,20 +49,35 @@ _rewriter = html_tags.TagRewriter(
         ("role", "noteref"),
     ],
 )
+_FRAME_BYTES_MAX = 2000
+"""A page with less text may show only its menus."""
+_may_hide = re.compile(rb"hidden|none").search
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
 _initial = re.compile(r"\W?[^\W\d]\W?")
 """A letter, which may have a quotation mark or an apostrophe."""
 
 
-def html_text(data: bytes, option: str, label: str = "") -> bytes:
+def page_text(data: bytes, option: str) -> bytes | DoubtfulText:
+    """Return the text of a page, with a warning if nearly all is hidden until a script shows it."""
+    text = html_text(data, option)
+    if len(text) < _FRAME_BYTES_MAX < len(data) and _may_hide(data):
+        whole = html_text(data, option, applies_attributes=False)
+        if len(whole) > _FRAME_BYTES_MAX + 4 * len(text):
+            return DoubtfulText(text, "most of it is hidden; if a browser shows it, save it there")
+    return text
+
+
+def html_text(
+    data: bytes, option: str, label: str = "", *, applies_attributes: bool = True
+) -> bytes:
     """Return the text of a page. `label` is the charset that its server has sent."""
     source, names = _rewriter.rewrite(charsets.to_utf8(data, option, label, detect_encoding))
     try:
         tree = HTMLTree.parse_from_bytes(source, "utf-8")
     except ValueError as error:  # any text is HTML, so this is the only cause
         raise MemoryError from error
-    if HINTED in names:
+    if HINTED in names and applies_attributes:
         for node in _select(tree.document, f"body [{HINTED}]"):
             _apply_attributes(tree, node)
     if "text" in names:
