@@ -1,4 +1,8 @@
-"""The text of PDF, by PDFium."""
+"""The text of PDF, by PDFium.
+
+PDFium's own text of a page is used, without what is outside the page and with accents on their
+letters. A page with Arabic, Hebrew, Indic or Thai text is put together again from its glyphs.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +12,24 @@ from unicodedata import normalize
 
 import pypdfium2
 
-from engine.mapreduce.inputs.extraction.divided_words import join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import Refusal
+from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
+from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
+from engine.mapreduce.inputs.extraction.pdf_accents import place_accents
+from engine.mapreduce.inputs.extraction.pdf_characters import Characters
+from engine.mapreduce.inputs.extraction.pdf_clusters import page_clusters
+from engine.mapreduce.inputs.extraction.pdf_doubts import PageText, doubts, is_garbled, is_picture
+from engine.mapreduce.inputs.extraction.pdf_lines import lines_text
+from engine.mapreduce.inputs.extraction.pdf_scripts import LOST, complex_script, with_plain_letters
 
-_ligature = re.compile("[\ufb00-\ufb06]")
+_presentation_form = re.compile("[\ufb00-\ufdff\ufe70-\ufefc]")
+_not_text = re.compile("[\0\2\3\x93\x94\x96-\x98]")
+"""The codes that PDFium leaves out of its own text."""
+_combining_accent = re.compile("[\u0300-\u0333](?<=[^\\W\\d].)")
+_spaces = re.compile("[ \r\n]{2,}")
+_last_hyphen = re.compile(r"[-\xad](?<=[^\s\d-].)\n(?=\w)")
 
 
-def pdf_text(data: bytes, option: str) -> str:
+def pdf_text(data: bytes, option: str) -> str | DoubtfulText:
     """Return the text of all pages."""
     try:
         document = pypdfium2.PdfDocument(data)
@@ -22,10 +37,32 @@ def pdf_text(data: bytes, option: str) -> str:
         codes = (pypdfium2.raw.FPDF_ERR_PASSWORD, pypdfium2.raw.FPDF_ERR_SECURITY)
         is_encrypted = error.err_code in codes
         raise Refusal("encrypted" if is_encrypted else "damaged or incomplete") from error
-    pages = []
     with closing(document):
-        for page in document:
-            with closing(page), closing(page.get_textpage()) as characters:
-                pages.append(characters.get_text_range().strip())
-    text = "\n\n".join(filter(None, pages)).replace("\r\n", "\n")
-    return join_divided_words(_ligature.sub(lambda found: normalize("NFKC", found[0]), text))
+        pages = [_read_page(page) for page in document]
+    text = "\n\n".join(page.text for page in pages if page.text).replace(LOST, "")
+    text = _presentation_form.sub(lambda found: normalize("NFKC", found[0]).strip(), text)
+    text = join_divided_words(text)
+    return DoubtfulText(text, reason) if text and (reason := doubts(pages)) else text
+
+
+def _read_page(page: pypdfium2.PdfPage) -> PageText:
+    with closing(page):
+        with closing(Characters(page)) as characters:
+            is_cut = characters.leave_out_off_page()
+            has_accents = place_accents(characters)
+            garbled = is_garbled(characters)
+        text = characters.original
+        # Combining accents often come from marked text, in which PDFium adds false spaces.
+        if complex_script.search(text) or _combining_accent.search(text):
+            text = _with_line_hyphens(with_plain_letters(lines_text(page_clusters(page))))
+        elif is_cut or has_accents:
+            text = _with_line_hyphens("".join(characters.texts))
+        text = _not_text.sub("", text).replace("\r\n", "\n").strip()
+        text = text.encode("utf-16", "surrogatepass").decode("utf-16", "ignore")  # joins pairs
+        return PageText(text, garbled, is_picture(page, text))
+
+
+def _with_line_hyphens(text: str) -> str:
+    """Mark the hyphens at the ends of lines, on a page whose true lines PDFium has not seen."""
+    text = _spaces.sub(lambda found: "\n" if "\n" in found[0] else " ", text)
+    return _last_hyphen.sub(LINE_HYPHEN, text)

@@ -14,7 +14,15 @@ from fastwarc.warc import ArchiveIterator
 from engine.mapreduce.inputs import file_types
 from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, Source
 from engine.mapreduce.inputs.extraction import charsets, kinds
-from engine.mapreduce.inputs.extraction.kinds import KINDS, WARC, WET, NoText, Page, Refusal
+from engine.mapreduce.inputs.extraction.kinds import (
+    KINDS,
+    WARC,
+    WET,
+    DoubtfulText,
+    NoText,
+    Page,
+    Refusal,
+)
 
 _PAGE_TYPES = ("response", "resource", "conversion")
 _TEXT_TYPES = ("text/html", "application/xhtml+xml", "text/plain", "application/pdf", "")
@@ -88,7 +96,9 @@ def _without_parameters(media_type: str) -> str:
     return re.split("[;, ]", media_type.strip().lower(), maxsplit=1)[0]
 
 
-def record_text(data: bytes, option: str, media_type: str, is_http: bool) -> str | bytes:
+def record_text(
+    data: bytes, option: str, media_type: str, is_http: bool
+) -> str | bytes | DoubtfulText:
     """Return the text of a page. Raises NoText, since any crawl has pages that are damaged."""
     body = _http_body(data) if is_http else data
     found = re.search(r"""charset\s*=\s*["']?([\w.:-]+)""", media_type, re.I)
