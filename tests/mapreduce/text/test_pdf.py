@@ -131,6 +131,11 @@ def test_crop_box_beside_the_page_is_ignored(document):
     assert document.text(courier("shown"), entries="/CropBox[700 900 800 990]") == "shown"
 
 
+def test_text_with_an_infinite_size_does_not_spoil_its_document(document):
+    infinite = "1000000000 0 0 1000000000 0 0 cm " * 5 + courier("`a") + document.line(*"םולש")
+    assert "shown" in document.text(courier("shown"), infinite).split()
+
+
 # --- accents -------------------------------------------------------------------------------------
 
 BACK = ") 600 ("
@@ -262,6 +267,13 @@ def test_marked_syllables_make_whole_words(document):
     assert document.text(page) == "किताब में"
 
 
+def test_mark_that_justification_has_moved_stays_in_its_word(document):
+    page = (
+        document.line(*"மரம") + document.line(("\u0bcd", MARK), x=120) + document.line("ஓ", x=140)
+    )
+    assert document.text(page) == "மரம் ஓ"
+
+
 def test_raised_thai_marks_stay_in_their_word(document):
     page = document.line("ท", ("\u0e35", MARK_ON_THE_LEFT))
     page += document.line(("\uf70a", MARK_ON_THE_LEFT), x=105, y=703.5)
@@ -291,7 +303,7 @@ def test_two_glyphs_of_sara_am_are_one_letter(document, circle, stroke):
 def test_impossible_words_give_a_warning_that_names_the_script(document, glyphs, script):
     assert reason_of(document.text(document.line(*glyphs))) == (
         f"its {script} letters are partly missing or out of order; "
-        "convert it with pdftotext, or else with OCR"
+        "convert it with OCR, or with pdftotext if that gives the right text"
     )
 
 

@@ -26,8 +26,8 @@ Box = tuple[float, float, float, float]
 class GlyphPlace(Record):
     """The place of a character, on a page that is turned so that its line runs to the right."""
 
-    angle: int
-    """The direction of the line on the page, in degrees."""
+    angle: float
+    """The direction of the line on the page, in whole degrees."""
     size: float
     """The size of the font."""
     baseline: float
@@ -138,7 +138,7 @@ class Characters:
         start, end = origin if origin < middle else center - room / 2, center + room / 2
         if middle + width / 2 > end - 0.001 * size:
             end = max(middle, end - _OVERHANG * size)
-        degrees = round(math.degrees(angle)) % 360
+        degrees = round(math.degrees(angle), 0) % 360  # stays a float, since it may be NaN
         return GlyphPlace(degrees, size, baseline, start, end, middle, height, thickness)
 
     def leave_out_off_page(self) -> bool:

@@ -27,7 +27,7 @@ _nonsense = re.compile(
 """Codes that are no characters, and capitals inside a word."""
 _code_in_word = re.compile("[\1-\x08\x0b\x0c\x0e-\x1f](?<=[a-z].)(?=[a-z])")
 _CODES_MIN, _CHARACTERS_PER_CODE = 2, 2000
-_CONVERT = "convert it with pdftotext, or else with OCR"
+_CONVERT = "convert it with OCR, or with pdftotext if that gives the right text"
 _STAMP_CHARACTERS_MAX = 100
 _SCANS_MIN, _SCANS_SHARE_MIN = 2, 0.2
 

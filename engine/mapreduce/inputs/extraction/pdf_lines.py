@@ -8,7 +8,7 @@ from bisect import bisect
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
-from unicodedata import bidirectional
+from unicodedata import bidirectional, category
 
 from engine.mapreduce.inputs.extraction.pdf_characters import SPACE_MIN, GlyphPlace
 from engine.mapreduce.inputs.extraction.pdf_clusters import Cluster, is_mark
@@ -102,7 +102,9 @@ def _with_spaces(line: list[Cluster]) -> list[str]:
     texts: list[str] = []
     for (text, place), gap in zip(line, gaps, strict=True):
         gap_min = SPACE_MIN * place.size + min(letter_spacing, SPACE_MIN * place.size)
-        if (gap > gap_min or text.isspace()) and texts and texts[-1] != " ":
+        is_attached = is_mark(text) and category(text[0]) == "Mn"  # other marks take room
+        is_gap = gap > gap_min and not is_attached
+        if (is_gap or text.isspace()) and texts and texts[-1] != " ":
             texts.append(" ")
         if text.strip():
             texts.append(text)
