@@ -226,7 +226,7 @@ def test_mirrored_text_of_ocr_is_read_from_the_right(document):
 
 
 def test_text_that_is_drawn_twice_to_look_bold_counts_once(document):
-    page = document.line(*"םולש") + document.line(*"םו", x=100.3) + document.line(*"לש", x=110.3)
+    page = document.line(*"םולש") + document.line(*"םו", x=100.8) + document.line(*"לש", x=110.8)
     assert document.text(page) == "שלום"
 
 
