@@ -16,12 +16,17 @@ from engine.mapreduce.apps.list_files import read_list_file
 BYTES_MAX = 32 << 20
 _PACKED_BYTES_MAX = 10 << 20
 """The packed list must fit into one message to a worker, beside the stop words."""
-_SEPARATORS = ("->", "\t", ": ", ";", ",")
-"""Separators of the cells of a line, besides spaces. AntConc's lists have the arrow."""
+_ARROWS = ("->", "=>")
+"""AntConc's lists have an arrow after the lemma."""
+_SEPARATORS = (*_ARROWS, "\t", ": ", ";", ",")
+"""Separators of the cells of a line, besides spaces."""
 _SAMPLED_LINES, _HEADER_LINES = 100, 5
 _LEMMA_TITLES = {"lemma", "lemmas", "headword"}
 _FORM_TITLES = {"form", "forms", "token", "word", "wordform", "word form", "ortho"}
 _FORMS_PER_LEMMA_MIN = 0.9
+_NAME_THE_COLUMNS = "name all columns in a first line, such as 'form,lemma' or 'lemma,form'"
+_frequency = re.compile(r"/\d+ *(?=[-=]>)")
+"""Some lists add it to each lemma."""
 _control = re.compile("[\0-\x08\x0b-\x1f]")
 
 Pair = tuple[str, str]
@@ -56,8 +61,11 @@ def _line(pair: Pair) -> str:
     return _control.sub("", f"{form}\t{lemma}\n") if form and lemma else ""
 
 
-def unpack_lemmas(packed: bytes) -> dict[bytes, bytes]:
-    """Return the lemma of each form; of several, the first. Apostrophes in forms are straight."""
+def unpack_lemmas(packed: bytes, elisions: Iterable[str]) -> dict[bytes, bytes]:
+    """Return the lemma of each form; of several, the first. Apostrophes in forms are straight.
+
+    The `elisions` among the forms lose their apostrophe, as they do in the text.
+    """
     lemmas: dict[bytes, bytes] = {}
     previous = b""
     for line in BytesIO(zlib.decompress(packed)):
@@ -65,6 +73,9 @@ def unpack_lemmas(packed: bytes) -> dict[bytes, bytes]:
         if lemma != previous:  # otherwise the forms of one lemma share an object
             previous = lemma
         lemmas.setdefault(with_straight_apostrophes(form), previous)
+    for elision in elisions:
+        for form in {elision.encode(), elision.capitalize().encode()} & lemmas.keys():
+            lemmas[form.strip(b"'")] = lemmas[form]
     return lemmas
 
 
@@ -101,15 +112,17 @@ def _table_pairs(text: str) -> Iterable[Pair]:
     """Return the pairs of the columns that a header names, or of lines that begin with a lemma."""
     lines = [line for line in text.splitlines() if line.strip()[:1] not in ("", "#", ";")]
     separator = _separator_of(lines[:_SAMPLED_LINES])
+    if separator in _ARROWS:
+        lines = [_frequency.sub("", line, count=1) for line in lines]
     rows: Iterator[list[str]] = (_cells(line, separator) for line in lines)
     for number, line in enumerate(lines[:_HEADER_LINES]):
-        titles = [cell.lower() for cell in _cells(line, separator)]
+        titles = [cell.lower() for cell in _cells(line, _separator_of([line]))]
         lemma_at = [at for at, title in enumerate(titles) if title in _LEMMA_TITLES]
         form_at = [at for at, title in enumerate(titles) if title in _FORM_TITLES]
         if lemma_at and form_at:
             rows = islice(rows, number + 1, None)
             if titles[form_at[0]] != "forms":
-                return _column_pairs(rows, form_at[0], lemma_at[0])
+                return _column_pairs(rows, len(titles), form_at[0], lemma_at[0])
             break
     pairs = [(form, lemma) for lemma, *cells in rows for form in _forms(cells, separator)]
     _check_order(pairs)
@@ -137,21 +150,27 @@ def _cells(line: str, separator: str) -> list[str]:
 def _forms(cells: list[str], separator: str) -> Iterator[str]:
     """Yield the forms in the cells after a lemma. After an arrow, spaces separate them too."""
     for cell in cells:
-        parts = cell.replace(",", " ").split() if separator == "->" else cell.split(",")
+        parts = cell.replace(",", " ").split() if separator in _ARROWS else cell.split(",")
         yield from filter(None, map(str.strip, parts))
 
 
-def _column_pairs(rows: Iterable[list[str]], form_at: int, lemma_at: int) -> Iterator[Pair]:
+def _column_pairs(
+    rows: Iterable[list[str]], columns: int, form_at: int, lemma_at: int
+) -> Iterator[Pair]:
     for row in rows:
+        if any(row[columns:]):
+            raise ValueError(
+                f"the line of {row[0]!r:.80} has {len(row)} columns, but the header has {columns}; "
+                "name all of them, as in 'form,tag,lemma'"
+            )
         if len(row) > max(form_at, lemma_at):
             yield row[form_at], row[lemma_at]
 
 
 def _check_order(pairs: list[Pair]) -> None:
-    """Raise ValueError if there are clearly fewer forms than lemmas, as when they are exchanged."""
+    """Raise ValueError if the first column cannot be that of the lemmas."""
+    if 2 * sum(lemma.isdigit() for _, lemma in pairs) > len(pairs):
+        raise ValueError(f"its first column has numbers instead of lemmas; {_NAME_THE_COLUMNS}")
     forms, lemmas = {form for form, _ in pairs}, {lemma for _, lemma in pairs}
     if len(forms) < len(lemmas) * _FORMS_PER_LEMMA_MIN:
-        raise ValueError(
-            "its second column seems to have the lemmas; name the columns in a first line, such "
-            "as 'form,lemma' or 'lemma,form'"
-        )
+        raise ValueError(f"its first column seems to have the forms; {_NAME_THE_COLUMNS}")

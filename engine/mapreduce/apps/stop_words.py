@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
@@ -27,14 +27,17 @@ _PACKAGES = {name: package for package, names in _LANGUAGES.items() for name in 
 such as "don" and "won", and most other lists of stopwords lack the commonest words."""
 
 
-def find_stop_words(name: str, split: Callable[[str], list[str]], rule: str) -> frozenset[str]:
+def find_stop_words(
+    name: str, split: Callable[[str], list[str]], rule: str, elisions: Iterable[str] = ()
+) -> frozenset[str]:
     """Return the words that `split` finds in a file or, if there is none, in a language's list.
 
-    Raises an EngineError.
+    A language's list also gets the `elisions` that the rule cuts off. Raises an EngineError.
     """
     if name.isascii() and name.isalpha() and (os.path.isdir(name) or not os.path.exists(name)):
         # A word that the rule splits, such as "so-called", must not remove its parts.
-        entries = [split(entry) for word in _list_of(name) for entry in {word, word.capitalize()}]
+        listed = [*_list_of(name), *elisions]
+        entries = [split(entry) for word in listed for entry in {word, word.capitalize()}]
         if rule in BOUNDARY_RULES:
             entries = [words for words in entries if len(words) == 1]
         found = [word for words in entries for word in words]

@@ -30,7 +30,7 @@ _ELISIONS = {
     ("it", "ita", "italian"): """
         l' gl' un' d' c' m' n' s' t' v' ch' all' coll' dall' dell' nell' pell' sull' agl' cogl'
         dagl' degl' negl' sugl' gliel' quest' quell' alcun' ciascun' nessun' qualcun' qualcos'
-        quant' tutt' anch' neanch' senz' com' cos' dov' quand' ond' bell' buon' mezz'
+        quant' tutt' anch' neanch' senz' com' cos' dov' quand' ond'
     """,
     ("ca", "cat", "catalan"): "l' d' m' n' s' t' 'l 'ls 'm 'n 'ns 's 't",
 }
@@ -79,8 +79,8 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
         _check_pattern(pattern)
     elisions = elisions_of(language or "") if words == "prose" and not pattern else ()
     if language is not None and not elisions:
-        _check_language(language, lower)
-        if _language_name(language) in _TURKIC:
+        _check_language(language, lower or (words == "prose" and not pattern))
+        if lower and _language_name(language) in _TURKIC:
             case = "turkic"
     numbers, dictionary = (not text_option(job, name) for name in ("no_numbers", "no_dictionary"))
     breaks = (text_option(job, "ngram_per_line"), text_option(job, "ngram_per_sentence"))
@@ -88,14 +88,14 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
     return rule._replace(elisions=elisions, stem=_stem_of(job))
 
 
-def _check_language(language: str, lower: bool) -> None:
-    """Raise UsageError unless a language that splits no elisions can apply to `--lower`."""
+def _check_language(language: str, is_used: bool) -> None:
+    """Raise UsageError for a malformed language, or one that neither case nor rule would use."""
     name = _language_name(language)
-    if elisions_of(language) and not lower:
+    if elisions_of(language) and not is_used:
         advice = "add --words prose, without --word-pattern"
         raise UsageError(f"--language {language} splits elisions only in the rule prose; {advice}.")
-    if not lower:
-        raise UsageError("--language only changes --lower; add that, or leave it out.")
+    if not is_used:
+        raise UsageError(f"--language {language} only changes --lower; add that, or leave it out.")
     if name not in _TURKIC and not re.fullmatch("[a-z]{2,3}", name):
         raise UsageError(f"--language {language!r}: give a code of ISO 639, such as tr or en.")
 

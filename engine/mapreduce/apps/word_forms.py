@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterable
 
 from engine.errors import UsageError
 from engine.kernels.tokens import FormCache
-from engine.static_typing import Any
+from engine.static_typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from engine.mapreduce.apps.word_finder import WordRule
 
 STOP_WORD = "\N{SOFT HYPHEN}"
 """Replaces every stop word, since another word may have the same stem. No rule finds this word."""
@@ -15,17 +18,22 @@ _CACHE_SHARE = 4
 
 
 class WordForms:
-    """Replaces words by the stems of the Snowball algorithm `stem`, or else by packed `lemmas`.
+    """Replaces words by the stems of a rule's Snowball algorithm, or else by packed `lemmas`.
 
     It takes `memory` bytes of those that it is offered. The constructor raises UsageError.
     """
 
-    def __init__(self, stem: str, lemmas: bytes, stop_words: Iterable[str], offered: int) -> None:
+    def __init__(
+        self, rule: WordRule, lemmas: bytes, stop_words: Iterable[str], offered: int
+    ) -> None:
         self._stop_words = frozenset(word.encode() for word in stop_words)
         self.has_found_lemma = False
         self.memory = offered // _CACHE_SHARE
         self._base_of: Callable[[bytes], bytes]
-        self._base_of = _load_stemmer(stem).stemWord if stem else self._lemmatizer(lemmas)
+        if rule.stem:
+            self._base_of = _load_stemmer(rule.stem).stemWord
+        else:
+            self._base_of = self._lemmatizer(lemmas, rule.elisions)
         replace = self._unless_stop_word if self._stop_words else self._base_of
         self.replaced = FormCache(replace, self.memory).replaced
         if lemmas:
@@ -34,12 +42,13 @@ class WordForms:
             self.memory += lemmas_memory(lemmas)
 
     def _unless_stop_word(self, form: bytes) -> bytes:
-        return STOP_WORD.encode() if form in self._stop_words else self._base_of(form)
+        base = self._base_of(form)  # also for a stop word, since it may set `has_found_lemma`
+        return STOP_WORD.encode() if form in self._stop_words else base
 
-    def _lemmatizer(self, packed: bytes) -> Callable[[bytes], bytes]:
+    def _lemmatizer(self, packed: bytes, elisions: Iterable[str]) -> Callable[[bytes], bytes]:
         from engine.mapreduce.apps.lemmas import unpack_lemmas, with_straight_apostrophes
 
-        lemmas = unpack_lemmas(packed)
+        lemmas = unpack_lemmas(packed, elisions)
 
         def lemma_of(form: bytes) -> bytes:
             lemma = lemmas.get(with_straight_apostrophes(form), b"")

@@ -260,7 +260,8 @@ def stop_words_of(job: Job) -> frozenset[str]:
             from engine.mapreduce.apps.stop_words import find_stop_words
 
             split, rule = _word_splitter(job), job.settings["words"]
-            lists = [find_stop_words(name, split, rule) for name in str(names).split("\n")]
+            elisions = job._engine_rule.elisions if job._engine_rule else ()
+            lists = [find_stop_words(one, split, rule, elisions) for one in str(names).split("\n")]
             job._engine_left_out = frozenset().union(*lists)
     return job._engine_left_out
 
@@ -315,7 +316,7 @@ def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20)
         return WordFinder(rule, stop_words, isa)
     from engine.mapreduce.apps.word_forms import STOP_WORD, WordForms
 
-    forms = WordForms(rule.stem, lemmas, stop_words, memory)
+    forms = WordForms(rule, lemmas, stop_words, memory)
     return WordFinder(rule, [STOP_WORD] if stop_words else [], isa, forms)
 
 

@@ -89,6 +89,7 @@ def count(
         elif listed := list(map(str, stop_words)):
             options["stop_words"] = _saved_list(folder, "stop-words.json", listed)
         if isinstance(lemmas, Mapping):
+            _check_lemmas(lemmas)
             lemmas = _saved_list(folder, "lemmas.json", dict(lemmas))
         options["lemmas"] = lemmas
         request = request._replace(options=(*request.options, *_job_options(options)))
@@ -111,6 +112,13 @@ def _check_limits(**limits: object) -> None:
         if value is not None and (type(value) is not int or value < 1):
             expected = "a whole number above 0, or None for all words"
             raise UsageError(f"{name} is {expected}, not {value!r:.80}.")
+
+
+def _check_lemmas(lemmas: Mapping[Any, Any]) -> None:
+    wrong = next((pair for pair in lemmas.items() if not isinstance(pair[1], str | list)), None)
+    if wrong or not lemmas:
+        found = f"has {wrong!r:.80}" if wrong else "is empty"
+        raise UsageError(f"lemmas {found}; give the lemma of each form, as in {{'ran': 'run'}}.")
 
 
 def _saved_list(folder: WorkFolder, name: str, listed: object) -> str:

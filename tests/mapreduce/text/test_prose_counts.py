@@ -67,11 +67,14 @@ def test_default_rule_follows_the_options(options, expected):
     assert count(write("a.txt", text), **options) == expected
 
 
-def test_french_stop_words_take_the_elided_articles():
+def test_stop_words_of_a_language_include_its_elisions():
     text = write("a.txt", "L'eau, d’eau qu'il boit aujourd'hui")
     found = count(text, lower=True, language="fr", stop_words="french")
     assert found == {"eau": 2, "boit": 1, "aujourd'hui": 1}
     assert count(text, lower=True, language="fr", words="unicode")["l'eau"] == 1
+    assert count(text, language="en", words="prose")["L'eau"] == 1
+    italian = write("it.txt", "Quest'anno d’oro")
+    assert count(italian, language="it", stop_words="italian") == {"anno": 1, "oro": 1}
     with pytest.raises(UsageError, match="add --words prose"):
         count(text, language="fr", words="unicode")
 

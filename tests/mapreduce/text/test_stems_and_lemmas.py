@@ -119,6 +119,9 @@ TABBED = "go\tgoes\ngo\twent\nbe\tis\nbe\tisn't\n"
         gzip.compress(TABBED.encode()),
         "; a comment\ngo -> goes,went\n\nBe -> IS,isn’t",
         "go\t->\tgo\tgoes\twent\nbe\t->\tis\tisn't",
+        "go/12 -> goes,went\nbe/345 -> is,isn't",
+        "go => goes, went\nbe => is, isn't",
+        "form,tag,lemma\ngoes\tV\tgo\nwent\tV\tgo\nis\tV\tbe\nisn't\tV\tbe",
         "go goes went\nbe is isn't\nwend went",
         "go, goes, went\nbe, is, isn't",
         "go: goes, went\nbe: is, isn't",
@@ -134,6 +137,22 @@ def test_list_as_people_save_it_gives_the_same_lemmas(content):
     assert count(text, lower=True, lemmas=write("list", content)) == {"go": 3, "be": 2, "forms": 1}
 
 
+def test_elided_forms_of_a_list_match_the_words_that_prose_cuts_off():
+    found = count(write("a.txt", "l'eau Qu’il"), language="fr", lemmas={"l’": "le", "Qu'": "que"})
+    assert found == {"le": 1, "eau": 1, "que": 1, "il": 1}
+
+
+def test_list_whose_forms_are_all_stop_words_gives_no_warning(capsys):
+    assert count(write("a.txt", "it is"), lemmas={"is": "be"}, stop_words=["is"]) == {"it": 1}
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("listed", [{}, {"ran": None}])
+def test_unusable_dict_is_refused_by_its_name(listed):
+    with pytest.raises(EngineError, match=r"^lemmas (is empty|has)"):
+        count(write("a.txt", "ran"), lemmas=listed)
+
+
 def test_lemma_of_two_words_is_one_word_of_an_ngram():
     found = count(write("a.txt", "NYC now"), lemmas={"NYC": "New\tYork"}, ngram="1-2")
     assert found == {"New\xa0York": 1, "now": 1, "New\xa0York now": 1}
@@ -142,7 +161,9 @@ def test_lemma_of_two_words_is_one_word_of_an_ngram():
 @pytest.mark.parametrize(
     ("content", "options", "words"),
     [
-        ("goes\tgo\nwent\tgo\n", {}, "second column seems to have the lemmas"),
+        ("goes\tgo\nwent\tgo\n", {}, "first column seems to have the forms"),
+        ("form\tlemma\nwent\tVERB\tgo\n", {}, "3 columns, but the header has 2"),
+        ("1\twent\tgo\n2\thome\thome\n", {}, "numbers instead of lemmas"),
         ("go\nbe\n", {}, "has no forms"),
         ("", {}, "has no forms"),
         ('{"go": 1}', {}, "neither a lemma nor a list"),
@@ -152,7 +173,7 @@ def test_lemma_of_two_words_is_one_word_of_an_ngram():
         (TABBED * 100_000, {"memory": 32 << 20}, "add --memory"),
         (TABBED, {"stem": "english"}, "exclude each other"),
     ],
-    ids=range(9),
+    ids=range(11),
 )
 def test_unusable_list_is_refused(content, options, words, monkeypatch):
     monkeypatch.setattr(lemmas, "BYTES_MAX", options.pop("limit", lemmas.BYTES_MAX))
