@@ -53,6 +53,7 @@ OLD_OFFICE = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"
 AS_TEXT = "save it as plain text (UTF-8)"
 AS_CSV = "save it as CSV (UTF-8)"
 UNPACK = "unpack it and give the folder"
+_AS_PPTX = "save it as pptx"
 DECOMPRESS = "decompress it first"
 LEAVE_OUT = "leave it out of the inputs"
 FLAGS_THAT_LEAVE_OUT = "--exclude or --skip-unreadable"
@@ -104,6 +105,7 @@ MIME_TYPES = (
     ("application/epub+zip", _EPUB, AS_TEXT),
     ("application/vnd.oasis.opendocument.text", _ODT, AS_TEXT),
     ("application/vnd.oasis.opendocument.spreadsheet", "an OpenDocument spreadsheet", AS_CSV),
+    ("application/vnd.oasis.opendocument.presentation", "an OpenDocument presentation", _AS_PPTX),
     ("application/vnd.oasis.opendocument", "an OpenDocument file", AS_TEXT),
 )
 """Beginnings of the member `mimetype`."""

@@ -255,7 +255,9 @@ class _Finder:
         try:
             return _stat(path)
         except NotFoundError as error:
-            self._skip(path, error, "a broken link" if os.path.islink(path) else "no access")
+            advice = f"{str(error).removesuffix('.')}; correct that, or add --skip-unreadable."
+            reason = "a broken link" if os.path.islink(path) else "no access"
+            self._skip(path, NotFoundError(advice), reason)
             return None
 
     def _is_readable(self, path: str, mode: int) -> bool:

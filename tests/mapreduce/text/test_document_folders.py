@@ -161,3 +161,27 @@ def test_coordinator_keeps_a_bounded_number_of_names(monkeypatch):
         state.apply(RunAccepted(run + 1, (run,), f"run {run}", 0, 0, (0, 0, 0, 0)))
     assert [note.path for note in state.notes() if note.path] == ["0-0", "0-1", "0-2", "1-0"]
     assert sum(note.amount for note in state.notes()) == 9
+
+
+def test_scripts_of_a_saved_page_and_unfinished_files_are_left_out():
+    clutter = {
+        "a_files/lib.js.download": "var a",
+        "a_files/load.php": "(function(){return})()",
+        "a_files/css2": "@font-face{font-family:a}",
+        "b.docx.part": docx("")[:50],
+    }
+    summary, texts = extract(clutter | {"a_files/notes": "a function of {a}", "c.js.txt": "c"})
+    assert sorted(texts.values()) == ["a function of {a}", "c"]
+    assert set(reasons_of(summary.notes)) == {Path(name).name for name in clutter}
+
+
+@pytest.mark.parametrize("stray", ["a.zip", "link"])
+def test_file_that_ends_the_job_names_the_flag_that_leaves_it_out(stray):
+    write({"a.txt": "word"})
+    if stray == "link":
+        Path("in/link").symlink_to("nowhere")
+    else:
+        write({stray: zipped({"b.txt": "b"})[:40]})
+    ran = engine("count", "in")
+    assert (ran.code != 0, "or add --skip-unreadable" in ran.err) == (True, True)
+    assert engine("count", "in", "--skip-unreadable").code == 0

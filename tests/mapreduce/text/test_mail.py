@@ -64,6 +64,10 @@ BODIES = {
     "html": (mail("<style>p{}</style><p>a<p>b", "text/html"), "a\n\nb"),
     "alternative": (alternative(mail("<p>rich", "text/html"), mail("plain")), "plain"),
     "empty alternative": (alternative(mail(" "), mail("<p>rich", "text/html")), "rich"),
+    "stub": (
+        alternative(mail("This needs HTML."), mail("<p>" + "rich " * 90, "text/html")),
+        ("rich " * 90).strip(),
+    ),
     "parts": (mixed(mail("a"), PICTURE, mail("b")), "a\n\nb"),
     "attachments": (
         mixed(mail("a"), mail("no", "text/plain", ATTACHED), mail("no", "text/html; name=b")),

@@ -2,6 +2,7 @@
 
 import os
 import re
+from base64 import encodebytes
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from engine.mapreduce.inputs.extraction.epub import epub_text
 from engine.mapreduce.inputs.extraction.kinds import DoubtfulText
 from engine.mapreduce.inputs.extraction.odt import odt_text
 from engine.mapreduce.inputs.extraction.web_pages import html_text, page_text
-from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_text
+from engine.mapreduce.inputs.extraction.xml_text import stream_text, xml_file_text, xml_text
 
 # --- XML -----------------------------------------------------------------------------------------
 
@@ -374,3 +375,18 @@ def test_page_that_hides_nearly_all_of_its_text_has_a_warning(shown, hidden, is_
     found = page_text(page.encode(), "")
     assert isinstance(found, DoubtfulText) == is_doubtful
     assert (found.text if is_doubtful else found).split() == [b"menu"] * shown
+
+
+@pytest.mark.parametrize(
+    ("xml", "reason"),
+    [
+        ('<?mso-application progid="Word.Document"?><w:wordDocument>a</w:wordDocument>', "office"),
+        (f"<note>a<data>{encodebytes(bytes(range(256)) * 9).decode()}</data></note>", "encoded"),
+        ("<item><![CDATA[<p class='a'>one</p><p>two</p>]]></item>", "HTML"),
+        (f"<p>C++ and 1+{'acgt' * 20} are &lt;b&gt;text</p>", ""),
+    ],
+    ids=range(4),
+)
+def test_xml_with_more_than_words_has_a_warning(xml, reason):
+    found = xml_file_text(xml.encode(), "")
+    assert reason in found.reason if reason else isinstance(found, str)

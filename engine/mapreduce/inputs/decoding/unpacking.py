@@ -57,7 +57,7 @@ _Members = list[tuple[str, Callable[[], Source]]]
 
 
 class DamagedDocument(DamagedInput):
-    """A document that is stored as a zip file, such as docx, cannot be opened."""
+    """A zip file that is not named as an archive, such as a docx file, cannot be opened."""
 
 
 class OpenInput(Record):
@@ -128,7 +128,7 @@ class Unpacker:
 
         what = f"the archive is damaged or incomplete at its member {self.member}"
         what = what if self.member else "the file is damaged or incomplete"
-        message = f"{path}: {what} ({error}); copy the file again."
+        message = f"{path}: {what} ({error}); copy the file again, or add --skip-unreadable."
         return DamagedFile(first_part_message(path) or message)
 
     def unpack(self, found: OpenInput) -> Iterator[OpenInput]:
@@ -185,7 +185,7 @@ class Unpacker:
                         raise
                     return _reopened(found, file)._replace(kind=error.kind), name, None
                 except DamagedInput as error:
-                    if format_suffix(name) in file_types.ZIPPED_DOCUMENTS:
+                    if not name.lower().endswith(".zip"):
                         raise DamagedDocument(*error.args) from error
                     raise
                 if len(files := archive.choose(None, self._scratch)) != 1:

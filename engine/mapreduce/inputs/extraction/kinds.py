@@ -48,7 +48,7 @@ MEDIAWIKI, WARC, WET = "MediaWiki", "WARC", "WET"
 MARKDOWN, MAIL, MBOX, MHTML = "Markdown", "mail", "mbox", "MHTML"
 KINDS = {
     HTML: Kind("web_pages:page_text", ("resiliparse",)),
-    XML: Kind("xml_text:xml_text", (), 5),
+    XML: Kind("xml_text:xml_file_text", (), 5),
     "EPUB": Kind("epub:epub_text", ("resiliparse",), 10, _WITH_PICTURES),
     "docx": Kind("docx:docx_text", (), 30, _WITH_PICTURES),
     "odt": Kind("odt:odt_text", (), 30, _WITH_PICTURES),
@@ -142,6 +142,8 @@ _TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML)
 """Kinds that may begin like any text."""
 _FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
 """The bytes with which the patterns of `_BY_CONTENT` can begin."""
+_CODE = rb"\bfunction\b ?\w* ?\(|\{\s*[\w-]++ ?:"
+"""A function of JavaScript, or the beginning of a rule of CSS."""
 _PROLOG = rb"(?:\s|<\?.*?\?>|<!--.*?-->)*+"
 _BY_CONTENT = (
     (PDF, rb"%PDF-"),
@@ -224,6 +226,8 @@ def kind_of(name: str, head: bytes) -> str:
         return named if has_raw_html or (kind, named) in ((XML, HTML), (WARC, WET)) else kind
     if is_txt:
         return ""
+    if not named and _is_saved_asset(name, head):
+        return ASSET
     if not named:
         return kind if (kind := mail_kind(head)) and format_suffix(name) != ".txt" else ""
     if named in _TRUSTED_NAMES or not file_types.is_plain_text(head):
@@ -231,6 +235,21 @@ def kind_of(name: str, head: bytes) -> str:
     if named == XML:
         return XML if head.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<") else ""
     return PDF if named == PDF and b"%PDF-" in head[:1024] else ""
+
+
+def _is_saved_asset(name: str, head: bytes) -> bool:
+    """Return whether a file is a script or style that a browser has saved under an unusual name.
+
+    Examples are `lib.js.download`, and `load.php` in the folder `Page_files`.
+    """
+    if (suffix := format_suffix(name)) == ".txt":
+        return False
+    folder, _, base = name.rpartition("/")
+    if base.rpartition(".")[0].endswith((".js", ".css")):
+        return True
+    is_in_saved_page = folder.endswith(("_files", "_fichiers", "-Dateien"))
+    is_in_saved_page &= "." not in base or suffix in (".php", ".aspx", ".axd")
+    return is_in_saved_page and re.search(_CODE, head[:HEAD_BYTES]) is not None
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:

@@ -41,6 +41,8 @@ _DAMAGE = (
     errors.NoBoundaryInMultipartDefect,
     errors.StartBoundaryNotFoundDefect,
 )
+_STUB_BYTES_MAX = 150
+"""A shorter plain text may be a note such as "This message needs HTML"."""
 _FOOTER_CHARACTERS_MAX = 2000
 """More text than this after the last part is not just the footer of a mailing list."""
 
@@ -136,11 +138,20 @@ class _Body:
             self.doubt = "text after the end of the mail was left out"
         parts = [one for one in part.get_payload() if isinstance(one, _Part)]
         if media_type == "multipart/alternative":
-            # Plain text comes first, since it needs no package and has no hidden parts.
-            parts.sort(key=lambda one: one.get_content_type() != "text/plain")
-            return next(filter(None, map(self.text_of, parts)), b"")
+            return self._best_text(parts)
         texts = (self.text_of(one) for one in parts if not _is_attachment(one))
         return b"\n\n".join(filter(None, texts))
+
+    def _best_text(self, alternatives: list[_Part]) -> bytes:
+        """Return the plain text, which needs no package, unless it only refers to another part."""
+        best = b""
+        for part in sorted(alternatives, key=lambda one: one.get_content_type() != "text/plain"):
+            text = self.text_of(part)
+            if not best or len(text) > len(best) + 2 * _STUB_BYTES_MAX:
+                best = text
+            if len(best) > _STUB_BYTES_MAX:
+                break
+        return best
 
     def _leaf_text(self, part: Message) -> bytes:
         media_type = part.get_content_type()

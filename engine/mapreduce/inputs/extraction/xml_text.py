@@ -10,13 +10,18 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, Source
 from engine.mapreduce.inputs.decoding.text_encodings import transcode
 from engine.mapreduce.inputs.extraction import charsets
 from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN, join_divided_words
-from engine.mapreduce.inputs.extraction.kinds import Refusal
+from engine.mapreduce.inputs.extraction.kinds import DoubtfulText, Refusal
 from engine.mapreduce.inputs.extraction.note_marks import GAP, RAISED, RAISED_END
 from engine.mapreduce.inputs.extraction.xml_walker import BLOCK, LINE, Vocabulary, Walker, names
+from engine.mapreduce.inputs.text_kinds import has_many_html_tags
 
 MARKUP_BYTES_MAX = 4 << 20
 """Limit of a tag, a comment or the declarations in a file that is read as a stream."""
 _ENTITY_CHARACTERS_MAX = 100
+_HEAD_BYTES = 4096
+_office_root = re.compile(rb"<\?mso-application |<office:document\s")
+_base64 = re.compile(r"\+(?:[A-Za-z0-9+/]{30,80}+\s?){5}")
+"""Long lines of base64. The search is fast, since it begins at a rare character."""
 
 _NOTES = names("note footnote fn figure")
 """Elements that may stand between the halves of a divided word."""
@@ -156,6 +161,18 @@ def _mark_division(found: re.Match[str]) -> str:
         joined = second if hyphen == "\xad" else LINE_HYPHEN + second
         return f"{joined} {notes}" if notes else joined
     return hyphen + _divided.sub(_mark_division, between) + second
+
+
+def xml_file_text(data: bytes, option: str) -> str | DoubtfulText:
+    """Return the text of a file, with a warning if it has more than the words of a document."""
+    text = xml_text(data, option)
+    if _office_root.search(data, 0, _HEAD_BYTES):
+        return DoubtfulText(text, "it is the XML of an office program; save it as docx or odt")
+    if _base64.search(text):
+        return DoubtfulText(text, "it has encoded data, such as a picture; remove that")
+    if has_many_html_tags(text[:_HEAD_BYTES].encode()):
+        return DoubtfulText(text, "its texts are HTML, whose tags were counted; convert them")
+    return text
 
 
 def xml_text(data: bytes, option: str) -> str:
