@@ -22,7 +22,7 @@ from engine.testing.simulator.disk import SimulatedDisk
 from engine.testing.simulator.mutation import Patch
 from engine.verify.trace_checker import check_traces
 
-SEEDS = ci_or_full(ci=(4, 6, 13, 27), full=range(ci_or_full(ci=6, full=3000)))
+SEEDS = ci_or_full(ci=(6, 7, 13, 27), full=range(ci_or_full(ci=6, full=3000)))
 REACHED = {
     "leaders elected": 70,
     "acknowledged": 2000,
