@@ -46,7 +46,7 @@ def test_count_checks_its_tables(tmp_path):
     import_or_skip("pyarrow", "parquet")
     arguments = "--size", "200K", "--rounds", "0", "--peers-python", "false"
     ran = benchmark("count", tmp_path, *arguments)
-    assert (ran.code, ran.out.count("| equal |")) == (0, 3), ran.err
+    assert (ran.code, ran.out.count("| equal |")) == (0, 6), ran.err
     next(tmp_path.glob("corpora/*-files-10/*/*.txt")).write_text("changed\n")
     ran = benchmark("count", tmp_path, *arguments, "--only", "documents")
     assert ran.code == 1
