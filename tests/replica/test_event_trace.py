@@ -38,7 +38,7 @@ REACHED = {
 """Minimal number of each event in sixty seeds: a rule is only tested by events that occur."""
 WITHIN = 150
 """Maximal number of seeds until a planted bug must be found."""
-FIRST_SEEDS = {"read_confirmed_by_old_round": 1230}
+FIRST_SEEDS = {"read_confirmed_by_old_round": 1080}
 """Start of the search for a bug that only one seed in some hundreds shows; 1000 for the others."""
 KNOWN_SEEDS = {
     "matching_tail_truncated": 21,
