@@ -6,10 +6,7 @@ from collections.abc import Callable, Iterable
 
 from engine.errors import UsageError
 from engine.kernels.tokens import FormCache
-from engine.static_typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from engine.mapreduce.apps.word_finder import WordRule
+from engine.static_typing import Any
 
 STOP_WORD = "\N{SOFT HYPHEN}"
 """Replaces every stop word, since another word may have the same stem. No rule finds this word."""
@@ -18,22 +15,27 @@ _CACHE_SHARE = 4
 
 
 class WordForms:
-    """Replaces words by the stems of a rule's Snowball algorithm, or else by packed `lemmas`.
+    """Replaces words by the stems of the Snowball algorithm `stem`, or else by packed `lemmas`.
 
     It takes `memory` bytes of those that it is offered. The constructor raises UsageError.
     """
 
     def __init__(
-        self, rule: WordRule, lemmas: bytes, stop_words: Iterable[str], offered: int
+        self,
+        stem: str,
+        lemmas: bytes,
+        elisions: Iterable[str],
+        stop_words: Iterable[str],
+        offered: int,
     ) -> None:
         self._stop_words = frozenset(word.encode() for word in stop_words)
         self.has_found_lemma = False
         self.memory = offered // _CACHE_SHARE
         self._base_of: Callable[[bytes], bytes]
-        if rule.stem:
-            self._base_of = _load_stemmer(rule.stem).stemWord
+        if stem:
+            self._base_of = _load_stemmer(stem).stemWord
         else:
-            self._base_of = self._lemmatizer(lemmas, rule.elisions)
+            self._base_of = self._lemmatizer(lemmas, elisions)
         replace = self._unless_stop_word if self._stop_words else self._base_of
         self.replaced = FormCache(replace, self.memory).replaced
         if lemmas:

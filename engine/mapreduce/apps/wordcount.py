@@ -316,7 +316,7 @@ def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20)
         return WordFinder(rule, stop_words, isa)
     from engine.mapreduce.apps.word_forms import STOP_WORD, WordForms
 
-    forms = WordForms(rule, lemmas, stop_words, memory)
+    forms = WordForms(rule.stem, lemmas, rule.elisions, stop_words, memory)
     return WordFinder(rule, [STOP_WORD] if stop_words else [], isa, forms)
 
 
