@@ -54,7 +54,7 @@ def test_count_checks_its_tables(tmp_path):
 
 
 def test_count_checks_its_collocations_against_nltk(tmp_path):
-    pytest.importorskip("nltk")
+    import_or_skip("nltk", "test-extras")
     ran = benchmark("count", tmp_path, "--size", "200K", "--rounds", "0", "--only", "collocations")
     assert (ran.code, ran.out.count("| equal |")) == (0, 1), ran.err
 

@@ -44,9 +44,9 @@ class TableSource(Record):
     top: int | None
     min_documents: int = 1
     collocations: bool = False
-    """Whether the parts have words and pairs, and the table has the pairs with their scores."""
+    """True if the table ranks pairs by their scores. The parts then hold words and pairs."""
     stop_words: int = 0
-    """For collocations, the number of words of the corpus that the parts lack."""
+    """Number of the stop words in the corpus, which collocations add to the total of all words."""
 
 
 class SortedTable:

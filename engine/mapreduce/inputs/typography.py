@@ -10,7 +10,7 @@ TYPOGRAPHY = "typography"
 _BYTES_PER_CASE = 100_000
 """Words that are affected more rarely than this are not worth a line."""
 _BYTES_PER_ARTICLE = 2_000
-"""French, Italian and Catalan have l' at least every 800 bytes or so."""
+"""Novels in French have l' about every 350 bytes, and those in Italian every 700."""
 
 
 def typography_counts(notes: Iterable[InputNote]) -> dict[str, int]:

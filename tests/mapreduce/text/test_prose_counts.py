@@ -1,4 +1,4 @@
-"""When `engine count` takes the rule "prose", and when it advises it."""
+"""Tests of the rule "prose" in `engine count`: its choice by default, and the hint to use it."""
 
 import json
 import signal

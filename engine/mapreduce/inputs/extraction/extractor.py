@@ -119,6 +119,7 @@ class Extractor:
         self, document: Document, pieces: Iterable[bytes], note: Note, *, in_worker: bool = False
     ) -> bytes:
         kind, arguments = document.kind, (self._encoding, *document.layout)
+        text: bytes | DoubtfulText
         try:
             if in_worker:
                 text = function_of(KINDS[kind].extract)(b"".join(pieces), *arguments)
@@ -135,9 +136,10 @@ class Extractor:
             return b""
         if isinstance(text, DoubtfulText):
             note(InputNote(DOUBTFUL, _shown(document), 1, detail=text.reason))
+            assert isinstance(text.text, bytes), text  # the process has encoded it
             text = text.text
         if text and not text.isspace():
-            return text  # type: ignore[no-any-return]
+            return text
         _note_empty(document, note)
         return b""
 

@@ -204,7 +204,7 @@ def kind_of(name: str, head: bytes) -> str:
     """
     if not head:
         return ""
-    if head.startswith(file_types.OLD_OFFICE):  # whatever its name is
+    if head.startswith(file_types.OLD_OFFICE):  # also if it is named .docx
         return BINARY_FILE
     is_txt = name.endswith(".txt")
     named = "" if is_txt else _kind_by_name(name)

@@ -35,7 +35,7 @@ class _ContentWalker(Walker):
         self._defined: dict[str, bool] = {}
         """Properties of the style that is being read."""
         self._is_hidden = [False]
-        """For each open paragraph and span, whether its style hides the text."""
+        """Stack with a flag for each open paragraph and span: True if its style hides the text."""
         self._outer_parts: list[list[str]] = []
         """The text before each open paragraph, whose own text a field may still hide."""
         self._hidden_paragraph = 0

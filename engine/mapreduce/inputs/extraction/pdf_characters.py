@@ -33,7 +33,7 @@ class GlyphPlace(Record):
     baseline: float
     left: float
     right: float
-    """From `left` to `right` is the room that it takes in the line."""
+    """The character's advance width in the line reaches from `left` to `right`."""
     middle: float
     height: float
     """`middle` and `height` are the coordinates of the center of its ink."""

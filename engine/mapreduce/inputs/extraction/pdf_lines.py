@@ -16,7 +16,7 @@ from engine.mapreduce.inputs.extraction.pdf_clusters import Cluster, is_mark
 _SHIFT_MAX, _SHIFT_IN_WORD_MAX = 0.4, 0.8
 """The distances of baselines within a line, as shares of the size of the font."""
 _DIRECTIONS = {"L": "L", "R": "R", "AL": "R", "EN": "9", "AN": "9", "CS": ".", "ES": ".", "WS": " "}
-"""One character for each of Unicode's bidirectional classes that matter here; others are "?"."""
+"""Maps Unicode's bidirectional classes to one-letter codes. Any other class becomes "?"."""
 _left_to_right = re.compile(r"(?:9\.?)*+L(?:[^R]*L)?(?:[ .]?9)*|9(?:\.?9)*")
 _right_to_left = re.compile(r"R(?:[^L]*R)?")
 _bracket = re.compile(r"[()\[\]]")

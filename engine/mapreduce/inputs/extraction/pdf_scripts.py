@@ -20,7 +20,7 @@ THAI_FORMS = str.maketrans(
 """The private codes of Thai fonts for shifted marks and for letters without their tails."""
 _NIKHAHIT, _SARA_AA, _SARA_AM = "\u0e4d", "\u0e32", "\u0e33"
 _sara_am = re.compile(f"[{_NIKHAHIT}{LOST} ]([\u0e48-\u0e4b]?)[{_SARA_AA}{_SARA_AM}]")
-"""This Thai vowel is drawn as two glyphs, of which the first often has no Unicode."""
+"""Matches the Thai vowel sara am, whose first of two glyphs often has no Unicode mapping."""
 _kashida = re.compile("(?<=[\u0620-\u06d3])\u0640++(?=[\u0620-\u06d3])")
 _word = re.compile(f"[{_LETTERS}{LOST}\u200c\u200d]+")
 _sign_in_arabic = re.compile("[\u0620-\u06d3]{2}[!-&*+;-Z^-z|~](?=[\u0620-\u06d3])")

@@ -66,15 +66,15 @@ class _AnyWalker(Walker):
     def __init__(self) -> None:
         super().__init__(_ANY, "utf-8")
         self._is_mixed = [False]
-        """For each open element, whether text has begun in it or in its inline parents."""
+        """Stack with a flag for each open element: True once it or an inline parent has text."""
         self._is_empty = False
-        """Whether the last event was the start of an element."""
+        """True after a start tag, until text or an end tag follows."""
         self._neighbour = ""
         """The element whose text has just ended, if no text has followed."""
         self._space_depth = 0
         """Depth of the element whose text needs a space before it, or 0."""
         self._has_sibling = False
-        """Whether the last tag was an end tag."""
+        """True after an end tag, when the next element would be a sibling of the ended one."""
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         is_mixed = self._is_mixed[-1]

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from in_process import InProcess
+from support import import_or_skip
 
 from engine import mapreduce
 from engine.errors import UsageError
@@ -40,7 +41,7 @@ def texts():
 
 def scores_of_nltk(documents, stop_words=(), min_count=1, min_documents=1):
     """Return the numbers of each pair."""
-    nltk = pytest.importorskip("nltk")
+    nltk = import_or_skip("nltk", "test-extras")
     finder = nltk.BigramCollocationFinder.from_documents(documents)
     finder.apply_word_filter(lambda word: word in stop_words)
     finder.apply_freq_filter(min_count)
@@ -93,7 +94,7 @@ def test_stop_words_are_part_of_the_total(count, texts):
 
 
 def test_stems_are_scored_and_stop_words_are_in_their_total(count):
-    stem = pytest.importorskip("Stemmer").Stemmer("english").stemWord
+    stem = import_or_skip("Stemmer", "text").Stemmer("english").stemWord
     words = random.Random(3).choices(["will", "willing", "cats", "cat", "ran", "runs", "a"], k=500)
     Path("a.txt").write_text(" ".join(words))
     Path("stop.txt").write_text("will")
@@ -152,7 +153,7 @@ def test_vocabulary_larger_than_memory_with_stop_words_on_workers(count):
 
 
 def test_all_formats_have_the_same_rows(count, texts):
-    parquet = pytest.importorskip("pyarrow.parquet")
+    parquet = import_or_skip("pyarrow.parquet", "parquet")
     rows = rows_of(count("texts", "--top", "all", "--json"))
     for name in ("f.csv", "f.jsonl", "f.parquet"):
         assert count("texts", "--out", name).code == 0
