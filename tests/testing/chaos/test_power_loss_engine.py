@@ -37,14 +37,11 @@ from engine.storage.segments import WalConfig
 from engine.storage.wal import WriteAheadLog
 
 path, seed, bug = sys.argv[1], sys.argv[2], sys.argv[3]
-sync = WriteAheadLog.sync
+sync_files = WriteAheadLog._sync_files
 if bug == "no sync of files":
     LocalFile.sync = lambda self: None
 elif bug == "no sync of names":
-    def forgetful(self):
-        self._names_changed = False
-        return sync(self)
-    WriteAheadLog.sync = forgetful
+    WriteAheadLog._sync_files = lambda self, files, names: sync_files(self, files, names=False)
 rng = random.Random(seed)
 config = WalConfig(4096, 0, 512, 1024)
 log = WriteAheadLog.open(LocalDirectory(path), config, lambda: rng.getrandbits(64))
@@ -106,9 +103,11 @@ while True:
 """
 
 
-def run_once(text: str, folder: Path, power: PowerLoss, rng: Random, bug: str = "") -> int:
-    """Run the program until it reports progress, kill it at a random time, and return the last
-    report."""
+def run_once(
+    text: str, folder: Path, power: PowerLoss, rng: Random, bug: str = "", at_least: int = 0
+) -> int:
+    """Run the program until it reports `at_least` as durable, kill it at a random time after that,
+    and return the last report."""
     command = [sys.executable, "-c", text, str(folder), str(rng.getrandbits(32)), bug]
     with subprocess.Popen(
         command, env={**os.environ, **power.environment()}, stdout=subprocess.PIPE
@@ -117,8 +116,9 @@ def run_once(text: str, folder: Path, power: PowerLoss, rng: Random, bug: str = 
         durable = -1
         lines = rng.randint(1, 30)
         try:
-            for _ in range(lines):
+            while lines > 0 or durable < at_least:
                 durable = int(process.stdout.readline().split()[1])
+                lines -= 1
             until = time.monotonic() + rng.random() * 0.003
             while time.monotonic() < until:
                 pass  # dies at any point between two lines
@@ -200,17 +200,28 @@ BUGS = [
 ]
 
 
+def survives_power_loss(what: str, folder: Path, bug: str) -> bool:
+    """Return whether all that was reported as durable is left when every unsynced change is lost.
+
+    The program runs long enough to fill several segments of the log.
+    """
+    text, last = PROGRAMS[what]
+    folder.mkdir()
+    with PowerLoss(folder) as power:
+        durable = run_once(text, folder, power, Random(what), bug, at_least=200)
+        power.apply("all")
+    try:
+        return last(folder) >= durable
+    except AssertionError:
+        return False  # the file is damaged
+
+
 @pytest.mark.parametrize(("what", "bug"), BUGS)
 def test_missing_sync_is_detected(what: str, bug: str, tmp_path: Path) -> None:
-    """A few power losses reveal it, and a kill never does."""
+    """One power loss reveals it, and a kill never does."""
     assert run_repeatedly(what, tmp_path / "killed", 2, 4, bug, cut=False) == 0
-    for seed in range(20):
-        try:
-            if run_repeatedly(what, tmp_path / str(seed), seed, 2, bug) > 0:
-                return
-        except AssertionError:
-            return  # the file is damaged
-    pytest.fail("the missing sync was not detected")
+    assert survives_power_loss(what, tmp_path / "correct", bug="")
+    assert not survives_power_loss(what, tmp_path / "faulty", bug)
 
 
 @pytest.mark.parametrize("fault", ["fails", "full", "short", "slow"])
