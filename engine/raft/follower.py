@@ -83,6 +83,9 @@ class Follower(Role):
         raft = self.raft
         self.election_deadline = max(raft.now, raft.quiet_until) + raft.random_election_timeout()
 
+    def is_behind(self) -> bool:
+        return (self.leader_commit or 0) > self.raft.commit_index
+
     def handle_request(self, request: Request) -> None:
         self.on_leader_missed()
         super().handle_request(request)

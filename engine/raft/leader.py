@@ -149,10 +149,13 @@ class Leader(Role):
         return not is_full and self.is_alive(member)
 
     def _is_stuck(self, member: int) -> bool:
-        """Return whether a follower has no space for its next entry."""
+        """Return whether a follower has no space for its next entry, or for the snapshot that
+        covers it."""
         progress, log = self.progress.get(member), self.raft.log
-        if progress is None or not progress.disk_full or progress.state != STREAM:
+        if progress is None or not progress.disk_full or progress.state == PROBE:
             return False
+        if progress.state == SNAPSHOT:
+            return True
         first = progress.next
         return log.base < first <= log.last and log.last_without_body(first) < first
 

@@ -33,6 +33,10 @@ class Role:
         """Return whether this member leads, and full disks keep it from appending entries."""
         return False
 
+    def is_behind(self) -> bool:
+        """Return whether the leader has committed entries that this member has not."""
+        return False
+
     def has_live_leader(self) -> bool:
         """Return whether this member has recently been in contact with a leader."""
         raft = self.raft

@@ -109,6 +109,10 @@ class SnapshotTracker:
             *_, last, term, size, offset, data = request
             self._job = raft.start_job(StoreChunk(last, term, size, offset, data))
 
+    def is_storing_chunk(self, job: int) -> bool:
+        """Return whether this job writes a chunk. Such a job fails only on a full disk."""
+        return job == self._job and not self._is_finishing
+
     def _is_stale(self, request: InstallSnapshot) -> bool:
         """Return whether the log already covers this snapshot."""
         return request.last <= self.raft.commit_index

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from engine.raft.messages import DiskSpace, Propose, RaftEvent
+from engine.raft.progress import CHUNK_BACKOFF_MAX
 from engine.record import Record
 from engine.sansio import SECOND, Environment, Nanos
 from engine.storage.log_format import HEAD_BYTES, STATE_BYTES
@@ -25,6 +26,9 @@ WRITES_PER_MAINTENANCE = 16
 EARLY_SNAPSHOT_SHARE = 8
 """A snapshot is taken early when it frees this fraction of the member's share of the free space."""
 EARLY_SNAPSHOT_BYTES_MIN = 1 << 20
+REFUSED_CHUNK_HEARTBEATS = 2 << CHUNK_BACKOFF_MAX
+"""Time for which a refused snapshot chunk counts, in heartbeat intervals. The leader repeats the
+chunk sooner, unless the member no longer needs that snapshot."""
 ENTRY_OVERHEAD = HEAD_BYTES + 2 * STATE_BYTES
 """Log space of an entry besides its body, if it is synced alone."""
 
@@ -67,6 +71,10 @@ class SpaceKeeper:
         self.more_maintenance = self._maintaining = self._maintenance_exhausted = False
         self._refused_bytes = 0
         """Size of the writes that were refused for lack of space."""
+        self._refused_chunks = 0
+        """Number of the leader's snapshot chunks in a row that the disk had no space for."""
+        self._full_until: Nanos = 0
+        """Time until which the disk counts as full because of them, whatever the log has free."""
         self._step_at: Nanos = 0
         self._check_at: Nanos = 0
         self._preallocate_at: Nanos = 0
@@ -75,6 +83,9 @@ class SpaceKeeper:
         """Report a change of disk space. The disk counts as full only if log maintenance could not
         free any."""
         self.check_due = False
+        if self._full_until and self._environment.now() < self._full_until:
+            had_space, self.has_space = self.has_space, False
+            return [DiskSpace(False)] if had_space else []
         exhausted, self._maintenance_exhausted = self._maintenance_exhausted, False
         self.margin = (self._log.free_bytes() - self._reserve + 1) // 2
         has_space = self.margin > 0
@@ -113,6 +124,19 @@ class SpaceKeeper:
     def on_writes_refused(self, size: int) -> None:
         """Count the disk as full until the log has space for writes of this size."""
         self.has_space, self._refused_bytes = False, size
+
+    def on_chunk_stored(self) -> None:
+        """Handle a chunk of the leader's snapshot that the disk had space for."""
+        if self._refused_chunks:
+            self._refused_chunks, self._full_until, self.check_due = 0, 0, True
+
+    def on_chunk_refused(self, heartbeat: Nanos) -> None:
+        """Count the disk as full if it refuses a chunk of the leader's snapshot again. The first
+        refusal frees the log's spare segments, which may be enough."""
+        self._refused_chunks += 1
+        if self._refused_chunks > 1:
+            self._full_until = self._environment.now() + REFUSED_CHUNK_HEARTBEATS * heartbeat
+            self.check_due = True
 
     def open_reserve(self) -> None:
         """Let entries use most of the reserve, until `close_reserve`."""

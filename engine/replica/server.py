@@ -158,6 +158,11 @@ class RaftServer(Server):
             elif type(event) is JobFinished and event.job < 0:
                 passed += self._on_job_finished(event)
                 continue
+            elif type(event) is JobFinished and self.raft.snapshots.is_storing_chunk(event.job):
+                if event.error:
+                    self.space.on_chunk_refused(self.raft.heartbeat)
+                else:
+                    self.space.on_chunk_stored()
             passed.append(event)
         space = self.space
         if space.check_due:  # a full disk refuses the entries of this batch already

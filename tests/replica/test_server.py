@@ -11,7 +11,7 @@ from engine.kernels.checksum import crc32c
 from engine.raft.config import LAB_TIMEOUTS, MILLISECOND
 from engine.raft.messages import DiskSpace, Propose
 from engine.replica.apply_loop import Applier
-from engine.replica.disk_space import WRITES_PER_MAINTENANCE, SpaceKeeper
+from engine.replica.disk_space import REFUSED_CHUNK_HEARTBEATS, WRITES_PER_MAINTENANCE, SpaceKeeper
 from engine.replica.server import RaftServer
 from engine.sansio import SECOND
 from engine.testing.simulations.raft.simulated_node import SimulatedNode
@@ -123,6 +123,23 @@ def test_full_followers_take_the_entry_that_was_sent_before_the_leader_knew() ->
     wait(cluster, SECOND)
     assert first.raft.commit_index == before + 1
     assert first.raft.role.lacks_disk_space()
+
+
+def test_refused_snapshot_chunks_count_as_a_full_disk_for_a_while() -> None:
+    """A later leader may have the entries, and would send none to a follower that stays full."""
+    cluster = group(2)
+    follower = next(node for node in cluster.nodes() if node is not leader(cluster))
+    heartbeat = follower.raft.heartbeat
+    follower.server.space.on_chunk_refused(heartbeat)
+    wait(cluster, 3 * heartbeat)
+    assert not follower.raft.disk_full, "the spare segments may have made room"
+    follower.server.space.on_chunk_refused(heartbeat)
+    wait(cluster, 3 * heartbeat)
+    assert follower.raft.disk_full
+    propose(cluster, 5)
+    wait(cluster, REFUSED_CHUNK_HEARTBEATS * heartbeat + SECOND)
+    assert not follower.raft.disk_full
+    assert follower.raft.log.last == leader(cluster).raft.log.last
 
 
 def test_space_for_smaller_batch_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -168,7 +168,7 @@ class ClientCore:
             self.leader_cache.addresses[message.sender] = link.principal
             self._on_rejected(link.principal, message)
             if self.watch_registry.on_refused(link.principal, message.numbers, self.now):
-                self._avoid(link.principal)  # it has no leader
+                self._avoid(link.principal)  # it learns of no new events
         elif kind is Time:
             self._replicated_time = max(self._replicated_time or 0, message.time)
         elif kind in WATCH_MESSAGES:

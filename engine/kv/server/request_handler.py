@@ -110,6 +110,7 @@ member, or not yet, never learns of events."""
 NEW_LEADER = "the leader has not applied the entries of earlier terms yet"
 SHARD_MOVED = "the shard has moved"
 NO_LEADER = "this replica has no leader"
+BEHIND_WITH_FULL_DISK = "this replica is behind the others, since its disk is full"
 ANSWER_BYTES_MAX = FRAME_BYTES_MAX
 """Limit of the answers in one message; the transport does not accept much more."""
 
@@ -173,8 +174,8 @@ class KvRequestHandler(RequestHandler):
         self._expiry_pending = False
         self._leader_seen_at: Nanos | None = None
         """Local time at which a leader was last known, or at which the process started."""
-        self._leaderless = False
-        """Set while this replica has not known a leader for `NO_LEADER_TIMEOUT`."""
+        self._watch_refusal = ""
+        """Reason to reject watches while this replica does not learn of new events, else ""."""
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -281,7 +282,7 @@ class KvRequestHandler(RequestHandler):
         if type(request) is GetTime:
             self.send(link, Time(node_id, request.number, self.store.time))
         elif type(request) is Watch:
-            if request.credit > 0 and self._leaderless:
+            if request.credit > 0 and self._watch_refusal:
                 self._reject_watches(link, [request.number])
             else:
                 self.watchers.handle_request(link, request)
@@ -417,14 +418,20 @@ class KvRequestHandler(RequestHandler):
 
     # --- watches ----------------------------------------------------------------------------------
 
-    def _check_leaderless(self) -> None:
-        """Reject all watches once no leader has been known for `NO_LEADER_TIMEOUT`."""
-        now = self.replica.environment.now()
-        if self._leader_seen_at is None:
+    def _check_watches(self) -> None:
+        """Reject all watches once this replica learns of no new events, so that their clients move
+        them to another one."""
+        raft, now = self.replica.raft, self.replica.environment.now()
+        if raft.leader != NO_NODE or self._leader_seen_at is None:
             self._leader_seen_at = now
-        was_leaderless = self._leaderless
-        self._leaderless = now - self._leader_seen_at > NO_LEADER_TIMEOUT
-        if self._leaderless and not was_leaderless:
+        was_refusing = bool(self._watch_refusal)
+        if now - self._leader_seen_at > NO_LEADER_TIMEOUT:
+            self._watch_refusal = NO_LEADER
+        elif raft.disk_full and raft.role.is_behind():
+            self._watch_refusal = BEHIND_WITH_FULL_DISK
+        else:
+            self._watch_refusal = ""
+        if self._watch_refusal and not was_refusing:
             for link, numbers in self.watchers.cancel_all():
                 self._reject_watches(link, numbers)
 
@@ -436,7 +443,7 @@ class KvRequestHandler(RequestHandler):
 
     def _reject_watches(self, link: Link, numbers: Sequence[int]) -> None:
         node_id = self.replica.raft.node_id
-        self.send(link, Rejected(node_id, tuple(numbers), NO_LEADER, NO_NODE, False))
+        self.send(link, Rejected(node_id, tuple(numbers), self._watch_refusal, NO_NODE, False))
 
     # --- replicated time --------------------------------------------------------------------------
 
@@ -712,10 +719,7 @@ class KvRequestHandler(RequestHandler):
 
     def take_sends(self) -> list[Send]:
         raft = self.replica.raft
-        if raft.leader == NO_NODE:
-            self._check_leaderless()
-        else:
-            self._leader_seen_at, self._leaderless = self.replica.environment.now(), False
+        self._check_watches()
         if self._pending_proposals:
             index = self._pending_proposals[-1].entry_index
             self.slowlog.on_entry_progress(index, raft.synced_index)

@@ -1,4 +1,4 @@
-"""Request handler: size of its messages, and rejection of watches without a leader."""
+"""Request handler: size of its messages, and rejection of watches that would get no events."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgpack
+import pytest
 from kv.machine_requests import apply
 
 from engine.kv import commands
 from engine.kv.messages import CLIENT_RESPONSE, Watch
 from engine.kv.server.request_handler import (
+    BEHIND_WITH_FULL_DISK,
     NO_LEADER,
     NO_LEADER_TIMEOUT,
     NOTIFY_PAUSE,
@@ -27,6 +29,7 @@ ONE, OTHER = Link("client", 1), Link("client", 2)
 
 class RaftStatus:
     node_id, term, leader = 7, 1, 7
+    disk_full = False
     role = SimpleNamespace(is_blocked=False)
 
 
@@ -136,6 +139,23 @@ def test_watches_are_rejected_without_a_leader() -> None:
     assert step(120, 0) == []
     assert handler.watchers.watch_count == 1
     assert step(126, 0) == away
+
+
+@pytest.mark.parametrize(
+    ("is_full", "is_behind", "is_rejected"),
+    [(True, True, True), (True, False, False), (False, True, False)],
+)
+def test_watches_are_rejected_if_a_full_disk_keeps_the_replica_behind(
+    is_full: bool, is_behind: bool, is_rejected: bool
+) -> None:
+    """If all disks are full, no replica is behind, and each still has the history to offer."""
+    handler, replica = _make_handler()
+    handler.handle_request(ONE, Watch(3, b"k", None, 0, 16))
+    replica.raft.leader, replica.raft.disk_full = 5, is_full
+    replica.raft.role = SimpleNamespace(is_blocked=False, is_behind=lambda: is_behind)
+    rejection = Rejected(7, (3,), BEHIND_WITH_FULL_DISK, 0, False)
+    assert [send.message for send in handler.take_sends()] == ([rejection] if is_rejected else [])
+    assert handler.watchers.watch_count == (0 if is_rejected else 1)
 
 
 def test_notifications_pause_while_requests_are_in_flight() -> None:

@@ -38,6 +38,7 @@ SESSION = bytes(8) + b"\1\2\3\4\5\6\7\x08"
 
 class RaftStatus:
     node_id, term, leader, synced_index = 7, 1, 7, 0
+    disk_full = False
     role = SimpleNamespace(is_blocked=False)
 
 

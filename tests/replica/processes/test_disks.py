@@ -131,6 +131,72 @@ def test_new_leader_says_why_it_cannot_read_if_half_of_the_group_is_full(folder:
         assert not are_logs_tied(group.statuses().values())
 
 
+@parallel_case
+def test_watch_leaves_a_follower_with_a_full_disk(folder: Path) -> None:
+    """The follower still hears the leader, but cannot store the entries with the events."""
+    flags = *FIXED_TIMING, "--segment-bytes", "16384"
+    with (
+        RaftGroup(folder, 3, verb="kv", seed=10, flags=flags, power=True) as group,
+        Store([*map(group.client_address, group.names)], timeout=WATCHDOG) as writer,
+        Store([*map(group.client_address, group.names)], timeout=WATCHDOG) as reader,
+    ):
+        group.fix_leader()
+        watch = reader.watch("key", after=0)
+        writer.put("key", "before")
+        assert watch.wait(WATCHDOG).value == b"before"
+
+        def server_of_watch() -> str:
+            statuses = group.statuses().items()
+            return next((name for name, one in statuses if dict(one.figures)["watchers"]), "")
+
+        full = eventually(server_of_watch, "the replica with the watch")
+        group.fix_leader(wanted=group.others(full)[0])
+        group.powers[full].fail_writes()
+        writer.put("large", bytes(500_000))
+        writer.put("key", "after")
+        event = watch.wait(WATCHDOG)
+        assert event is not None, "the watch stayed on the full follower"
+        assert event.value == b"after"
+        assert group.await_status(full).full
+        group.powers[full].heal()
+
+
+@parallel_case
+def test_follower_without_space_for_a_snapshot_counts_as_full(folder: Path) -> None:
+    """Its log has space, but the leader no longer has the entries that it needs."""
+    with (
+        RaftGroup(folder, 3, seed=11, flags=(*FIXED_TIMING, *SNAPSHOTS), power=True) as group,
+        CommandClient([*map(group.client_address, group.names)], timeout=WATCHDOG) as client,
+    ):
+        leader = group.fix_leader()
+        behind, other = group.others(leader)
+        isolate(group, behind)
+        dropped = group.await_status(leader).last
+
+        def is_compacted() -> bool:
+            for _ in range(50):
+                client.submit(b"missed")
+            return group.await_status(leader).base > dropped
+
+        eventually(is_compacted, "the leader to drop entries that the follower lacks")
+        group.powers[behind].fail_writes()
+        group.proxy.heal()
+        eventually(lambda: group.await_status(behind).full, "a full disk")
+        group.powers[other].fail_writes()
+
+        def is_refused() -> bool:
+            with pytest.raises((NoSpaceError, OutcomeUnknown)) as caught:
+                client.submit(bytes(100_000))
+            return caught.type is NoSpaceError
+
+        eventually(is_refused, "a refusal for lack of space")
+        group.powers[behind].heal()
+        eventually(lambda: group.await_status(behind).last > dropped, "the snapshot")
+        eventually(lambda: not group.await_status(behind).full, "space to be noticed")
+        client.submit(b"stored by the follower that has caught up")
+        group.powers[other].heal()
+
+
 # --- failing and slow syncs ----------------------------------------------------------------------
 
 
