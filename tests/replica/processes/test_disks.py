@@ -157,7 +157,7 @@ def test_watch_leaves_a_follower_with_a_full_disk(folder: Path) -> None:
         event = watch.wait(WATCHDOG)
         assert event is not None, "the watch stayed on the full follower"
         assert event.value == b"after"
-        assert group.await_status(full).full
+        eventually(lambda: group.await_status(full).full, "a full disk")
         group.powers[full].heal()
 
 
