@@ -133,9 +133,10 @@ def response_before_commit(original: Any, self: KvRequestHandler, result: Any, b
     original(self, result, batch)
     if not isinstance(result, Appended):
         return
+    answered_early = (commands.PUT, commands.PUT_VERSION, commands.APPEND)
     for link, frame in batch:
         number, *requests = msgpack.unpackb(frame, use_list=False)
-        if all(request[2] in (commands.PUT, commands.APPEND) for request in requests):
+        if all(request[2] in answered_early for request in requests):
             answers = [(commands.OK, self.state_machine.revision + 1, 1)] * len(requests)
             self._answer("write_requests", [(link, frame)], [commands.pack_frame(number, *answers)])
 
