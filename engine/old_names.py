@@ -8,6 +8,7 @@ _MOVES = {
     ("engine.backup", "engine.labs.primary_backup"): "client key_table messages process "
     "store_server",
     ("engine.kv.client", "engine.kv.client.watches"): "store_watch watch watch_registry",
+    ("engine.kv.server", "engine"): "main=store_replica",
     ("engine.locks", "engine.kv.locks"): "child_command event_command fenced lease_renewal "
     "locked_command signals terminal=child_command",
     ("engine.locks", "engine.labs.locks"): "client lock_server messages process",

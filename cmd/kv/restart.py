@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from engine.kv.server.main import RestartCommands
+    from engine.store_replica import RestartCommands
 
 VERB = ("kv", "serve")
 ONE_TIME_FLAGS = ("--force-new-cluster",)
@@ -26,9 +26,9 @@ LISTEN_FLAGS = {
 def restart_commands(flags: Namespace, argv: Sequence[str], folder: str) -> RestartCommands | None:
     """Return the command lines for the replica in a folder, or None if this process was not started
     with `argv`."""
-    from engine.kv.server.main import RestartCommands
     from engine.runtime.self_restart import program_of
     from engine.storage.member_dir import relative_to_cwd
+    from engine.store_replica import RestartCommands
 
     if (program := program_of([*VERB, *argv])) is None:
         return None

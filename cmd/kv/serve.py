@@ -16,8 +16,8 @@ from engine_cmd.kv.quota import quota_flag
 from engine_cmd.replica_flags import add_replica_flags, replica_config
 
 if TYPE_CHECKING:
-    from engine.kv.server.main import ServeOptions
     from engine.replica.config import ReplicaConfig
+    from engine.store_replica import ServeOptions
 
 
 SNAPSHOT_BYTES = 64 << 20
@@ -79,7 +79,7 @@ def serve(argv: list[str]) -> int:
             from engine.storage.member_dir import read_member_id
 
             read_member_id(flags.dir)
-        from engine.kv.server.main import serve_replica
+        from engine.store_replica import serve_replica
 
         serve_replica(config, _options(flags, argv, config, allows_redis=True))
     return 0
@@ -110,7 +110,7 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
     replica = host.host_replica(cluster, flags.replica)
     config = host.host_config(cluster, replica, given)
     flags.token = config.token  # the Redis gateway uses the same keys, and the users beside them
-    from engine.kv.server.main import serve_host_replica
+    from engine.store_replica import serve_host_replica
 
     options = _options(flags, argv, config, allows_redis=replica.group != CONTROLLER)
     serve_host_replica(cluster, replica, config, options)
@@ -119,7 +119,7 @@ def _serve_host(flags: Namespace, argv: list[str], given: ReplicaConfig) -> None
 def _options(
     flags: Namespace, argv: list[str], config: ReplicaConfig, *, allows_redis: bool
 ) -> ServeOptions:
-    from engine.kv.server.main import ServeOptions
+    from engine.store_replica import ServeOptions
 
     gateway = redis_flags.gateway_factory(flags) if allows_redis else None
     commands = restart.restart_commands(flags, argv, config.folder)

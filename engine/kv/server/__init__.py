@@ -1,7 +1,8 @@
 """Server side of the store: one replica process and its clients.
 
-`main.py` assembles the replica of `engine kv serve`, and `process.py` runs it. `request_handler.py`
-connects clients with Raft: it batches requests into log entries and read-index rounds.
+`engine.store_replica` assembles the replica of `engine kv serve`, and `process.py` runs it.
+`request_handler.py` connects clients with Raft: it batches requests into log entries and read-index
+rounds.
 `watchers.py` sends events to watches, which `watch_index.py` finds by key. `frame_rights.py` checks
 the rights of requests. `level_negotiation.py` raises the format level. `admission.py` keeps writes
 within the quota, which `memory_watch.py` and `disk_watch.py` lower, and `deletion_reserve.py`

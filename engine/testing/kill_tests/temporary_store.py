@@ -44,7 +44,7 @@ REPLICA_MODULES = (
     "engine_cmd.kv",
     "engine_cmd.kv.serve",
     "engine.kv.cluster_config",
-    "engine.kv.server.main",
+    "engine.store_replica",
     "engine.wire.listening_socket",
 )
 """Modules that the keeper imports once for all replicas."""

@@ -191,7 +191,7 @@ def reasons_for(dialer: Dialer, message: object) -> list[str]:
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_message_follows_its_row(tmp_path: Path, kind: str) -> None:
     import_module("engine.replicated.request_handler")
-    import_module("engine.kv.server.main")
+    import_module("engine.store_replica")
     packages = ["engine.raft.", "engine.replica.", "engine.kv.", "engine.shards."]
     packages += ["engine.replicated."] if kind == "class" else []
     messages = [

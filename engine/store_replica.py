@@ -1,8 +1,8 @@
 """Assembly of the replica that `engine kv serve` runs.
 
 Its request handler is a `ShardRequestHandler`, since any store may be sharded later, or with
-`--class` a `ClassRequestHandler`. This module is therefore a layer of its own, above the rest of
-`engine.kv`, which does not import it.
+`--class` a `ClassRequestHandler`. It combines parts of `engine.kv`, `engine.shards`,
+`engine.replicated` and `engine.redis`, so this module lies in a layer above all four.
 
 The event loop and the handler refer to each other. Each class inherits from the one below it::
 
