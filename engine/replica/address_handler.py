@@ -29,11 +29,11 @@ _MESSAGES = frozenset((FindMember, MemberFound, GroupReplaced, ClientEndpoint))
 
 
 class AddressHandler:
-    """Runs an `AddressTracker` and an `AddressPublisher` for a replica, and turns away the members
-    of a replaced group.
+    """Runs an `AddressTracker` and an `AddressPublisher` for a replica. After
+    `--force-new-cluster`, it also rejects the messages of members of the old group.
 
-    `address` is the one that the replica advertises to peers, or listens on. `former_member` is its
-    ID before `--force-new-cluster`, or 0.
+    `address` is the peer address that the replica advertises, or else listens on. `former_member`
+    is the replica's ID before `--force-new-cluster`, or 0.
     """
 
     def __init__(
@@ -48,7 +48,8 @@ class AddressHandler:
         self._old_members_log = ThrottledLog()
 
     def filter_events(self, events: Sequence[RaftEvent], now: Nanos) -> list[RaftEvent]:
-        """Return the events for the rest of the replica, with a membership change if one is due.
+        """Handle the messages about addresses, and return all other events. If new addresses have
+        to be recorded in the log, append a membership change to the result.
 
         Raises RefusedError if this process must not take part in the group.
         """
@@ -104,7 +105,8 @@ class AddressHandler:
             )
 
     def _turn_away(self, link: Link, message: Any) -> None:
-        """Stop a member of the replaced group, before it serves clients with others of them."""
+        """Send `GroupReplaced` to a member of the group that `--force-new-cluster` has replaced.
+        That member then stops, so that the old members cannot form a majority and serve clients."""
         self._replica.environment.send((Send(link, GroupReplaced(message.to, message.sender)),))
         self._old_members_log.log(
             f"old member refused: {message.sender} belongs to the group before "
@@ -114,7 +116,8 @@ class AddressHandler:
     def _on_result(
         self, result: Appended | RequestRefused, members: tuple[tuple[int, str, bool], ...]
     ) -> None:
-        """Log a change that was appended; a refused one is requested again."""
+        """Log the new addresses if their membership change was appended. A refused change needs no
+        handling, since it is requested again later."""
         if type(result) is Appended:
             addresses = ",".join([f"{member}={address}" for member, address, _ in members])
             log_info(f"addresses recorded: {addresses}")

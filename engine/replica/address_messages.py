@@ -1,7 +1,7 @@
-"""Messages with which replicas find each other, beside those of Raft, and clients find replicas.
+"""Messages with which replicas find each other's addresses, and clients find the replicas.
 
-A replica that does not know `FindMember`, `GetMembers` or `ClientEndpoint` counts it as malformed
-and does not reply. The other messages are only sent as replies.
+A replica of a release that does not know `FindMember`, `GetMembers` or `ClientEndpoint` counts the
+message as malformed and does not reply. The other messages are only sent as replies.
 """
 
 # No `annotations` import: the codec reads the annotations as types.
@@ -11,9 +11,11 @@ from engine.wire.codec import register_message
 
 @register_message(210)
 class FindMember(Record):
-    """Request for a `MemberFound` if member `to` runs at the address that this is sent to.
+    """Probe that checks whether member `to` runs at the destination address; if so, that member
+    replies with `MemberFound`.
 
-    `addresses` are those at which the receiver should look for the sender; a mere probe has none.
+    A sender that may have moved lists in `addresses` where the receiver should look for it. A plain
+    probe has no addresses.
     """
 
     sender: int
@@ -28,27 +30,30 @@ class MemberFound(Record):
     sender: int
     to: int
     process: int
-    """Random number of the sender's process; it tells two copies of a data directory apart."""
+    """Random number that identifies the sender's process. It distinguishes two processes that run
+    on copies of the same data directory."""
     recorded: str
     """Address of the sender according to its own log."""
     recorded_index: int
     recorded_term: int
-    """Entry with that configuration, or the base of the log."""
+    """Index and term of the sender's log entry with its current membership, from which `recorded`
+    is taken. If that entry was compacted, they are those of the base of the log."""
     last_term: int
     last_index: int
-    """End of the sender's log."""
+    """Term and index of the last entry in the sender's log."""
     is_damaged: bool
     """True if the sender's log lacks entries because its disk was damaged."""
     leader: int
     members: tuple[tuple[int, str], ...]
-    """Address to which the sender sends its messages, for each member."""
+    """Pairs of (member ID, address at which the sender currently contacts that member)."""
     reaches: str
     """Address at which the sender has reached the receiver, or "" if it has had no reply yet."""
 
 
 @register_message(212)
 class GroupReplaced(Record):
-    """Reply to any message for member `sender`, whose data has become that of a new group."""
+    """Notice that the receiver's group was replaced with `--force-new-cluster`. The survivor sends
+    it in reply to any message for its old member ID, which is `sender`."""
 
     sender: int
     to: int
@@ -56,27 +61,33 @@ class GroupReplaced(Record):
 
 @register_message(213)
 class GetMembers(Record):
-    """Request of a client for `Members`, now and after each change while it stays connected."""
+    """Subscription of a client to the list of members. The replica sends `Members` at once, and
+    again after each change while the client stays connected."""
 
 
 @register_message(214)
 class Members(Record):
-    """Members of the sender's group, for a client."""
+    """List of the members of the sender's group and their client endpoints, which a replica sends
+    to subscribed clients."""
 
     sender: int
     commit: int
-    """Commit index of the sender, which orders the lists of a group."""
+    """Commit index of the sender. Of two lists from the same group, the one with the higher index
+    is newer."""
     endpoints: tuple[tuple[int, str], ...]
     """Client endpoint of each member; "" if it has not announced one."""
     keys: str
-    """Entries of the sender's allowed keys that have the role `replica`, one in each line."""
+    """Public keys of the replicas: the lines of the sender's list of allowed keys that have the
+    role `replica`."""
     configuration: int
-    """Number of the shard configuration, which has the endpoints of a sharded store; else -1."""
+    """Number of the sender's shard configuration, or -1 if the store is not sharded. The shard
+    configuration lists the endpoints of all groups."""
 
 
 @register_message(215)
 class ClientEndpoint(Record):
-    """Announcement of a member to the others: clients reach it at this address."""
+    """Message with which a member announces to the other members the address at which clients reach
+    it."""
 
     sender: int
     address: str

@@ -1,7 +1,9 @@
-"""Publication of a group's members to its clients, which follow them.
+"""Publishes the client endpoints of a group's members, so that clients can follow membership
+changes.
 
-The log has only the addresses for peers. So each member announces its client endpoint on every new
-connection to another one, and sends the list of all to the clients that have subscribed to it.
+The Raft log contains only the peer addresses. So each member announces its client endpoint on every
+new connection to another member, and sends the collected list to the clients that have subscribed
+to it.
 """
 
 from __future__ import annotations
@@ -19,28 +21,32 @@ if TYPE_CHECKING:
     from engine.wire.keyring import AllowList
 
 STRANGERS_MAX = 16
-"""Number of endpoints that are kept for senders which this member's log does not have yet."""
+"""Maximal number of client endpoints that are remembered for senders which are not yet members
+according to this replica's log."""
 
 
 class ListeningReplica(Replica, Protocol):
-    """Part of `engine.replica.replica_process.ReplicaProcess` that concerns addresses."""
+    """The attributes of `engine.replica.replica_process.ReplicaProcess` that `AddressHandler` and
+    `AddressPublisher` use."""
 
     request_handler: RequestHandler
     clients: str
 
 
 class AddressPublisher:
-    """Exchanges client endpoints with the other members, and keeps subscribers up to date. `token`
-    is the path of the replica's keys or token."""
+    """Exchanges client endpoints with the other members, and sends the list of endpoints to
+    subscribed clients. `token` is the path of the replica's key directory or token file."""
 
     def __init__(self, replica: ListeningReplica, token: str | None) -> None:
         self._replica = replica
         self._endpoints: dict[int, str] = {}
         self._subscribers: set[Link] = set()
         self._informed: set[Link] = set()
-        """Connections to members on which the own endpoint was announced."""
+        """Connections to other members on which this replica has already announced its client
+        endpoint."""
         self._published: object = None
-        """Content of the last list that all subscribers have got."""
+        """Content of the member list that was last sent to all subscribers, for detecting
+        changes."""
         self._allowed: AllowList | None = None
         if token and replica.clients.startswith("tcp://") and is_keyring_path(token):
             from engine.wire.keyring import Keyring  # only needed with keys
@@ -61,11 +67,12 @@ class AddressPublisher:
             del self._endpoints[stranger]
 
     def on_link_change(self, link: Link) -> None:
-        """Forget what was sent or requested on a connection that has opened or closed."""
+        """Reset the state of a connection that has opened or closed: a peer needs this replica's
+        endpoint again, and a client loses its subscription."""
         (self._informed if link.role == PEER else self._subscribers).discard(link)
 
     def announce(self) -> None:
-        """Send the own endpoint to the members that may not have it."""
+        """Send this replica's client endpoint to each member that may not know it yet."""
         raft, address = self._replica.raft, self._replica.clients
         links = raft.membership.links
         if raft.node_id not in links:
@@ -80,7 +87,7 @@ class AddressPublisher:
         self._informed = peers
 
     def publish(self) -> None:
-        """Send the members to all subscribers if they have changed."""
+        """Send the member list to all subscribed clients if it has changed."""
         if self._allowed is not None and self._allowed.reload_if_changed():
             self._keys = self._replica_keys()
         members = self._members()
@@ -92,7 +99,8 @@ class AddressPublisher:
             self._replica.environment.send([Send(link, members) for link in self._subscribers])
 
     def _members(self) -> Members:
-        """Return the list for clients. A removed member is in it until that is committed."""
+        """Return the member list for clients. A removed member stays in the list until its removal
+        is committed."""
         raft = self._replica.raft
         committed = raft.membership.configuration_at(raft.commit_index).members
         members = sorted({*raft.membership.links, *[member.id for member in committed]})

@@ -1,19 +1,19 @@
-"""Moved members: finds them at their new addresses, and records those in the log.
+"""Finds members that have moved to a new address, and records the new addresses in the Raft log.
 
-A member that may have moved announces its addresses to the others, wherever its log, `--initial` or
-another member places them. The receiver probes these addresses and the one that it has used so far.
-These rules decide between them:
+A member that may have moved announces its addresses to the other members. It contacts them at the
+addresses given by its log, by `--initial` and by other members' replies. The receiver probes the
+announced addresses and the one that it has used so far, and chooses by these rules:
 
-* An address at which the member replies is kept. So outdated parameters and copies of a data
-  directory displace no running member, and no address changes back and forth.
-* Only addresses that the member itself has announced can replace it.
+* The address in use is kept as long as the member replies there. So outdated parameters and copies
+  of a data directory displace no running member, and no address changes back and forth.
+* The address in use can be replaced only by one that the member itself has announced.
 * A member that replies at the address in its own log has not moved. If the group has recorded
   another address since, this is an old copy, or a member that the operator is about to move.
 
-The chosen address is a route (`Membership.set_route`) until the leader has recorded it with an
-ordinary membership change. Raft's messages name their receiver, so one that arrives at the wrong
-member is lost and nothing else. A group in which no member has moved and that has a leader sends
-none of these messages.
+The chosen address is a local override (`Membership.set_route`) until the leader has recorded it
+with an ordinary membership change. Raft's messages name their receiver, so a message that arrives
+at the wrong member is simply dropped. A group that has a leader and no moved member sends none of
+these messages.
 """
 
 from __future__ import annotations
@@ -35,10 +35,11 @@ if TYPE_CHECKING:
 PROBE_INTERVAL: Nanos = SECOND // 8
 SILENCE: Nanos = 3 * SECOND // 4
 REPLIES_MIN = 3
-"""An address is given up after `SILENCE` without a reply, if the member has meanwhile replied this
-often at another one. A member that is merely slow is as slow at both."""
+"""Number of replies needed from a member's new address before its old address is given up. The old
+address must also have been silent for `SILENCE`. A member that is merely slow does not meet both
+conditions, since it is equally slow at both addresses."""
 FORGET_AFTER: Nanos = 3 * SECOND
-"""Time after which an announcement that was not repeated no longer counts."""
+"""Time after which an announced address is forgotten, unless the member announces it again."""
 LEADERLESS_DELAY: Nanos = SECOND
 """Time without a leader after which a member announces itself although it has not moved."""
 ADDRESSES_MAX = 8
@@ -53,9 +54,11 @@ class AddressSettings(Record):
     expected: Mapping[int, str]
     """Addresses of the members according to `--initial`, which may be outdated."""
     pinned: Collection[str]
-    """Addresses that `--via` maps. They are never replaced, since the way to them is given."""
+    """Addresses for which `--via` gives an explicit route. They are never replaced by an announced
+    address."""
     process: int
-    """Random number of this process."""
+    """Random number that identifies this process, to distinguish it from one that runs on a copy of
+    the same data directory."""
 
 
 class Notice(Record):
@@ -66,15 +69,17 @@ class Notice(Record):
 
 
 class _Search:
-    """Search for a member that has announced itself."""
+    """State of the search for the current address of one member, which has announced that it may
+    have moved."""
 
     def __init__(self) -> None:
         self.announced: dict[str, Nanos] = {}
         """Time of the last announcement of each address, the preferred address first."""
         self.reached = ""
-        """Address in use, once the member has replied there."""
+        """Address at which the member is contacted, once it has replied there; "" until then."""
         self.replies: dict[str, list[MemberFound]] = {}
-        """Replies at other addresses since the last one at the address in use."""
+        """Replies that the member has sent from other addresses, by address. A reply from the
+        address in use clears them."""
         self.first_reply_at: Nanos = 0
 
 
@@ -86,7 +91,7 @@ class AddressTracker:
         self.notices: list[Notice] = []
         """Lines that the caller has yet to log."""
         self.due_at: Nanos = 0
-        """Time from which `probes` and `change` should be called."""
+        """Time at which the caller should next call `probes` and `change`."""
         self._searches: dict[int, _Search] = {}
         self._hints: dict[int, str] = {}
         """Addresses of the members according to the last reply of another member."""
@@ -94,7 +99,8 @@ class AddressTracker:
         self._reached_at: dict[int, str] = {}
         """Address at which each follower reaches this member, while it is the leader."""
         self._reached_in = (0, "")
-        """Term and recorded address to which `_reached_at` belongs."""
+        """Raft term and this member's address in the log at the time when `_reached_at` was
+        collected. If either changes, `_reached_at` is cleared."""
         self._warnings: dict[int, str] = {}
 
     # --- this member -----------------------------------------------------------------------------
@@ -115,7 +121,8 @@ class AddressTracker:
         return tuple([address for address in addresses if address not in ("", recorded)])
 
     def _note_leader(self, now: Nanos) -> None:
-        """Forget what other members have reported, once it may be outdated."""
+        """Record whether there is a leader, and discard the addresses reported by other members if
+        they may be outdated."""
         raft = self._raft
         if raft.leader or self._leader_seen_at is None:
             self._leader_seen_at, self._hints = now, {}
@@ -154,7 +161,8 @@ class AddressTracker:
     # --- messages --------------------------------------------------------------------------------
 
     def probes(self, now: Nanos) -> list[Send]:
-        """Return the announcements and probes of one interval."""
+        """Return the `FindMember` messages to send now: this member's own announcements, and probes
+        for the members that are being searched for."""
         self.due_at = now + PROBE_INTERVAL
         self._note_leader(now)
         sends = self._announcements() if self._must_announce(now) else []
@@ -171,7 +179,8 @@ class AddressTracker:
         return sends
 
     def on_find(self, request: FindMember, now: Nanos) -> MemberFound | None:
-        """Handle an announcement or a probe, and return the reply if it is for this member."""
+        """Handle a `FindMember` message and return the reply, or None if it is addressed to another
+        member."""
         raft, membership = self._raft, self._raft.membership
         if request.to != raft.node_id:
             return None
@@ -199,7 +208,8 @@ class AddressTracker:
         )
 
     def on_found(self, link: Link, reply: MemberFound, now: Nanos) -> None:
-        """Handle a reply. Raises RefusedError if this process is a copy of a running member."""
+        """Handle the reply to a `FindMember` message. Raises RefusedError if the reply shows that
+        another process already runs as this member."""
         raft, member = self._raft, reply.sender
         if reply.to != raft.node_id or link.role != PEER or member not in raft.membership.links:
             return
@@ -247,7 +257,8 @@ class AddressTracker:
     def _choose(
         self, member: int, replies: Mapping[str, MemberFound], announced: Sequence[str]
     ) -> str:
-        """Return the address to use for a member that is silent at the one in use; "" for none."""
+        """Choose a new address for a member that no longer replies at the address in use, from its
+        `replies` at other addresses. Return "" if none is acceptable."""
         recorded, reply = self._recorded(member), next(iter(replies.values()))
         places = " and ".join(replies)
         if len({one.process for one in replies.values()}) > 1:
@@ -274,7 +285,8 @@ class AddressTracker:
         return reply.last_index < role.match_index(reply.sender)
 
     def _is_superseded(self, reply: MemberFound) -> bool:
-        """Return whether this log has the sender's configuration, and so it or a later one."""
+        """Return whether this member's log contains the membership entry that the sender of `reply`
+        goes by. If so, this member's view of the addresses is at least as new as the sender's."""
         log = self._raft.log
         index = reply.recorded_index
         return index < log.base or (index <= log.last and log.term(index) == reply.recorded_term)
@@ -288,7 +300,8 @@ class AddressTracker:
     # --- the log ---------------------------------------------------------------------------------
 
     def change(self) -> tuple[tuple[int, str, bool], ...] | None:
-        """Return the members that a leader should request to record new addresses, or None."""
+        """Return the member list for a membership change that records the addresses of moved
+        members. Return None if no member has moved, or if this member is not the leader."""
         raft, leader = self._raft, self._raft.role
         if type(leader) is not Leader:
             return None
@@ -307,5 +320,6 @@ class AddressTracker:
         return tuple([(m.id, moved.get(m.id, m.address), m.role != LEARNER) for m in members])
 
     def _has_replied(self, leader: Leader, member: int) -> bool:
-        """Return whether a member follows this leader, so that its route is not outdated."""
+        """Return whether a member is alive and has acknowledged entries of this leader, which
+        proves that the address used for it is current."""
         return leader.match_index(member) > 0 and leader.is_alive(member)

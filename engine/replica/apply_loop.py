@@ -39,18 +39,20 @@ class Applier:
         self.applied_index = 0
         """Index of the last entry that the state machine has applied."""
         self.applied_bytes = 0
-        """Size of the applied entries that no local snapshot covers."""
+        """Total size of the entries that were applied since the last local snapshot."""
         self.loaded_bytes = 0
         """Total size of the snapshots read."""
         self.has_backlog = False
         """True if there are entries or snapshots to apply."""
         self.awaits_snapshot = False
-        """True if a snapshot comes next, which a job reads."""
+        """True while a background job reads a snapshot that must be restored before more entries
+        are applied."""
         self._snapshot_index = 0
         self._committed_index = 0
 
     def add(self, ranges: tuple[ApplyRange, ...]) -> ReadSnapshot | None:
-        """Add committed ranges; return the job to start if a snapshot comes next."""
+        """Queue ranges of committed entries for applying. If a range starts from a snapshot, return
+        the job that reads the snapshot, which the caller must start."""
         work = None
         for committed in ranges:
             if committed.from_snapshot:  # the snapshot covers all earlier ranges
@@ -60,8 +62,8 @@ class Applier:
         return work
 
     def apply(self, size: int) -> None:
-        """Apply entries of about this size in total, but at least one. There must be a backlog that
-        does not wait for a snapshot."""
+        """Apply the next committed entries, about `size` bytes in total but at least one entry.
+        Call it only if `has_backlog` is set and `awaits_snapshot` is not."""
         first, last = self.applied_index + 1, self._committed_index
         if last - first >= APPLY_ENTRIES:
             last = first + APPLY_ENTRIES - 1
@@ -84,8 +86,8 @@ class Applier:
             yield chunk
 
     def restore(self, work: ReadSnapshot, state: object) -> bool:
-        """Replace the state by the one just read; return False if a later snapshot was installed
-        meanwhile."""
+        """Install `state`, which the job `work` has read from a snapshot, in the state machine. Do
+        nothing and return False if a later snapshot has arrived meanwhile."""
         if not self.awaits_snapshot or self._snapshot_index != work.last:
             return False
         self.awaits_snapshot, self.has_backlog = False, work.last < self._committed_index

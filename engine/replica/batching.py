@@ -1,13 +1,13 @@
 """Adaptive batching (group commit): how long to wait for more requests before the next entry.
 
 Closed-loop clients send the next request when the previous one is answered, so they move in step
-with the entries that carry their requests. Without waiting they split into two groups that take
-turns, and each entry carries half of the possible requests. If the server waits briefly for the
-clients that it has just answered, all of them are in the next entry: fewer entries, and lower
-latency for all clients. If other clients arrive instead, the wait is wasted; so after a wait in
-vain there is a pause without waiting, which doubles each time. (Group commit with a timer: DeWitt
-et al., "Implementation techniques for main memory database systems", 1984, section 5.2; here the
-clients themselves are the timer.)
+with the entries that carry their requests. If the server never waits, they split into two groups
+that take turns, and each entry carries half of the possible requests. If the server waits briefly
+for the clients that it has just answered, all of them are in the next entry: there are fewer
+entries, and all clients see lower latency. If those clients do not send again, the wait is wasted.
+So after a useless wait, some entries are sent without waiting, and their number doubles each time.
+(This is group commit with a timer: DeWitt et al., "Implementation techniques for main memory
+database systems", 1984, section 5.2. Here the clients themselves are the timer.)
 
 `deferrable_acks` finds acknowledgements that a busy leader can defer to the next iteration of its
 event loop. A quorum is sufficient, so many acknowledgements arrive too late to matter: the leader's
@@ -30,29 +30,32 @@ if TYPE_CHECKING:
 
 WAIT_MIN: Nanos = SECOND // 1000
 WAIT_MAX: Nanos = SECOND // 125
-"""Limits of the longest wait, which is as long as the last entry took."""
+"""Lower and upper bound of the time to wait for more requests. Within these bounds, the wait lasts
+at most as long as the last entry took from being sent to being answered."""
 PAUSE_MAX = 64
-"""Maximal number of entries without waiting, after waits in vain."""
+"""Maximal number of entries that are sent without waiting for more requests, after such waits have
+repeatedly been useless."""
 NO_ACKS, DISK_ACKS, ALL_ACKS = 0, 1, 2
 BUSY_BATCH = 16
-"""Number of requests in one entry from which the replica counts as busy."""
+"""A replica counts as busy if one log entry carries at least this many requests."""
 
 
 class AdaptiveBatching:
-    """Tracks how many requests are expected, and until when to wait for them."""
+    """Decides when to send the next log entry (group commit): it tracks how many client requests
+    are expected, and until when to wait for them."""
 
     def __init__(self) -> None:
         self._expected = 0
         self._last_sent_at: Nanos = 0
         """Time when the last entry was sent."""
         self.deadline: Nanos = 0
-        """Time at which to stop waiting."""
+        """Time at which the next entry is sent even if expected requests are still missing."""
         self._pause = 1
         self._skip = 0
 
     def on_replies_sent(self, answers: int, waiting: int, now: Nanos) -> None:
-        """Expect requests from the clients that were just answered, besides those already
-        waiting."""
+        """Start waiting for the next batch after `answers` requests were answered. Expect as many
+        new requests, in addition to the `waiting` ones that are already queued."""
         if self._skip:
             self._skip -= 1
             self._expected = 0
@@ -61,7 +64,8 @@ class AdaptiveBatching:
             self._expected, self.deadline = answers + waiting, now + patience
 
     def should_send(self, present: int, now: Nanos) -> bool:
-        """Return whether to send the next entry with the requests present now."""
+        """Return whether to send the next entry now, with the `present` requests that are queued,
+        instead of waiting for more."""
         if self._expected and present < self._expected:
             if now < self.deadline:
                 return False
@@ -74,8 +78,9 @@ class AdaptiveBatching:
 
 
 def deferrable_acks(raft: Raft) -> int:
-    """Return which expected acknowledgements would change nothing: those of this member's own disk
-    (`DISK_ACKS`), or of all members (`ALL_ACKS`)."""
+    """Return which outstanding acknowledgements a leader may handle later, because they cannot
+    advance the commit index: `NO_ACKS`, `DISK_ACKS` (the sync of its own disk) or `ALL_ACKS` (also
+    the replies of followers)."""
     leader, last = raft.role, raft.log.last
     if type(leader) is not Leader or not raft.state_is_synced():
         return NO_ACKS

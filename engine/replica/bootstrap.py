@@ -24,17 +24,19 @@ from engine.storage.wal import DiskFull, WriteAheadLog
 
 
 def draw_salt() -> int:
-    """Return a random number for a log segment."""
+    """Return a random 64-bit salt for a new segment of the write-ahead log."""
     return secrets.randbits(64)
 
 
 def is_wildcard(address: str) -> bool:
-    """Return whether a server that listens at this address has to advertise another one."""
+    """Return whether an address is a TCP wildcard (0.0.0.0 or [::]). A server can listen on it, but
+    has to advertise another address."""
     return address.startswith(("tcp://0.0.0.0:", "tcp://[::]:"))
 
 
 def own_address(member_dir: MemberDirectory, config: ReplicaConfig, members: Configuration) -> str:
-    """Return the address at which peers can reach a member, before it listens."""
+    """Return the address at which peers can reach the member in `member_dir`, without opening a
+    socket. A wildcard is replaced by the address from `--initial` or from `members`."""
     default = f"ipc://{os.path.join(member_dir.path, 'peers')}"
     address = config.advertised[0] or config.peers or default
     if not is_wildcard(address):
@@ -44,7 +46,8 @@ def own_address(member_dir: MemberDirectory, config: ReplicaConfig, members: Con
 
 
 def open_log(member_dir: MemberDirectory, config: ReplicaConfig) -> WriteAheadLog:
-    """Open the log; a new one starts with the founding members, if this member is one of them."""
+    """Open the member's write-ahead log. If the log is new and `config` lists founding members,
+    write them into it as the first configuration."""
     try:
         log = WriteAheadLog.open(member_dir.log, config.log, draw_salt)
         if config.has_log and GROUP not in log.recovered:
@@ -77,7 +80,8 @@ def write_first_snapshot(
     chunks: Iterable[bytes],
     settings: WalConfig,
 ) -> None:
-    """Write the log of a group that begins with a snapshot up to `end`. Raises OSError."""
+    """Create the snapshot and the log with which a new group of `members` starts. The snapshot
+    consists of `chunks`, and covers all entries up to `end`. Raises OSError."""
     first = encode_configuration(initial_configuration(members))
     writer = SnapshotStore(directory, GROUP).writer(end.last, end.term, first)
     for chunk in chunks:
@@ -96,7 +100,8 @@ def latest_configuration(recovered: RecoveredLog) -> Configuration:
 
 
 def check_members(member_dir: MemberDirectory, recovered: RecoveredLog) -> None:
-    """Refuse to start if entries are missing and no other member can supply them."""
+    """Raise RefusedError if the log has lost entries and this member is the only voter, so that no
+    other member can supply them."""
     voters = latest_configuration(recovered).voters
     if recovered.missing_until is not None and voters == (member_dir.member,):
         raise RefusedError(

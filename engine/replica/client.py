@@ -40,17 +40,16 @@ from engine.wire.key_roles import READ_ONLY_KEY
 LEADER_RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before the next attempt if no leader is known."""
 SILENCE_MAX: Nanos = 2 * SECOND
-"""Time without an answer after which the next server is tried: a stopped one stays connected."""
+"""Time without an answer after which the client tries the next server. A timeout is needed because
+a suspended server keeps its connections open."""
 
 MUTATING_REQUESTS = (Start, Reconfigure, RequestTransfer, Restart)
 """Admin requests that change something; without a reply their outcome is unknown."""
 
 
 class LeaderCache:
-    """Addresses of the members, and the current leader, which each leader redirect updates.
-
-    The calls of a client share it.
-    """
+    """Client endpoints of a group's members, and which of them is believed to be the leader. All
+    calls of one client share the cache, and each redirect updates it."""
 
     def __init__(self, servers: Sequence[str]) -> None:
         if not servers:
@@ -81,8 +80,8 @@ class LeaderCache:
         return self.server
 
     def switch_to(self, member: int) -> bool:
-        """Switch to this member, or to the next server if it is unknown; return whether it was
-        known."""
+        """Make `member` the server to try next, and return True. If its address is unknown, move on
+        to the next server in the list, and return False."""
         address = self.addresses.get(member, "")
         if address in self.servers:
             self.current = self.servers.index(address)
@@ -92,9 +91,9 @@ class LeaderCache:
 
 
 class LeaderCall(RetryingCall[Count | int]):
-    """Request sent to the leader, with leader redirect: a rejection names the member to try next. A
-    command is not sent again after the leader may have received it, since it could be executed
-    twice."""
+    """Call that sends a request to the leader, and follows redirects: a rejection names the member
+    to try next. A command is not sent again once the leader may have received it, since it could be
+    executed twice."""
 
     retry_interval = SECOND // 10
 
@@ -176,7 +175,8 @@ def _as_member(member: object) -> tuple[int, str, bool]:
 
 
 class CommandClient(Client):
-    """Client of a replica group; a context manager. Threads take turns.
+    """Client that submits commands to a replica group; a context manager. Threads may share it, and
+    their calls run one at a time.
 
     `servers` are the client endpoints of the replicas. `timeout` is in seconds, None to wait
     forever. `token` is a token file or a key directory, for TCP. Methods raise OutcomeUnknown if
@@ -196,7 +196,8 @@ class CommandClient(Client):
         return int(self._run(Submit(self._next_number(), command)))
 
     def count_commands(self) -> Count:
-        """Return the number of commands, including all that were completed before."""
+        """Return the number of commands in the log. The read is linearizable: it includes every
+        command that was completed before the call."""
         count: Count = self._run(GetCount(self._next_number()))
         return count
 
@@ -205,14 +206,16 @@ class CommandClient(Client):
 
 
 class AdminRequest(Protocol):
-    """Request whose reply has the same number; each state machine adds its own."""
+    """Any request to a replica's admin endpoint. Its reply carries the same `number`. Each state
+    machine may define further requests."""
 
     @property
     def number(self) -> int: ...
 
 
 class AdminCall(RetryingCall[Any]):
-    """Request to one replica."""
+    """Call that sends an admin request to one replica, and waits for the reply with the same
+    number."""
 
     def __init__(
         self, address: str, connected: set[str], request: AdminRequest, timeout: Nanos | None
@@ -239,9 +242,11 @@ class AdminCall(RetryingCall[Any]):
 
 
 class AdminClient(Client):
-    """Client of one replica's admin endpoint; a context manager. Threads take turns.
+    """Client of one replica's admin endpoint; a context manager. Threads may share it, and their
+    calls run one at a time.
 
-    Methods raise ConnectionFailed if the replica does not answer, RefusedError with its reason.
+    Methods raise ConnectionFailed if the replica does not answer, and RefusedError, with the
+    replica's reason, if it refuses.
     """
 
     def __init__(self, address: str, **options: Unpack[ClientOptions]) -> None:
@@ -266,13 +271,14 @@ class AdminClient(Client):
         return started
 
     def change_members(self, members: Sequence[tuple[int, str, bool]]) -> None:
-        """Change the members to these: (number, peer endpoint, votes)."""
+        """Replace the group's member list by `members`, each given as (ID, peer endpoint, whether
+        it votes)."""
         listed = as_list(members, "members", "a list of (number, peer endpoint, votes)")
         self._run_command(Reconfigure(self._next_number(), tuple(map(_as_member, listed))))
 
     def transfer_leadership(self, target: int = 0) -> None:
-        """Transfer leadership to this member, or to the most up-to-date one; only the leader
-        can."""
+        """Transfer leadership to the member `target`, or with 0 to the most up-to-date member. The
+        replica must be the leader."""
         self._run_command(RequestTransfer(self._next_number(), as_integer(target, "target")))
 
     def _run_command(self, request: AdminRequest) -> None:

@@ -17,8 +17,8 @@ COMMAND_BYTES_MAX = 1 << 20
 
 @register_message(SUBMIT)
 class Submit(Record):
-    """Append this command. The reply is `Submitted` once it is committed and applied, else
-    `Rejected`."""
+    """Request to append a command to the log. The reply is `Submitted` once the command is
+    committed and applied, otherwise `Rejected`."""
 
     number: int
     command: bytes
@@ -26,8 +26,8 @@ class Submit(Record):
 
 @register_message(SUBMITTED)
 class Submitted(Record):
-    """Reply of member `sender`: for each request its number, and the number of the command in the
-    log."""
+    """Reply of member `sender` to `Submit` requests whose commands were applied. `done` has a pair
+    for each: (number of the request, number of the command in the log)."""
 
     sender: int
     done: tuple[tuple[int, int], ...]
@@ -35,8 +35,9 @@ class Submitted(Record):
 
 @register_message(146)
 class Rejected(Record):
-    """Reply: the requests were not executed, or with `unknown` they may be. `leader` is the member
-    to try instead, 0 if unknown. Without `numbers` it only says why the reads of a client wait."""
+    """Reply that the requests with these `numbers` were not executed, or, if `unknown` is set, that
+    their outcome is unknown. `leader` is the member to try instead, 0 if unknown. If `numbers` is
+    empty, the message only explains why the client's reads are still waiting."""
 
     sender: int
     numbers: tuple[int, ...]
@@ -47,7 +48,8 @@ class Rejected(Record):
 
 @register_message(147)
 class GetCount(Record):
-    """Return the number of commands, including all that were completed before."""
+    """Request for the number of commands in the log, including all that were completed before the
+    request. The reply is `Count`."""
 
     number: int
 
@@ -68,13 +70,14 @@ class Count(Record):
 
 @register_message(149)
 class GetStatus(Record):
-    """Return the `Status` of the replica."""
+    """Request for the `Status` of the replica."""
 
     number: int
 
 
 class MemberStatus(Record):
-    """Member of a group; `match`, `state` and `silent_ms` are the leader's view of it."""
+    """Status of one member of a group. `match` (its last replicated index), `state` (of its
+    replication) and `silent_ms` (the time since its last reply) are as the leader sees them."""
 
     id: int
     address: str
@@ -85,11 +88,12 @@ class MemberStatus(Record):
 
 
 class SlowRequest(Record):
-    """Slow request, see `engine.kv.server.slowlog`. `number` increases with each one.
+    """Entry of a replica's slow log (`engine.kv.server.slowlog`). `number` increases with each
+    entry.
 
-    `waited` names the phase that took longest, `ended` the outcome, `others` the number of slow
-    requests in the same batch. `key` is truncated if `cut` is set; `session` is the end of the
-    client's session ID.
+    `waited` names the phase that took longest, and `ended` the outcome. `others` is the number of
+    further slow requests in the same batch. `key` is truncated if `cut` is set; `session` is the
+    end of the client's session ID.
     """
 
     number: int
@@ -107,12 +111,13 @@ class SlowRequest(Record):
 
 @register_message(150)
 class Status(Record):
-    """Status of a replica.
+    """Status of a replica, the reply to `GetStatus`.
 
-    `lost`: a part of its log was damaged, and it does not vote until it has that part again.
-    `full`: its disk is full. `log_bytes` is the size of live entries, `disk_bytes` that of all
-    files. `counters` only increase while the process runs, `figures` are current values, `slow` are
-    recent slow requests, and `redis` is the address for Redis clients, "" if there is none.
+    `lost` is set if a part of its log was damaged; it does not vote until it has received that part
+    again. `full` is set if its disk is full. `log_bytes` is the size of the entries still in the
+    log, `disk_bytes` that of all files. `counters` only increase while the process runs, whereas
+    `figures` are current values. `slow` lists recent slow requests, and `redis` is the address for
+    Redis clients, "" if there is none.
     """
 
     number: int
@@ -146,8 +151,8 @@ class Status(Record):
 
 @register_message(151)
 class ReadApplied(Record):
-    """Return up to `limit` entries applied after entry `after`, as soon as there are any. The reply
-    is `AppliedEntries`."""
+    """Request for up to `limit` applied entries that follow entry `after`. The reply,
+    `AppliedEntries`, is sent as soon as there is at least one."""
 
     number: int
     after: int
@@ -156,10 +161,10 @@ class ReadApplied(Record):
 
 @register_message(152)
 class AppliedEntries(Record):
-    """Reply with entries from `first` on: (term, kind, body).
+    """Reply to `ReadApplied`: log entries from index `first` on, each as (term, kind, body).
 
-    If the entries after `after` are covered by a snapshot, there are none: continue after entry
-    `first` - 1, with this number of `commands` and this `digest`.
+    If the requested entries were compacted into a snapshot, `entries` is empty. The reader then
+    continues after entry `first` - 1; `commands` and `digest` describe the state at that entry.
     """
 
     number: int
@@ -171,8 +176,8 @@ class AppliedEntries(Record):
 
 @register_message(153)
 class Start(Record):
-    """Append a command without waiting for its result (Start in MIT's labs). The reply is
-    `Started`."""
+    """Request to append a command without waiting for its result, like `Start` in MIT's labs. The
+    reply is `Started`."""
 
     number: int
     command: bytes
@@ -180,8 +185,8 @@ class Start(Record):
 
 @register_message(154)
 class Started(Record):
-    """Reply: `command_number` is the number of the command if its entry is committed; 0 if this
-    member is not the leader."""
+    """Reply to `Start`. `command_number` is the number that the command will have if its entry gets
+    committed, or 0 if this member is not the leader."""
 
     number: int
     command_number: int
@@ -190,7 +195,8 @@ class Started(Record):
 
 @register_message(155)
 class Reconfigure(Record):
-    """Change the members to these (id, address, votes). The reply is `AdminReply`."""
+    """Request to replace the group's member list by `members`, each as (id, address, whether it
+    votes). The reply is `AdminReply`."""
 
     number: int
     members: tuple[tuple[int, str, bool], ...]
@@ -198,8 +204,8 @@ class Reconfigure(Record):
 
 @register_message(156)
 class RequestTransfer(Record):
-    """Transfer leadership to this member; 0 selects the most up-to-date one. The `AdminReply` only
-    confirms the attempt."""
+    """Request to transfer leadership to the member `target`, or with 0 to the most up-to-date
+    member. The `AdminReply` only confirms that the transfer was started."""
 
     number: int
     target: int
@@ -217,8 +223,8 @@ class AdminReply(Record):
 
 @register_message(204)
 class PrepareRestart(Record):
-    """Request to check that the installed code starts, answered with `AdminReply`: see
-    `engine.kv.server.restart`."""
+    """Request to check, before a restart, that the installed version of engine can start. The reply
+    is `AdminReply`. See `engine.kv.server.restart`."""
 
     number: int
 

@@ -175,7 +175,7 @@ class CommandLogHandler(RequestHandler):
     # --- the state machine -----------------------------------------------------------------------
 
     def apply_entry(self, index: int, entry: Entry) -> int:
-        """Apply the entry; return the number of commands before it."""
+        """Apply an entry, and return the number of commands that were applied before it."""
         before = self.state.commands
         self.state.apply(entry)
         return before

@@ -24,24 +24,26 @@ class ServerLimits(Record):
     """Time without new entries after which a small snapshot is taken, so that an idle replica uses
     less of its disk; 0 for never."""
     snapshot_pause: int = 0
-    """Pause between the parts of a large snapshot, relative to the time that the last part took. It
-    leaves processor and disk to requests."""
+    """Length of the pause between two parts of a large snapshot, as a multiple of the time that the
+    last part took to write. The pauses leave processor and disk to client requests."""
     reserve: int = 1 << 20
     """Log space in bytes that is reserved for terms and votes when the disk is full."""
     apply_bytes: int = 1 << 20
     """Size of the entries that are applied in one iteration of the event loop."""
     snapshot_bytes_max: int = 0
-    """Limit up to which `snapshot_bytes` grows with the size of the last snapshot."""
+    """Upper bound for the amount of log between two snapshots. That amount starts at
+    `snapshot_bytes`, and grows with the size of the last snapshot."""
 
 
 class ReplicaConfig(Record):
-    """Start parameters of a replica. An empty endpoint is a socket in the data directory.
+    """Start parameters of a replica. If `peers`, `clients` or `admin` is "", that endpoint is a
+    Unix socket in the data directory.
 
-    `initial_members` are the founding members by ID; after the first start they only name addresses
-    at which to look for members that have moved. `via` maps addresses to other ones that reach the
-    same server. `token` is the path of the token file or of the key directory, for TCP.
-    `advertised` are the addresses given to peers, clients and administrators, if they differ from
-    the addresses that the replica listens on.
+    `initial_members` has the peer addresses of the founding members by ID. After the first start,
+    it only gives addresses at which to look for members that have moved. `via` maps addresses to
+    other ones that reach the same server. `token` is the path of the token file or of the key
+    directory, for TCP. `advertised` are the addresses given to peers, clients and administrators,
+    if they differ from the addresses that the replica listens on.
     """
 
     folder: str
@@ -61,9 +63,11 @@ class ReplicaConfig(Record):
     health: tuple[str, int] | None = None
     """Host and port for HTTP probes."""
     health_is_reserved: bool = False
-    """True if a supervisor has reserved that port."""
+    """True if a supervisor holds the port of `health` for this replica, so that the replica must
+    bind it with SO_REUSEPORT."""
     has_log: bool = False
-    """True if the log is created before the start, so that an empty one has lost its records."""
+    """True if the log was created before this start. An empty log then means that its files were
+    lost, and the replica refuses to start."""
 
 
 def parse_members(texts: Iterable[str]) -> dict[int, str]:

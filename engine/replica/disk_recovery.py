@@ -3,11 +3,11 @@
 A member without its disk does not know how it has voted, so it must not vote again. It starts with
 a new ID and announces it to the other replicas. The leader then replaces the old member by the new
 one, which gets all data from the others before it votes. If a majority has lost its disks, no
-leader can do that, and the group stays unavailable: what was committed may be lost.
+leader can do that, and the group stays unavailable, since committed entries may be lost.
 
-A disk may be found again after its member was replaced, and that member does not know of the
-replacement. So every member without a leader announces itself, and gets its address back in the
-same way.
+A lost disk may turn up again after its member was replaced. A member that starts from that disk
+does not know of the replacement. So every member without a leader announces itself, and the leader
+gives it its address back in the same way.
 """
 
 # No `annotations` import: the codec reads the annotations as types.
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 ANNOUNCE_INTERVAL: Nanos = SECOND // 5
 FORGET_AFTER: Nanos = 5 * SECOND
-"""Time after which an announcement that was not repeated no longer counts."""
+"""Time after which a member's announcement is ignored, unless the member repeats it."""
 MAJORITY_LOST = (
     "a majority of the replicas has lost its disks, so the store cannot continue: restore a backup"
 )
@@ -33,8 +33,8 @@ MAJORITY_LOST = (
 
 @register_message(158)
 class AnnounceMember(Record):
-    """Announcement of the member that runs at an address. `is_new` is set if it is not in its own
-    configuration, which means that it has lost its disk."""
+    """Announcement that `member` runs at `address`. `is_new` is set if the member is missing from
+    the configuration in its own log, which means that it has lost its disk."""
 
     member: int
     address: str
@@ -42,10 +42,11 @@ class AnnounceMember(Record):
 
 
 class DiskRecovery:
-    """Announces this member while it may not be part of the group, and replaces others that have
-    lost their disks.
+    """Replaces members that have lost their disks. A member that may not belong to the group
+    announces itself, and the leader puts it in the place of the old member at the same address.
 
-    `address` is that of this replica for the others; with "" it is never announced.
+    `address` is this replica's peer address; if it is "", the replica never announces itself.
+    `others` are the peer addresses of the other replicas.
     """
 
     def __init__(self, address: str = "", others: Sequence[str] = ()) -> None:
@@ -81,7 +82,9 @@ class DiskRecovery:
         return bool(self._address) and raft.membership.current.member(raft.node_id) is None
 
     def replacement(self, raft: "Raft", now: Nanos) -> tuple[tuple[int, str, bool], ...] | None:
-        """Return the members that a leader should request, with a lost one replaced, or None."""
+        """Return a member list in which a member that lost its disk is replaced by the one
+        announced at its address. Return None if no replacement is due, or if this member is not the
+        leader."""
         if not self._announced:
             return None
         leader, current = raft.role, raft.membership.current

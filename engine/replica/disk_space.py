@@ -14,28 +14,37 @@ from engine.storage.wal import WriteAheadLog
 SPACE_CHECK_INTERVAL: Nanos = SECOND // 10
 """Interval at which a full disk is checked for free space."""
 PREALLOCATE_INTERVAL: Nanos = 10 * SECOND
-"""Interval after which the log preallocates segments again, once the disk was full."""
+"""Time after a full disk before the log resumes preallocating segments."""
 MAINTENANCE_STEP_INTERVAL: Nanos = SECOND // 200
 """Interval between two steps of log maintenance, which shares the disk with writes."""
 LOW_SPACE_FACTOR = 4
-"""Maintenance does not pause while the free space is below this multiple of the reserve."""
+"""While the log's free space is below this multiple of its reserve, the steps of log maintenance
+follow each other without a pause."""
 KEPT_RESERVE_SHARE = 8
-"""Fraction of the reserve that is kept while it is open."""
+"""When `SpaceKeeper.open_reserve` lets entries use the log's reserve, 1/8 of the reserve is still
+kept free."""
 WRITES_PER_MAINTENANCE = 16
 """Number of groups of writes between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
-"""A snapshot is taken early when it frees this fraction of the member's share of the free space."""
+"""A snapshot is taken ahead of schedule once it would free at least 1/8 as much space as this
+member has left. Members on the same disk count equal parts of its free space."""
 EARLY_SNAPSHOT_BYTES_MIN = 1 << 20
 REFUSED_CHUNK_HEARTBEATS = 2 << CHUNK_BACKOFF_MAX
-"""Time for which a refused snapshot chunk counts, in heartbeat intervals. The leader repeats the
-chunk sooner, unless the member no longer needs that snapshot."""
+"""Time, in heartbeat intervals, for which the disk counts as full after it had no space for a chunk
+of the leader's snapshot. The leader resends the chunk within this time, unless the member no longer
+needs that snapshot."""
 ENTRY_OVERHEAD = HEAD_BYTES + 2 * STATE_BYTES
-"""Log space of an entry besides its body, if it is synced alone."""
+"""Bytes that an entry takes in the log in addition to its body, if it is the only entry of its
+sync."""
 
 
 def needs_early_snapshot(log: WriteAheadLog, entries: int, size: int, snapshot_size: int) -> bool:
-    """Return whether so many entries and `size` obsolete bytes have to be removed before the disk
-    is full, and whether a snapshot of about `snapshot_size` bytes may still fit."""
+    """Return whether to take a snapshot ahead of schedule because the disk is filling up.
+
+    The snapshot would free `size` bytes and the overhead of `entries` log entries. It is needed if
+    that is a large share of the free space, and if a snapshot of `snapshot_size` bytes may still
+    fit.
+    """
     size += entries * ENTRY_OVERHEAD
     if size < EARLY_SNAPSHOT_BYTES_MIN:
         return False
@@ -49,8 +58,9 @@ class Maintain(Record):
 
 
 class SpaceKeeper:
-    """Keeps `reserve` bytes of a log free. To save calls, the server itself counts its writes in
-    the public fields, and tests them in every iteration."""
+    """Keeps `reserve` bytes of the write-ahead log free, detects a full disk, and schedules log
+    maintenance. To save method calls, `RaftServer` reads and updates the public fields directly in
+    every iteration."""
 
     def __init__(
         self,
@@ -64,24 +74,25 @@ class SpaceKeeper:
         self._start_job = start_job
         self.has_space = self.check_due = True
         self.margin = 0
-        """Bytes of entries that can be written before the free space is checked again: half of what
-        exceeded the reserve at the last check."""
+        """Bytes of entries that may be written before the free space is checked again. Each check
+        sets it to half of the free space above the reserve."""
         # Start with maintenance: a process may end before the next regular one.
         self.writes_since_maintenance = WRITES_PER_MAINTENANCE
         self.more_maintenance = self._maintaining = self._maintenance_exhausted = False
         self._refused_bytes = 0
         """Size of the writes that were refused for lack of space."""
         self._refused_chunks = 0
-        """Number of the leader's snapshot chunks in a row that the disk had no space for."""
+        """Number of consecutive chunks of the leader's snapshot for which the disk had no space."""
         self._full_until: Nanos = 0
-        """Time until which the disk counts as full because of them, whatever the log has free."""
+        """Time until which the disk counts as full because it had no space for chunks of the
+        leader's snapshot, even if the log itself has free space."""
         self._step_at: Nanos = 0
         self._check_at: Nanos = 0
         self._preallocate_at: Nanos = 0
 
     def check(self) -> list[DiskSpace]:
-        """Report a change of disk space. The disk counts as full only if log maintenance could not
-        free any."""
+        """Check the free space, and return a `DiskSpace` event if the disk has become full or has
+        space again. The disk counts as full only after log maintenance has failed to free space."""
         self.check_due = False
         if self._full_until and self._environment.now() < self._full_until:
             had_space, self.has_space = self.has_space, False
@@ -101,11 +112,11 @@ class SpaceKeeper:
         return []
 
     def admit(self, events: list[RaftEvent], size: int) -> list[RaftEvent]:
-        """Reserve log space for events that add up to `size` bytes, and tell the node if there is
-        none.
+        """Reserve `size` bytes of log space for the entries in `events`, and return the events. If
+        the disk is full, put a `DiskSpace` event before them, which informs the Raft node.
 
-        A full disk still takes the leader's entries that fit: they were sent before the leader knew
-        of it, and their clients would otherwise not learn the outcome.
+        A follower with a full disk still accepts entries that fit. The leader sent them before it
+        knew of the full disk, and their clients would otherwise not learn the outcome.
         """
         self.margin -= size
         size += STATE_BYTES
@@ -126,20 +137,22 @@ class SpaceKeeper:
         self.has_space, self._refused_bytes = False, size
 
     def on_chunk_stored(self) -> None:
-        """Handle a chunk of the leader's snapshot that the disk had space for."""
+        """Record that a chunk of the leader's snapshot was written, so that earlier refused chunks
+        no longer make the disk count as full."""
         if self._refused_chunks:
             self._refused_chunks, self._full_until, self.check_due = 0, 0, True
 
     def on_chunk_refused(self, heartbeat: Nanos) -> None:
-        """Count the disk as full if it refuses a chunk of the leader's snapshot again. The first
-        refusal frees the log's spare segments, which may be enough."""
+        """Record that the disk had no space for a chunk of the leader's snapshot. The disk counts
+        as full only from the second refusal in a row, because the first one frees the log's spare
+        segments, which may be enough."""
         self._refused_chunks += 1
         if self._refused_chunks > 1:
             self._full_until = self._environment.now() + REFUSED_CHUNK_HEARTBEATS * heartbeat
             self.check_due = True
 
     def open_reserve(self) -> None:
-        """Let entries use most of the reserve, until `close_reserve`."""
+        """Let entries use most of the log's reserved space, until `close_reserve` is called."""
         self._reserve = self._whole_reserve // KEPT_RESERVE_SHARE
         self._refused_bytes, self.check_due = 0, True
 

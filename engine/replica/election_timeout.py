@@ -1,4 +1,5 @@
-"""An election timeout that the user sets, in place of that of a profile."""
+"""Support for an election timeout that the user sets directly, instead of choosing a timeout
+profile."""
 
 from __future__ import annotations
 
@@ -8,7 +9,7 @@ from engine.raft.validation import ValidatingRaft
 from engine.sansio import Nanos, to_nanos
 
 ELECTION_SECONDS = 0.05, 600.0
-"""Range of the setting."""
+"""Smallest and largest election timeout that the user may set."""
 
 
 def with_election_timeout(profile: Timeouts, seconds: float) -> Timeouts:
@@ -18,8 +19,10 @@ def with_election_timeout(profile: Timeouts, seconds: float) -> Timeouts:
 
 
 class PatientRaft(ValidatingRaft):
-    """Node that waits a long election timeout only for a leader that it has. Otherwise a group
-    would take as long to start. A pre-vote disturbs no leader that the others still follow."""
+    """Raft node for a long election timeout, which it uses only while it follows a known leader.
+    Without a leader it uses the short default, or a new group would wait the long timeout for its
+    first election. This is harmless, since a pre-vote cannot depose a leader that the other members
+    still follow."""
 
     def random_election_timeout(self) -> Nanos:
         timeout = super().random_election_timeout()

@@ -12,12 +12,13 @@ from engine.sansio import SECOND, Nanos
 from engine.storage.recovery import Finding
 
 LONG_DELAY: Nanos = 100 * MILLISECOND
-"""An fsync or an iteration of the event loop that takes longer is a warning: it is close to the
-election timeout."""
+"""An fsync or an iteration of the event loop that takes longer than this is logged as a warning,
+since it comes close to the election timeout."""
 HUNG_FSYNC: Nanos = 5 * SECOND
 """Time after which an fsync is logged although it has not finished."""
 SETTLE_TIME: Nanos = SECOND
-"""Time for which a peer must be unreachable, or a full disk have space, before that is logged."""
+"""Time for which a change must last before it is logged: that a peer is unreachable, or that a full
+disk has space again."""
 
 
 def log_findings(findings: Iterable[Finding]) -> None:
@@ -30,15 +31,19 @@ def log_findings(findings: Iterable[Finding]) -> None:
 
 
 class EventLog:
-    """Logs the changes of a Raft node. `is_connected` tests the connection to a peer's address."""
+    """Writes log lines for the operator when the state of a Raft node changes: its leader, members,
+    peers, snapshots and disk. `is_connected` returns whether there is a connection to a peer's
+    address."""
 
     def __init__(self, raft: Raft, is_connected: Callable[[str], bool]) -> None:
         self._raft, self._is_connected = raft, is_connected
         self._leader = self._last_leader = (NO_NODE, 0)
-        """Leader and term: the current ones, and the last that were known."""
+        """Two pairs of (leader, term): `_leader` is the current one, which may have no leader, and
+        `_last_leader` the last one that had a leader."""
         self._members = raft.membership.current
         self._full_at: Nanos | None = None
-        """Time when the disk was last seen full; None once its free space was logged."""
+        """Time when the disk was last seen full; None if it never was, or once "disk space
+        available again" has been logged."""
         self._silent_since: dict[int, Nanos] = {}
         self._unreachable: dict[int, bool] = {}
         """Peers that were logged as unreachable, and whether their connection has closed."""
@@ -72,7 +77,7 @@ class EventLog:
         self._full_at = now
 
     def on_snapshot(self, *, from_leader: bool) -> None:
-        """Log the newest snapshot."""
+        """Log that the newest snapshot was taken, or with `from_leader` that it was installed."""
         snapshot = self._raft.snapshots.retained[0]
         details = f"up to entry {snapshot.last}, {snapshot.size} bytes"
         if from_leader:
@@ -85,7 +90,8 @@ class EventLog:
         stalls.log(f"event loop blocked for {duration / MILLISECOND:.0f} ms", duration)
 
     def on_fsyncs(self, longest: Nanos, unfinished: Nanos) -> None:
-        """Log the longest of the latest fsyncs and the one in progress, if they are slow."""
+        """Log slow fsyncs. `longest` is the duration of the slowest fsync since the last call, and
+        `unfinished` is how long the current one has been running."""
         if longest > LONG_DELAY:
             self._slow_fsyncs.log(f"slow fsync: took {longest / MILLISECOND:.0f} ms", longest)
         if unfinished > HUNG_FSYNC and not self._fsync_hangs:
@@ -101,7 +107,8 @@ class EventLog:
     # --- regular checks --------------------------------------------------------------------------
 
     def check(self, now: Nanos) -> None:
-        """Log changes of the disk, the members and the peers, and events that were held back."""
+        """Log changes of the disk, the members and the peers. Also write the lines that rate
+        limiting has held back, if they are due."""
         raft = self._raft
         if raft.disk_full:
             self.on_disk_full(now)
@@ -115,7 +122,7 @@ class EventLog:
             throttled.flush()
 
     def close(self) -> None:
-        """Log all events that were held back."""
+        """Write all lines that rate limiting has held back, and log a last membership change."""
         self._check_members()
         for throttled in self._throttled_logs():
             throttled.flush(force=True)
@@ -138,8 +145,9 @@ class EventLog:
                 log_info(f"member removed: member {member.id} at {member.address}")
 
     def _check_peer(self, peer: int, address: str, now: Nanos) -> None:
-        """Log that a peer is unreachable, or reachable again. Only a leader expects replies, so
-        others go by the connection."""
+        """Log that a peer is unreachable, or reachable again. A leader checks both the connection
+        and the peer's replies. Other members expect no replies, so they check only the connection.
+        """
         raft, role, name = self._raft, self._raft.role, f"member {peer} at {address}"
         is_closed = not self._is_connected(address)
         if is_closed or (isinstance(role, Leader) and not role.is_alive(peer)):

@@ -101,7 +101,8 @@ MESSAGE_FIELDS: dict[type, tuple[str, ...]] = {
 }
 """Recorded fields by message class, besides term and receiver."""
 TERM_BINDING = (AppendEntries, AppendReply, InstallSnapshot, SnapshotReply, TimeoutNow)
-"""Messages whose term, if later, every receiver adopts in any role."""
+"""Message classes whose term the receiver always adopts if it is higher than its own, whatever its
+role."""
 
 
 class Trace:
@@ -174,7 +175,8 @@ class _Recorder:
         self._membership: tuple[int, tuple[int, ...], tuple[int, ...]] | None = None
         self._commit_index = self.raft.commit_index
         self._waiting_sends: dict[int, tuple[object, int]] = {}
-        """Messages that wait for a sync, by their identity, with the ticket they wait for."""
+        """Messages that may be sent only after a disk sync, by `id()`. Each comes with the ticket
+        (sequence number) of the write that must be synced first."""
 
     def note_start(self) -> None:
         """Record the start of the process with the state on disk, before the node changes it."""
@@ -225,8 +227,8 @@ class _Recorder:
         self._step(now, events)
 
     def become_leader(self) -> None:
-        """Record an election at once: by the end of the iteration the leader may have appended an
-        entry or stepped down."""
+        """Make the node the leader, and record that at once: by the end of the iteration it may
+        already have appended an entry or stepped down."""
         self._become_leader()
         self._note_role()
 
@@ -339,7 +341,8 @@ class _TracedStateMachine:
 
 
 def _record(record: object) -> list[object]:
-    """Return a written record in the form of the grammar."""
+    """Convert a record of the write-ahead log to the JSON list that represents it in a trace; see
+    `record` in the module's grammar."""
     if type(record) is HardState:
         return ["state", record.term, record.vote]
     if type(record) is Append:
@@ -358,5 +361,5 @@ def _voter_sets(configuration: Configuration) -> tuple[tuple[int, ...], tuple[in
 
 
 def _term_runs(terms: Iterable[int]) -> list[list[int]]:
-    """Return the number of consecutive entries of each term."""
+    """Run-length encode the terms of log entries: [1, 1, 2] becomes [[1, 2], [2, 1]]."""
     return [[term, len(list(run))] for term, run in groupby(terms)]

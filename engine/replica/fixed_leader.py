@@ -1,9 +1,10 @@
-"""Raft node for tests on real processes (`--timing fixed`): no timer ends a leadership.
+"""Raft node for tests on real processes (`--timing fixed`), whose leader is never replaced because
+of a timeout.
 
-Once all members follow a leader, it stays however long any process is stopped or cut off. It is
-replaced only after a transfer, when connections to it close, or when a test fires the election
-timer of another member, by asking that member to transfer leadership to itself. A group without a
-leader elects one as usual.
+Once all members follow a leader, it stays the leader however long any process is stopped or cut
+off. It is replaced only after a transfer, when connections to it close, or when a test forces an
+election. A test does that by asking another member to transfer leadership to itself. A group
+without a leader elects one as usual.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from engine.sansio import Link, LinkChanged, Nanos
 
 
 class FixedLeaderRaft(ValidatingRaft):
-    """Node with `FIXED_TIMEOUTS` whose election timer is short, but has no effect while the node
-    is connected to its leader or to the target of a transfer."""
+    """Raft node for `FIXED_TIMEOUTS`. Its election timer is short, but starts no election while the
+    node is connected to its leader or to the target of a leadership transfer."""
 
     def __init__(self, *arguments: Any) -> None:
         self._connected: set[Link] = set()
         self._transfer = (0, NO_NODE)
-        """Term and candidate of the last election that a transfer has started."""
+        """Term and candidate of the last election that was started by a leadership transfer."""
         super().__init__(*arguments)
 
     def step(self, now: Nanos, events: Sequence[RaftEvent]) -> None:

@@ -40,17 +40,20 @@ from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WriteAheadLog
 
 REPLY_TIMEOUT: Nanos = 2 * SECOND
-"""Time after which the other members count as lost."""
+"""Time to wait for replies from the other members of the old group. Members that have not replied
+by then count as lost."""
 PROBE_INTERVAL: Nanos = SECOND // 10
 READ_BYTES = 16 << 20
 
 Rebuild = Callable[[Iterator[bytes] | None, Iterable[Entry]], Iterable[bytes]]
-"""Returns the chunks of the new group's snapshot, given those of the survivor's snapshot, if it has
-one, and the entries after it. Raises RefusedError."""
+"""Type of a function that builds the first snapshot of the new group, and returns its chunks. Its
+arguments are the chunks of the survivor's snapshot (None if it has none) and the log entries after
+that snapshot. It raises RefusedError if it cannot use the data."""
 
 
 def rebuild_commands(chunks: Iterator[bytes] | None, entries: Iterable[Entry]) -> Iterator[bytes]:
-    """Return the first snapshot of a new command log; see `Rebuild`."""
+    """Apply `entries` to the `CommandLog` in the snapshot `chunks`, and return a snapshot of the
+    result. This is the `Rebuild` function of `engine raft`."""
     state = CommandLog()
     other_service = RefusedError("This is not a member of `engine raft`: use `engine kv serve`.")
     try:
@@ -66,9 +69,10 @@ def rebuild_commands(chunks: Iterator[bytes] | None, entries: Iterable[Entry]) -
 
 
 def force_new_cluster(config: ReplicaConfig, rebuild: Rebuild = rebuild_commands) -> int:
-    """Make the member of a data directory the only voter of a new group, unless that was done
-    before, and return its ID. After a crash the directory is that of the old or of the new member.
+    """Make the member of a data directory the only voter of a new group, and return its new ID. If
+    that was done before, change nothing.
 
+    The switch is atomic: after a crash, the directory holds either the old or the new member.
     Raises NotFoundError, RefusedError, UsageError, or EngineError if the disk fails.
     """
     try:
@@ -97,7 +101,8 @@ def no_data_error(path: str) -> RefusedError:
 
 
 class SurvivorLog(Closeable):
-    """Open log of a stopped member, with its `end` and its latest `members`."""
+    """Log and snapshot of a stopped member, opened to start a new group from them. `end` is the
+    term and index of its last entry, and `members` its latest configuration."""
 
     def __init__(self, member_dir: MemberDirectory, settings: WalConfig) -> None:
         """Raises RefusedError if the log is damaged or empty; OSError."""
@@ -189,7 +194,8 @@ def _check_majority_is_lost(
 def _find_running(
     member: int, members: Configuration, config: ReplicaConfig
 ) -> dict[int, MemberFound | None]:
-    """Return the other members that reply; without details if they are of an older version."""
+    """Probe the other members, and return the `MemberFound` reply of each one that is running. The
+    value is None for a member of an older release, which answers only a heartbeat."""
     others = [one for one in members.members if one.id != member]
     probes = [
         Send(peer(address), message)

@@ -1,7 +1,7 @@
-"""Prometheus text of replica status.
+"""Renders the status of replicas as Prometheus metrics.
 
-A separate process serves it, and polls the admin endpoints of the replicas on every request
-(`engine.web.http_server`): a replica's event loop should not be blocked by HTTP.
+A separate process serves the metrics (`engine.web.http_server`), so that HTTP never blocks a
+replica's event loop. It polls the admin endpoints of the replicas on every request.
 """
 
 from __future__ import annotations
@@ -34,12 +34,14 @@ RESOURCE_GAUGES = {
     "next_snapshot_bytes": "Estimate of the disk space that the next snapshot still needs.",
     "snapshot_failures": "Consecutive failures of the snapshot that is due.",
 }
-"""Figures that every replica has from release 0.5 on."""
+"""Help text of each gauge about file descriptors, disk space and snapshots. Replicas report these
+values from release 0.5 on."""
 CONNECTION_GAUGES = {
     "connections_used": "Connections at the fullest port that has keys or Redis clients.",
     "connections_limit": "Limit of the connections at that port.",
 }
-"""Figures that exist only with such a port."""
+"""Help text of each gauge about connections. A replica reports these values only if it has a port
+with a connection limit: one that authenticates with keys, or the Redis port."""
 SNAPSHOT_OVERDUE = "snapshot_overdue_seconds"
 FSYNC_DESCRIPTION = "Time that a sync of the log to disk took."
 COUNTERS_AS_GAUGES = {
@@ -47,9 +49,12 @@ COUNTERS_AS_GAUGES = {
     "redis_leases": ("redis_tracked_leases", "Leases of expiring keys that the gateway tracks."),
     "redis_port": ("redis_listen_port", "Port for Redis clients."),
 }
-"""Name and description of the gauge for each of `Status.counters` that is a current value. The
-series with `_total` stay, since dashboards depend on them. A gauge does not have their name without
-`_total`, because OpenMetrics would take both for one metric."""
+"""Entries of `Status.counters` that are really current values, each with the name and help text of
+the gauge that exports it.
+
+They are also still exported as `NAME_total`, since dashboards depend on that. The gauge cannot
+simply be called `NAME`, because OpenMetrics would take both series for one metric.
+"""
 
 
 def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> str:
@@ -81,7 +86,8 @@ def render_metrics(addresses: Sequence[str], statuses: Mapping[str, Status]) -> 
 
 
 def add_resources(text: MetricsText, figures: Sequence[tuple[Labels, Mapping[str, int]]]) -> None:
-    """Add the use and the limits of resources, for the replicas that have these figures."""
+    """Add the gauges for file descriptors, disk space, connections and snapshots to `text`.
+    `figures` has the labels and the reported values of each replica; missing values are skipped."""
 
     def rows(name: str) -> list[tuple[Labels, int]]:
         return [(labels, values[name]) for labels, values in figures if name in values]

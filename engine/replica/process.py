@@ -46,10 +46,12 @@ if TYPE_CHECKING:
     from engine.replica.event_trace import Trace
 
 REPLICATION_DELAY: Nanos = 10 * MILLISECOND
-"""Delay for members that are not needed for a quorum, see `RaftConfig`: a few entries of a single
-client, and almost nothing with many clients."""
+"""Time for which the leader holds back entries for followers that it does not need for a quorum;
+see `RaftConfig`. With a single client, a few entries then share a message. With many clients it
+changes almost nothing."""
 IDLE_HEARTBEAT: Nanos = 600 * MILLISECOND
-"""Interval between the heartbeats of an idle group, unless it has the timing of the labs."""
+"""Interval between the heartbeats of an idle group. It applies only with the default timeouts,
+`LAN_TIMEOUTS`."""
 BUSY_POLL_US = 400
 """Time in microseconds for which a busy replica polls for input before it sleeps: waking up takes
 about as long as writing an entry to disk."""
@@ -68,12 +70,12 @@ def serve(
     request_handler: RequestHandler | None = None,
     gateway_factory: Callable[[], Gateway] | None = None,
 ) -> None:
-    """Run a member until a signal ends the process; without `request_handler` it serves a command
-    log.
+    """Run a Raft member until a signal ends the process. Without `request_handler`, its state
+    machine is a `CommandLog`.
 
-    `gateway_factory` makes the gateway for another protocol, if there is one. Raises NotFoundError,
-    RefusedError, UsageError, or EngineError if the disk fails; nothing was acknowledged that is not
-    on disk.
+    `gateway_factory` creates the gateway for clients of another protocol, such as Redis. Raises
+    NotFoundError, RefusedError, UsageError, or EngineError if the disk fails. Even then, every
+    acknowledged write is on disk.
     """
     member_dir = MemberDirectory(config.folder)
     listeners: list[ClientListener] = []
@@ -203,7 +205,8 @@ def _run(
 def _open_listener(
     name: str, member_dir: MemberDirectory, config: ReplicaConfig, bulk_kinds: tuple[int, ...]
 ) -> Listener:
-    """Open one of the `ENDPOINTS`."""
+    """Open the socket on which the replica listens for "peers", "clients" or "admin", as `name`
+    says. Without a configured address, it is a Unix socket in the data directory."""
     return Listener(
         getattr(config, name) or f"ipc://{os.path.join(member_dir.path, name)}",
         token=config.token,

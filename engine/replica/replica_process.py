@@ -35,17 +35,19 @@ from engine.storage.member_dir import MemberDirectory
 from engine.storage.snapshots import SnapshotStore
 
 SLOW_ITERATION: Nanos = 10 * MILLISECOND
-"""Longer iterations of the event loop are counted and logged."""
+"""An iteration of the event loop that takes longer than this is counted and logged."""
 CHECK_INTERVAL: Nanos = 100 * MILLISECOND
 """Interval at which readiness and peers are checked."""
 STOP_CHECK_INTERVAL: Nanos = 5 * MILLISECOND
 """Interval at which a replica that is stopping checks whether it can exit."""
 ENDPOINTS = {"peers": "replica", "clients": "client", "admin": "admin"}
-"""Role of those who connect to each endpoint; `ReplicaConfig` has the addresses."""
+"""Names of a replica's three endpoints, each with the role of the processes that connect to it.
+`ReplicaConfig` has an address under each name."""
 
 
 class Gateway(ClientListener, Protocol):
-    """Serves clients of another protocol at `address`, on top of a replica."""
+    """Server inside a replica's process for clients of another protocol, such as Redis. It listens
+    at `address`."""
 
     address: str
 
@@ -56,11 +58,13 @@ class Gateway(ClientListener, Protocol):
     def attach(self, replica: ReplicaProcess) -> None: ...
 
     def wind_down(self, *, is_restart: bool) -> Iterator[None]:
-        """Begin an orderly stop, and yield as long as the replica has to run for it."""
+        """Begin an orderly stop of the gateway. The generator yields for as long as the replica
+        must keep running so that the gateway can finish its work."""
 
 
 class ReplicaProcess(ReplicaServer):
-    """Replica that runs as a process of its own, with an address for `clients`."""
+    """Replica with real sockets and a data directory, as opposed to a simulated one. It adds log
+    lines, health checks and the status. `clients` is the address of its client endpoint."""
 
     address_handler: AddressHandler
     member_dir: MemberDirectory
@@ -75,7 +79,8 @@ class ReplicaProcess(ReplicaServer):
     ) -> None:
         super().__init__(raft, environment, environment.log, snapshots, request_handler, limits)
         self.sockets = environment
-        """The environment itself: a trace or a test may put a wrapper into `environment`."""
+        """The real `DurableEnvironment`. Usually it is the same object as `self.environment`, which
+        a trace or a test may replace by a wrapper."""
         self.marks_crash_points = self.environment is not environment
         self.started_at: Nanos = monotonic_ns()
         self.clients = ""
@@ -93,7 +98,8 @@ class ReplicaProcess(ReplicaServer):
         self._disk = DiskUse(snapshots.directory)  # type: ignore[arg-type]
 
     def monitor(self, health: Health) -> None:
-        """Log events from here on, and report to `health`. Must precede the first iteration."""
+        """Start logging events and reporting readiness to `health`. Call it before the first
+        iteration of the event loop."""
         self.health, self.readiness = health, Readiness(self.raft)
         self.event_log = EventLog(self.raft, lambda address: self.sockets.is_connected(address))
         self._retained = self.raft.snapshots.retained
@@ -135,7 +141,8 @@ class ReplicaProcess(ReplicaServer):
                 self.sockets.wait(earliest(self.run_once(), check_at))
 
     def _defer_acks(self) -> None:
-        """Let the next wait ignore acknowledgements that would change nothing."""
+        """Keep acknowledgements from waking the event loop during its next wait, if they cannot
+        advance the commit index. This saves processor time under load."""
         is_waiting = self._held_sends or self.probes.deadline != NEVER
         if not is_waiting and (acks := deferrable_acks(self.raft)):
             self.sockets.defer_wakeup(peers=acks == ALL_ACKS)
@@ -176,8 +183,8 @@ class ReplicaProcess(ReplicaServer):
         self.sockets.set_heartbeats(self.raft.role.busy_heartbeats())
 
     def _check(self, now: Nanos) -> None:
-        """Report the health, and log what has changed since the last check. Raises
-        RestartRequested."""
+        """Run the periodic checks: report readiness, and log what has changed since the last check.
+        Raises RestartRequested if `request_restart` was called."""
         self._check_at, environment = now + CHECK_INTERVAL, self.sockets
         if not self._is_stopping:
             if self._must_restart:

@@ -44,7 +44,8 @@ if TYPE_CHECKING:
     from engine.storage.wal import WriteAheadLog
 
 SYNCED_DELAY_MAX: Nanos = SECOND // 500
-"""Longest time for which a finished sync is kept from the node."""
+"""Longest time by which the server may delay reporting a finished disk sync to the Raft node, to
+save an iteration."""
 
 
 class ReplicaServer(RaftServer):
@@ -68,9 +69,11 @@ class ReplicaServer(RaftServer):
         self.probes = ReadProbes(raft)
         self.short_iterations = 0
         self.reserved_level = 1
-        """Format level that the data directory demands of a release: see `reserve_level`."""
+        """Lowest format level that a release must support to open this data directory;
+        `reserve_level` raises it."""
         self._idle_until: Nanos = 0
-        """Time at which the next full iteration is due."""
+        """Time at which the next full iteration is due: one that runs the Raft node and its
+        timers."""
         self._postponed: list[RaftEvent] = []
 
     def run_once(self) -> Nanos | None:
@@ -108,12 +111,14 @@ class ReplicaServer(RaftServer):
         return None if due_at == NEVER else due_at
 
     def post(self, event: RaftEvent) -> None:
-        """Pass an event to the node with the next full iteration, which is then due."""
+        """Queue an event for the Raft node, and make sure that the next iteration of the event loop
+        passes it on."""
         self._postponed.append(event)
         self._idle_until = 0
 
     def _can_postpone_synced(self) -> bool:
-        """Return whether the node would have nothing to do after a sync."""
+        """Return whether the Raft node may learn of a finished disk sync later, because the sync
+        cannot make it commit an entry or do anything else."""
         raft, role = self.raft, self.raft.role
         if not raft.state_is_synced():
             return False
@@ -125,7 +130,8 @@ class ReplicaServer(RaftServer):
         return True
 
     def _postpone_synced(self, synced: Synced, now: Nanos) -> Nanos:
-        """Run a short iteration for a finished sync, and return the time of the next one."""
+        """Handle a finished disk sync without running the Raft node: send the messages that waited
+        for the sync, and queue the event for later. Return the time of the next iteration."""
         self.log.write_watermark()  # must precede messages that depend on the sync
         self._release_sends(synced.ticket)
         self._postponed.append(synced)
@@ -134,8 +140,9 @@ class ReplicaServer(RaftServer):
         return min(self._idle_until, self.probes.deadline)
 
     def _handle_probes(self, events: list[Event], others: list[RaftEvent], now: Nanos) -> bool:
-        """Handle probes and their replies, and add all other events to `others`. Return whether
-        all of those are batches of requests."""
+        """Handle the read probes (heartbeats that confirm reads) and their replies among `events`,
+        and append all other events to `others`. Return whether all events appended are batches of
+        client requests."""
         only_requests = True
         for event in events:
             if type(event) is RequestBatch:
@@ -157,7 +164,8 @@ class ReplicaServer(RaftServer):
         return only_requests
 
     def _handle_probe(self, link: Link, message: AppendEntries | AppendReply, now: Nanos) -> bool:
-        """Handle a probe or its reply; return False if the node has to handle it."""
+        """Handle a read probe (a heartbeat that confirms reads) or the reply to one. Return False
+        if the message must also go to the Raft node."""
         if isinstance(message, AppendEntries):
             if (reply := self.probes.reply_to(message)) is not None:
                 self.environment.send((Send(link, reply),))
@@ -168,8 +176,8 @@ class ReplicaServer(RaftServer):
         return message.term <= self.raft.term
 
     def _start_reads(self, now: Nanos) -> Nanos | None:
-        """Start a round of probes if one is due. Return the time of the next iteration, or None if
-        a full one is needed now."""
+        """Send probes that confirm the waiting reads, if a round of reads is due. Return the time
+        of the next iteration, or None if the Raft node has to run now."""
         handler, probes = self.request_handler, self.probes
         if handler.has_responses:
             return None
@@ -199,12 +207,13 @@ class ReplicaServer(RaftServer):
         return self.request_handler.filter_learner_sends(sends)
 
     def reserve_level(self, level: int) -> None:
-        """Keep releases that do not know a format level from opening the data, if the disk has
-        space for that."""
+        """Mark the data directory with format level `level`, so that releases which do not know
+        that level refuse to open it. If the disk is full, the old mark stays."""
         self.reserved_level = max(level, self.reserved_level)
 
     def send_encoded(self, kind: int, messages: list[tuple[Link, bytes]]) -> None:
-        """Send encoded replies to clients whose requests arrived in bulk."""
+        """Send replies of one message kind whose bodies are already encoded, each to its client's
+        connection."""
         raise NotImplementedError
 
     def status(self, number: int, commands: int, digest: int) -> Status:

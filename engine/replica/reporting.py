@@ -16,8 +16,8 @@ from engine.runtime.systemd import SystemdNotifier
 from engine.sansio import SECOND, Nanos
 
 LAG_MAX: Nanos = SECOND
-"""A replica is ready if it has applied what was committed this long ago. Under load it never has
-all that is committed right now."""
+"""A replica is ready if it has applied all entries that were committed at least this long ago. Some
+lag must be allowed, since under load a replica is always slightly behind."""
 
 
 class Readiness:
@@ -26,9 +26,11 @@ class Readiness:
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._sample = (0, LONG_AGO)
-        """A commit index that is not known to be applied, and the time when it was seen."""
+        """The commit index seen at an earlier check, and the time of that check. A new sample is
+        taken once this index has been applied."""
         self._current_as_of = LONG_AGO
-        """Time of the latest sample that is applied."""
+        """Time of the latest check whose commit index has since been applied: the replica has all
+        entries that were committed by then."""
 
     def check(self, applied: int, now: Nanos) -> tuple[bool, str]:
         """Return whether the replica is ready, and one line with its role or the reason why not."""
@@ -52,7 +54,8 @@ class Readiness:
 
 
 class Reporting(Record):
-    """Health of the process, with its readers. `probe_address` is "" without probes."""
+    """The `Health` of a replica process, and the two ways in which it is reported: to systemd, and
+    to HTTP probes at `probe_address`, which is "" if there is no probe server."""
 
     health: Health
     systemd: SystemdNotifier
@@ -61,8 +64,9 @@ class Reporting(Record):
 
 @contextmanager
 def reporting(config: ReplicaConfig, status: str) -> Iterator[Reporting]:
-    """Serve probes and notify systemd while the block runs. At first the process counts as working,
-    but as not ready because of `status`. Raises RefusedError if the port cannot be used."""
+    """Serve HTTP health probes and notify systemd while the block runs. The process starts out as
+    alive but not ready, with `status` as the reason. Raises RefusedError if the port cannot be
+    used."""
     health, address = Health(status), ""
     with ExitStack() as resources:
         if config.health is not None:

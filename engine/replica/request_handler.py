@@ -61,7 +61,8 @@ Origin = tuple[Link, int]
 
 
 class PendingProposal(Record):
-    """Requests that wait for the entry at `entry_index`, of `term`."""
+    """Client requests that were appended to the log as the entry with `entry_index` and `term`, and
+    are answered when it is applied."""
 
     entry_index: int
     term: int
@@ -94,13 +95,15 @@ class RequestHandler:
     """Base class of request handlers, which implement `StateMachine`.
 
     Subclasses define how requests become entries (`build_proposals`), how an entry is applied
-    (`apply_entry`), and how clients are answered (`reply_applied`, `reply_rejected`). Their
-    `restore` may include pending requests in the new state or not, see `fail_pending`.
+    (`apply_entry`), and how clients are answered (`reply_applied`, `reply_rejected`). A snapshot
+    passed to `restore` may or may not contain the effects of pending requests, so subclasses report
+    their outcome as unknown with `fail_pending`.
     """
 
     replica: Replica
     bulk_kinds: tuple[int, ...] = ()
-    """Kind numbers of the messages that clients send in bulk."""
+    """Kind numbers of the frequent client messages that the socket layer delivers undecoded and in
+    batches, to `add_requests`."""
     peer_message_classes = frozenset[type]()
     """Classes of the messages that request handlers of different replicas exchange."""
 
@@ -109,7 +112,8 @@ class RequestHandler:
         self.outcomes = {"submitted": 0, "rejected": 0, "unknown": 0}
         self.batching = AdaptiveBatching()
         self.holds_writes = False
-        """Set while requests wait for a snapshot, which needs the disk space."""
+        """True while new writes are held back, because they would use up the disk space that the
+        snapshot in progress needs."""
         self.last_write_batch = 0
         """Number of requests in the last entry."""
         self.last_batch = 0
@@ -119,35 +123,39 @@ class RequestHandler:
         self._sends: list[Send] = []
         self._context = 0
         self._callbacks: dict[int, tuple[Callable[..., None], Any]] = {}
-        """Callbacks by context, each with an argument. The result is `Appended`, `RequestRefused`
-        or `ReadState`."""
+        """Callback and argument of each pending request to the Raft node, by the request's context
+        number. The callback receives the result: `Appended`, `RequestRefused` or `ReadState`."""
         self._queued_requests: list[tuple[Link, bytes]] = []
         self._pending_proposals: deque[PendingProposal] = deque()
         self._pending_changes: set[Origin] = set()
         """Unanswered membership changes and leadership transfers."""
         self._pending_transfers: list[int] = []
-        """Contexts of leadership transfers; one that is not refused in the same iteration was
-        accepted."""
+        """Context numbers of the leadership transfers requested in this iteration. A transfer
+        counts as accepted unless the Raft node refuses it in the same iteration."""
 
     # --- for subclasses --------------------------------------------------------------------------
 
     def add_requests(self, batch: Iterable[tuple[Link, bytes]]) -> None:
-        """Queue requests that arrived in bulk."""
+        """Queue a batch of client requests, each as (connection, undecoded body), for the next log
+        entry."""
         self._queued_requests += batch
 
     def handle_request(self, link: Link, request: object) -> list[RaftEvent]:
-        """Handle another request that its sender may send; return events for the Raft node."""
+        """Handle a client or admin request that the base class does not handle itself, and return
+        events for the Raft node. The sender's rights have already been checked."""
         return []
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
-        """Return further events for the Raft node, in every iteration of the event loop."""
+        """Return additional events for the Raft node. This hook is called in every iteration of the
+        event loop."""
         return []
 
     def on_peer_message(self, link: Link, message: object) -> None:
         """Handle a message from another replica's request handler."""
 
     def on_connect(self, link: Link) -> None:
-        """Repeat messages that were sent before a connection was open."""
+        """Handle a newly opened connection. Subclasses resend the messages that were lost while it
+        was closed."""
 
     def on_disconnect(self, link: Link) -> None:
         """Release what belongs to a closed connection."""
@@ -157,7 +165,8 @@ class RequestHandler:
         return -1, None
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return the messages of Raft that may be sent while the group has learners."""
+        """Return those of the Raft node's outgoing messages that may be sent. This hook is called
+        only while the group has learners, so that a subclass can withhold messages from them."""
         return sends
 
     def build_proposals(self, batch: list[tuple[Link, bytes]]) -> Iterator[Propose]:
@@ -169,7 +178,8 @@ class RequestHandler:
         raise NotImplementedError
 
     def reply_applied(self, requests: Any, answers: Any) -> int:
-        """Reply to the clients of an applied entry, and return their number."""
+        """Send the `answers` of an applied entry to the clients whose `requests` it contained.
+        Return the number of replies, which sets how many requests the next batch waits for."""
         raise NotImplementedError
 
     def reply_rejected(self, requests: Any, reason: str, leader: int, *, unknown: bool) -> None:
@@ -234,15 +244,17 @@ class RequestHandler:
         """Return whether to build the next entry from the queued requests.
 
         Each entry costs every member a disk sync and several loop iterations, whatever its size. So
-        while one entry is in flight, requests are queued, and after it the clients just answered
-        are awaited (`AdaptiveBatching`).
+        requests are queued while an entry is in flight. After that entry is applied, the handler
+        waits briefly for new requests from the clients that it has just answered
+        (`AdaptiveBatching`).
         """
         return self.can_propose and self.batching.should_send(len(self._queued_requests), now)
 
     @property
     def can_propose(self) -> bool:
-        """Return whether requests are queued, no entry is in flight, and all committed entries are
-        applied: replicated time continues from the last one."""
+        """Return whether the next entry can be built: requests are queued, no entry is in flight,
+        and writes are not held back. All committed entries must also be applied, since a new
+        entry's timestamp continues from that of the last one."""
         return (
             bool(self._queued_requests)
             and len(self._pending_proposals) < INFLIGHT_ENTRIES_MAX
@@ -259,8 +271,8 @@ class RequestHandler:
         return Propose(self.add_callback(callback, argument), ((crc32c(body), body),))
 
     def add_callback(self, callback: Callable[..., None], argument: Any) -> int:
-        """Register a callback, and return the context that identifies the request to the Raft
-        node."""
+        """Register `callback(result, argument)` for a request to the Raft node, and return the
+        context number to put into that request."""
         self._context += 1
         self._callbacks[self._context] = callback, argument
         return self._context
@@ -294,12 +306,14 @@ class RequestHandler:
     # --- short iterations: see `engine.replica.replica_server` -----------------------------------
 
     def on_requests(self, batch: Iterable[tuple[Link, bytes]], now: Nanos) -> None:
-        """Queue requests that arrived in bulk, as `translate_events` does."""
+        """Queue a batch of client requests in a short iteration of the event loop, which skips
+        `translate_events`."""
         self.add_requests(batch)
 
     @property
     def has_responses(self) -> bool:
-        """Return whether responses wait for a full iteration."""
+        """Return whether responses are queued. Only a full iteration of the event loop, which runs
+        the Raft node, sends them."""
         return bool(self._sends)
 
     def writes_due_at(self, now: Nanos) -> Nanos:
@@ -313,11 +327,13 @@ class RequestHandler:
         return NEVER
 
     def start_read_round(self) -> int:
-        """Start a round with all waiting reads, and return its context."""
+        """Put all waiting reads into one round, which a single check of leadership will confirm.
+        Return the context number of the round."""
         raise NotImplementedError
 
     def on_reads_probed(self, read: ReadState, now: Nanos) -> None:
-        """Handle a round of reads that probes have confirmed."""
+        """Answer a round of reads after a quorum has replied to its read probes, which confirms
+        that this member is still the leader."""
         self.on_read_ready(read)
 
     # --- results ---------------------------------------------------------------------------------
@@ -383,7 +399,8 @@ class RequestHandler:
         return sends
 
     def fail_pending(self) -> None:
-        """Reply with an unknown outcome after the loss of leadership."""
+        """Reply to all requests whose entries are appended but not yet applied that their outcome
+        is unknown, for example after the loss of leadership."""
         while self._pending_proposals:
             requests = self._pending_proposals.popleft().requests
             self.reply_rejected(requests, LEADERSHIP_LOST, self.replica.raft.leader, unknown=True)

@@ -1,6 +1,6 @@
-"""Figures of the status about the disk, the file descriptors and the connections of a replica.
+"""Measures a replica's use of disk space, file descriptors and connections, for its status.
 
-They take a few system calls, and need no free descriptor.
+The measurements take a few system calls, and work even if the process has no free descriptor.
 """
 
 from __future__ import annotations
@@ -14,17 +14,19 @@ from engine.storage.filesystem import LocalDirectory
 from engine.wire.listening_socket import client_descriptor_limit
 
 DISK_MARGIN_SHARE, DISK_MARGIN_MAX = 10, 1 << 30
-"""Besides room for a snapshot, a tenth of a disk should be free, but of a large one only 1 GiB."""
+"""Disk space that should stay free in addition to the room for a snapshot: a tenth of the disk, but
+at most 1 GiB."""
 
 
 class DiskUse:
-    """Space that the files of a folder take, and that is left on their disk."""
+    """Measures the size of the files in a folder, and the free space on their disk."""
 
     def __init__(self, directory: LocalDirectory) -> None:
         self._directory, self._used_bytes = directory, 0
 
     def used_bytes(self) -> int:
-        """Return the size of the files; the last known one if no descriptor is left."""
+        """Return the total size of the files. If the process has run out of file descriptors,
+        return the last known size."""
         try:
             self._used_bytes = self._directory.used_bytes()
         except OSError as error:
@@ -33,7 +35,8 @@ class DiskUse:
         return self._used_bytes
 
     def figures(self, next_snapshot_bytes: int) -> dict[str, int]:
-        """Return the free space, and how much should be free; nothing for a disk without a size."""
+        """Return the status values for the disk: its free space, and how much should be free for
+        the next snapshot and a margin. Return {} if the file system reports no size."""
         stats = os.statvfs(self._directory.path)
         if not stats.f_blocks:
             return {}
@@ -46,8 +49,8 @@ class DiskUse:
 
 
 def descriptor_figures(usage: Mapping[str, int]) -> dict[str, int]:
-    """Return the open descriptors according to `own_usage`, and the number from which clients are
-    refused."""
+    """Return the status values for file descriptors: how many are open, and the count at which new
+    clients are refused. `usage` is the result of `own_usage`. Return {} if either is unknown."""
     limit = client_descriptor_limit()
     if "process_open_fds" not in usage or limit is None:
         return {}
@@ -55,7 +58,8 @@ def descriptor_figures(usage: Mapping[str, int]) -> dict[str, int]:
 
 
 def connection_figures(listeners: Iterable[ClientListener]) -> dict[str, int]:
-    """Return the connections of the fullest listener among those with a limit of their own."""
+    """Return the number of connections and the connection limit of the listener that is closest to
+    its limit. Return {} if no listener has a limit."""
     uses = [use for listener in listeners if (use := listener.connection_use)]
     if not uses:
         return {}

@@ -1,7 +1,8 @@
 """Table of rights: which role may send each operation and each message to a replica.
 
-A replica refuses a request without a row, before it proposes or changes anything. Applying a log
-entry checks nothing. The role follows from the endpoint and from the key:
+A replica refuses a request that the table does not allow, before it proposes or changes anything.
+Rights are not checked again when a log entry is applied. The sender's role follows from the
+endpoint and from its key:
 
     reader    client endpoint, key of the role `reader`
     client    client endpoint, key of the role `client`; the Redis port
@@ -9,7 +10,7 @@ entry checks nothing. The role follows from the endpoint and from the key:
     operator  admin endpoint, which accepts only an admin's key, a token, or a private socket
     peer      peer endpoint, and the connections that the replica opens to other replicas
 
-The table has names, since most operations and messages are defined in higher layers.
+The table refers to operations and messages by name, since most are defined in higher layers.
 """
 
 from __future__ import annotations
@@ -23,9 +24,12 @@ ROLES = (READER, CLIENT, ADMIN, OPERATOR, PEER)
 
 
 class Right(Record):
-    """Row of the table. `operations` are the names in `engine.kv.commands.OPERATIONS`, "call" for a
-    command of a replicated class, and "execute" for a frame of Redis commands. `messages` are the
-    names of classes."""
+    """Row of the table of rights: the `roles` that may send these operations and messages.
+    `subject` describes the right in error messages.
+
+    `operations` are names from `engine.kv.commands.OPERATIONS`, or "call" for a command of a
+    replicated class, or "execute" for a frame of Redis commands. `messages` are class names.
+    """
 
     subject: str
     roles: tuple[str, ...]
@@ -102,7 +106,8 @@ _ENDPOINTS = {OPERATOR: "admin", PEER: "peer"}
 
 
 def role_of(link: Link) -> str:
-    """Return the role of a link that is not one between replicas."""
+    """Return the role (READER, CLIENT, ADMIN or OPERATOR) of the sender on a connection to the
+    client or admin endpoint."""
     if link.role == "admin":
         return OPERATOR
     if type(link) is ReaderLink:

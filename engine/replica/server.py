@@ -55,7 +55,8 @@ from engine.storage.snapshots import SnapshotStore
 from engine.storage.wal import WriteAheadLog
 
 Work = Maintain | ReadSnapshot | Release | WriteChunk | CloseSnapshot | CheckSnapshot
-"""Jobs that the server starts itself; their numbers are negative, unlike those of the node."""
+"""Background jobs that `RaftServer` starts itself. Their job numbers are negative, which
+distinguishes them from the jobs that the Raft node requests."""
 
 
 def _entry_bytes(entries: tuple[Entry, ...]) -> int:
@@ -72,8 +73,10 @@ def recover(
     snapshots: SnapshotStore,
     decode: Callable[[Iterator[bytes]], object] = lambda chunks: None,
 ) -> tuple[RecoveredLog, list[SnapshotMetadata], object]:
-    """Return the recovered log, the newest intact snapshot if there is one, and the state that
-    `decode` has made of its chunks. Older snapshots are not read.
+    """Recover a member's log and its newest intact snapshot at startup.
+
+    Return the log, a list with that snapshot (empty if there is none), and the state that `decode`
+    has built from the snapshot's chunks. Older snapshots are not read.
 
     If the snapshot before the log's first entry is missing, the log is unusable. It is discarded,
     but its end is remembered: the member must receive all entries up to there before it votes.
@@ -98,7 +101,8 @@ def recover(
 
 
 class RaftServer(Server):
-    """Server of one member of one group."""
+    """Runs the Raft node of one group member, and connects it to the write-ahead log, the snapshot
+    files and the state machine."""
 
     def __init__(
         self,
@@ -132,7 +136,8 @@ class RaftServer(Server):
         return self.applier.has_backlog
 
     def iterate(self, events: list[RaftEvent]) -> Nanos | None:  # type: ignore[override]
-        """Run one iteration; return the current time while there are entries to apply."""
+        """Run one iteration of the event loop, and return the time of the next one. While committed
+        entries remain to be applied, that time is now."""
         wake_at = Server.iterate(self, events)  # type: ignore[arg-type]  # `Raft` has more events
         if self.applier.has_backlog and not self.applier.awaits_snapshot:
             return self.environment.now()
@@ -170,8 +175,12 @@ class RaftServer(Server):
         return space.admit(passed, need) if need else passed
 
     def _without_entries(self, event: Received, request: AppendEntries) -> list[Received]:
-        """Return a heartbeat in place of entries that have to wait; the leader will repeat them.
-        A request behind a gap is dropped, since its rejection would bring them back at once."""
+        """Strip the entries from an `AppendEntries` that cannot be stored yet, which leaves a
+        heartbeat; the leader will resend them.
+
+        Drop the request altogether if its entries would leave a gap in the log. The node would
+        reject it, and the leader would then resend the entries at once.
+        """
         if request.previous > self.raft.log.last:
             return []
         return [event._replace(message=request._replace(entries=()))]
@@ -217,7 +226,8 @@ class RaftServer(Server):
         return attached
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return the messages that may be sent while the group has learners."""
+        """Return those of the outgoing messages that may be sent. This hook is called only while
+        the group has learners, so that a subclass can withhold messages from them."""
         return sends
 
     def log_entries(self, first: int, last: int) -> tuple[Entry, ...]:
@@ -225,8 +235,8 @@ class RaftServer(Server):
         return self.log.entries(self.group, first, last, 1 << 62)
 
     def read_snapshot_chunk(self, last: int, offset: int, size: int) -> bytes:
-        """Return bytes of a snapshot; empty if it is missing or damaged, and then its receiver
-        tries again."""
+        """Read `size` bytes at `offset` from the snapshot that ends with entry `last`. Return b""
+        if the snapshot is missing or damaged; the receiving member then tries again."""
         snapshot = find_snapshot(self.snapshots, last)
         data = self.snapshots.read(snapshot, offset, size) if snapshot else b""
         if snapshot is None or offset + size >= snapshot.size or not data:
@@ -300,8 +310,8 @@ class RaftServer(Server):
             raise
 
     def _release(self) -> None:
-        """Free the disk space of spare segments, and of snapshots that the log no longer
-        continues."""
+        """Free disk space: delete the log's spare segments, and older snapshots that are useless
+        because the entries after them are gone."""
         self.log.release()
         self._remove_unusable_snapshots()
 

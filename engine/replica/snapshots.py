@@ -29,30 +29,39 @@ from engine.storage.snapshots import (
 SNAPSHOT_CHECK_INTERVAL: Nanos = SECOND // 50
 """Interval at which a snapshot is considered while no entries are applied."""
 POSTPONED_SNAPSHOT_INTERVAL: Nanos = 2 * SECOND
-"""Interval at which a state that cannot be saved is tried again."""
+"""Delay before the next attempt at a snapshot, after the state machine has raised
+`SnapshotPostponed`."""
 EARLY_RETRY_FACTOR = 20
-"""Pause before an early snapshot after a failed one, relative to the time that it took."""
+"""After a snapshot has failed, low disk space triggers no new one for this multiple of the time
+that the failed attempt took."""
 SMALL_SNAPSHOT_BYTES = 1 << 20
-"""Size up to which a snapshot is written without pauses, and an idle replica takes another one."""
+"""Size up to which a snapshot counts as small. A small snapshot is written without pauses, and an
+idle replica takes a snapshot only if its last one was small."""
 JOB_BYTES, JOB_ENCODING_MAX = 2 << 20, SECOND // 500
-"""Limits of the chunks that one job of a large snapshot writes: size, and time to encode them."""
+"""Limits on the chunks of a large snapshot that one background job writes: their total size, and
+the time that the event loop spends encoding them."""
 JOB_DURATION_MAX: Nanos = SECOND // 10
-"""Longest duration of a job that counts for the pause after it. A longer one was stalled."""
+"""Cap on the measured duration of a job that writes snapshot chunks, from which the pause after the
+job is computed. A job that took longer was stalled, and should not cause a long pause."""
 COVERED_LOG_SHARE = 4
-"""Fraction of the log before a snapshot that counts towards dropping it at once. With all of it,
-no early snapshot would keep the previous one."""
+"""Divisor for the size of the log that a new snapshot covers, when deciding whether to delete that
+log and the previous snapshot at once. If the log counted in full, every snapshot taken because of
+low disk space would delete its predecessor."""
 SNAPSHOT_PACE = 4
-"""Bytes of a snapshot that are written for each byte of new entries while space is short."""
+"""While disk space is short, new entries are slowed down so that a snapshot in progress advances by
+this many bytes for each byte of entries."""
 LOG_PER_SNAPSHOT = 1
-"""Size of the entries between two large snapshots, relative to the first of them. A snapshot then
-adds the same cost to each write in a state of any size. A greater factor makes that cost smaller,
-but the log takes more disk, and a start more time."""
+"""After a large snapshot, the next one is due when the new entries reach this multiple of its size.
+Snapshots then add the same cost to each write, however large the state is. A greater factor lowers
+that cost, but the log takes more disk space and a start takes longer."""
 MANY_ENTRIES, ENTRY_BYTES_MIN = 1 << 16, 1024
-"""Number of entries since the last snapshot from which on each counts with at least this size. Even
-an empty entry takes memory in the log's index, space on disk, and time at a start."""
+"""Once `MANY_ENTRIES` entries were applied since the last snapshot, each counts as at least
+`ENTRY_BYTES_MIN` bytes towards the next one. Even an empty entry costs memory in the log's index,
+space on disk, and time at startup."""
 
 OVERDUE_FACTOR = 2
-"""A snapshot is overdue when the entries since the last one have this multiple of a limit."""
+"""A snapshot counts as overdue when the entries since the last one reach this multiple of the count
+or size that should trigger a snapshot."""
 
 
 class WriteChunk(Record):
@@ -65,7 +74,8 @@ class CloseSnapshot(Record):
     """Job: verify and sync the complete snapshot, and delete old ones."""
 
     replaces_all: bool = False
-    """True if the previous snapshot is not kept."""
+    """True if all earlier snapshots are deleted, including the previous one, which is normally
+    kept."""
 
 
 class CheckSnapshot(Record):
@@ -99,13 +109,15 @@ class SnapshotTaker:
         self.failures = 0
         """Number of snapshots that failed."""
         self.space_failures = 0
-        """Number of snapshots that the disk did not take."""
+        """Number of snapshots that failed because they could not be written to disk."""
         self.state_bytes: int | None = None
         """Estimated size of a snapshot of the current state, if the state machine provides it."""
         self.consecutive_failures = 0
-        """Number of attempts that the disk did not take since a snapshot has been due."""
+        """Number of consecutive attempts at the currently due snapshot that could not be written to
+        disk."""
         self._progress_at: Nanos = 0
-        """Last time at which no snapshot was due, or a part of one was written."""
+        """Last time at which a part of a snapshot was written, or no snapshot was due.
+        `overdue_time` is measured from it."""
         self._began_at: Nanos = 0
         self._early_at: Nanos = 0
         self.check_at: Nanos = 0
@@ -113,9 +125,11 @@ class SnapshotTaker:
         self.idle_since: Nanos = 0
         """Time when an entry was last applied."""
         self.chunks: Iterator[bytes] | None = None
-        """Rest of the current snapshot; None between two snapshots."""
+        """Chunks of the snapshot in progress that are still to be written; None if no snapshot is
+        in progress."""
         self.chunk_due_at: Nanos | None = None
-        """Time of the next chunk, if there is a pause."""
+        """Time at which the pause between two chunks of a snapshot ends; None if there is no
+        pause."""
         self._writer: SnapshotWriter | None = None
         self._pause = 0
         """Pause between the chunks of the current snapshot: see `ServerLimits.snapshot_pause`."""
@@ -124,14 +138,16 @@ class SnapshotTaker:
         """Size of the applied entries that the current snapshot covers."""
         self._copied_bytes = 0
         self._log_allowance = UNLIMITED
-        """Size of the entries that the disk has space for beside the current snapshot."""
+        """Bytes of new entries that may be written during the snapshot in progress, without using
+        up the disk space that the snapshot needs."""
         self._state_replaced = False
         """True if the state was replaced since the current snapshot was started."""
         self._chunk_started_at: Nanos = 0
         self._retry_at: Nanos = 0
         self._is_checking = False
         self._damaged_index = 0
-        """Last entry of a snapshot that was found damaged."""
+        """Index of the last entry covered by the newest snapshot that was found damaged; 0 if none
+        was."""
 
     def take_if_due(self, now: Nanos) -> None:
         """Continue the current snapshot, or start one if a limit is reached."""
@@ -150,8 +166,9 @@ class SnapshotTaker:
             self.consecutive_failures, self._progress_at = 0, now
 
     def overdue_time(self, now: Nanos) -> Nanos:
-        """Return for how long no snapshot has made progress; 0 unless one is overdue. Fast writes
-        alone may exceed any multiple of a limit while a snapshot is written."""
+        """Return for how long an overdue snapshot has made no progress, or 0 if none is overdue.
+        The size of the log alone shows no problem, since fast writes can make it very long while a
+        snapshot is being written."""
         return now - self._progress_at if self.has_applied_enough(OVERDUE_FACTOR) else 0
 
     @property
@@ -161,15 +178,16 @@ class SnapshotTaker:
 
     @property
     def is_outrun(self) -> bool:
-        """Return whether new entries must wait, since they would take the space that the current
-        snapshot needs. Without that snapshot, the log could never be shortened."""
+        """Return whether new entries must wait, because they would use up the disk space that the
+        snapshot in progress needs. If that snapshot failed, the log could never be shortened."""
         if self._writer is None:
             return False
         paced = SMALL_SNAPSHOT_BYTES + self._written_bytes // SNAPSHOT_PACE
         return self._applier.applied_bytes - self._covered_bytes > max(self._log_allowance, paced)
 
     def _is_space_short(self, now: Nanos) -> bool:
-        """Return whether the disk may be full before a limit is reached."""
+        """Return whether a snapshot is needed ahead of schedule, because the disk may fill up
+        before the next regular one."""
         applier, limits, snapshots = self._applier, self._limits, self._raft.snapshots.retained
         if now < self._early_at or not (limits.snapshot_bytes or limits.snapshot_every):
             return False
@@ -182,17 +200,21 @@ class SnapshotTaker:
         return needs_early_snapshot(applier.log, entries, obsolete, size)
 
     def _replaces_all(self) -> bool:
-        """Return whether the snapshot that was written is much smaller than the previous one and
-        the log since, and the disk needs their space."""
+        """Return whether the snapshot just written should replace all earlier ones. It should if
+        disk space is short, and it is much smaller than the previous snapshot plus the log after
+        that."""
         snapshots = self._raft.snapshots.retained
         older = self._covered_bytes // COVERED_LOG_SHARE + (snapshots[0].size if snapshots else 0)
         has_shrunk = self.state_bytes is not None and older > 2 * self._written_bytes
         return has_shrunk and needs_early_snapshot(self._applier.log, 0, older, 0)
 
     def stream(self) -> tuple[int, int, Iterator[bytes]] | None:
-        """Start a snapshot that is not written to the disk, and return its last entry, its term and
-        the parts of its file; None if none can be taken now. The parts end early if the state is
-        replaced. No other snapshot is taken before `end_stream`."""
+        """Start a snapshot for the caller to read, without writing it to disk.
+
+        Return the index and term of its last entry, and an iterator over the bytes of the snapshot
+        file; None if no snapshot can be taken now. The iterator ends early if the state is
+        replaced. No other snapshot is taken until `end_stream` is called.
+        """
         if self.chunks is not None or self._applier.awaits_snapshot:
             return None
         try:
@@ -205,19 +227,21 @@ class SnapshotTaker:
         return last, term, iter(lambda: b"" if self._state_replaced else next(parts, b""), b"")
 
     def end_stream(self) -> None:
-        """End the snapshot of `stream`, complete or not."""
+        """End the snapshot that `stream` has started, whether or not it was read completely."""
         self.chunks = None
 
     def take_now(self) -> bool:
-        """Start a snapshot now; return False if one is in progress, if there is no space, or
-        while one from the leader is read: the log no longer has the last applied entry then."""
+        """Start a snapshot now, and return whether it was started. It is not started if another one
+        is in progress, if the disk is full, or while a snapshot from the leader is being loaded
+        (the log then lacks the last applied entry)."""
         if self.chunks is not None or self._applier.awaits_snapshot:
             return False
         self._begin(pause=0)
         return self.chunks is not None
 
     def has_applied_enough(self, factor: int = 1) -> bool:
-        """Return whether the entries since the last snapshot reach `factor` times a limit."""
+        """Return whether the entries applied since the last snapshot reach `factor` times the count
+        or the size that triggers a snapshot."""
         limits, applier, snapshots = self._limits, self._applier, self._raft.snapshots.retained
         last, size = (snapshots[0].last, snapshots[0].size) if snapshots else (0, 0)
         entries, applied = applier.applied_index - last, applier.applied_bytes
@@ -231,14 +255,15 @@ class SnapshotTaker:
         return applied >= factor * min(distance, limits.snapshot_bytes_max)
 
     def add_copied_bytes(self, size: int) -> None:
-        """Postpone the next snapshot for entries that hold this much of the state as compactly as a
-        snapshot, which would save neither disk nor time at the start. A negative size is that of
-        such state that was dropped."""
+        """Delay the next snapshot by `size` bytes of log, for entries that are a plain copy of
+        state, such as a received shard. A snapshot of that state would be no smaller and no faster
+        to load. A negative `size` takes the delay back when such state is dropped."""
         self._copied_bytes = max(0, self._copied_bytes + size)
 
     def check_sent(self, last: int) -> None:
-        """Verify a snapshot whose end was sent. Its receiver refuses a damaged one and requests it
-        again, for ever unless another one replaces it."""
+        """Start a job that verifies the snapshot ending with entry `last`, after its final chunk
+        was sent to a follower. If the file is damaged, a new snapshot must replace it, or the
+        follower would reject and request it for ever."""
         if not self._is_checking and last != self._damaged_index:
             self._is_checking = True
             self._start_job(CheckSnapshot(last))
@@ -255,15 +280,15 @@ class SnapshotTaker:
         return bool(snapshots) and snapshots[0].last == damaged < self._applier.applied_index
 
     def _is_idle(self, now: Nanos) -> bool:
-        """Return whether no entry has come for a while, and a small snapshot would cover more
-        entries than the last one."""
+        """Return whether an idle snapshot is due: no entry was applied for a while, the last
+        snapshot is small, and there are entries that it does not cover."""
         newest, index = next(iter(self._raft.snapshots.retained), None), self._applier.applied_index
         if newest and (newest.last == index or newest.size > SMALL_SNAPSHOT_BYTES):
             return False
         return index > 0 and 0 < self._limits.snapshot_idle <= now - self.idle_since
 
     def _begin(self, pause: int) -> None:
-        """Start a snapshot, unless the disk was full at the last attempt."""
+        """Start a snapshot, unless the last attempt failed only a moment ago."""
         now, applier = self._environment.now(), self._applier
         if now < self._retry_at:
             return
@@ -292,7 +317,8 @@ class SnapshotTaker:
         self._write_next_chunk()
 
     def _position(self) -> tuple[int, int, bytes]:
-        """Return the last entry, its term and the members that a snapshot taken now covers."""
+        """Return the index and term of the last applied entry, and the encoded membership at that
+        entry: the header of a snapshot taken now."""
         index = self._applier.applied_index
         members = self._raft.membership.configuration_at(index)
         return index, self._raft.log.term(index), encode_configuration(members)
@@ -321,7 +347,8 @@ class SnapshotTaker:
         self._start_job(WriteChunk(chunks) if chunks else CloseSnapshot(self._replaces_all()))
 
     def _abandon(self) -> None:
-        """Take another snapshot later, because there is no space or the state was replaced."""
+        """Give up the snapshot in progress, and allow another attempt shortly. This happens when
+        the disk is full or the state was replaced."""
         if self._writer is not None:
             self._writer.abandon()
         self._writer = self.chunks = self.chunk_due_at = None
@@ -329,7 +356,8 @@ class SnapshotTaker:
         self.failures += 1
 
     def on_state_replaced(self) -> None:
-        """Mark the current snapshot as outdated: the rest of its chunks no longer exists."""
+        """Mark the snapshot in progress as outdated after the state machine has loaded another
+        snapshot. Its remaining chunks can no longer be read."""
         self._state_replaced, self._copied_bytes = self.chunks is not None, 0
 
     def on_job_finished(self, work: object, event: JobFinished) -> SnapshotSaved | None:
@@ -398,7 +426,8 @@ class SnapshotDownload:
         return metadata_of(snapshot)
 
     def drop_up_to(self, last: int) -> None:
-        """Delete a partly received snapshot if the member's own, up to this entry, covers it."""
+        """Delete partly received snapshots that end at or before entry `last`. The member's own new
+        snapshot, which ends at `last`, makes them useless."""
         if self._key[0] <= last:
             self._close()
         self._snapshots.remove_received_up_to(last)
