@@ -1,8 +1,9 @@
 """Assembly of the replica that `engine kv serve` runs.
 
-Its request handler is a `ShardRequestHandler`, since any store may be sharded later, or with
-`--class` a `ClassRequestHandler`. It combines parts of `engine.kv`, `engine.shards`,
-`engine.replicated` and `engine.redis`, so this module lies in a layer above all four.
+The replica combines parts of `engine.kv`, `engine.shards`, `engine.replicated` and `engine.redis`,
+so this module lies in a layer above all four. Its request handler is a `ShardRequestHandler` even
+in an unsharded store, since any store may be sharded later. With `--class` it is a
+`ClassRequestHandler`.
 
 The event loop and the handler refer to each other. Each class inherits from the one below it::
 
@@ -44,16 +45,17 @@ if TYPE_CHECKING:
 
 
 class RestartCommands(Record):
-    """Command lines for an upgrade: one that checks the installed code, and one that starts it at
-    the addresses that the replica has announced."""
+    """Functions that build the two command lines with which a replica restarts during an upgrade.
+    The command of `check` tests that the installed code can start. That of `start` runs the replica
+    again, at the addresses that it has announced."""
 
     check: Callable[[], Sequence[str]]
     start: Callable[[Mapping[str, object]], Sequence[str]]
 
 
 class ServeOptions(Record):
-    """Parameters of a store replica besides its `ReplicaConfig`, as `engine kv serve` describes
-    them. `restart` is None if the process cannot start itself again."""
+    """Options of `engine kv serve` that are not part of `ReplicaConfig`. `restart` is None if the
+    process cannot restart itself."""
 
     quota: int
     class_name: str
@@ -69,9 +71,12 @@ def serve_replica(
     controllers: Callable[[], Sequence[str]] = tuple,
     neighbours: Callable[[str], Sequence[str]] = local_neighbours,
 ) -> None:
-    """Run a replica until it is stopped, and replace this process when an operator requests a
-    restart. With `only_checks`, load the code and the keys, and return. `neighbours` returns the
-    folders of the replicas that may share the disk of a folder. Raises EngineError."""
+    """Run a store replica until it is stopped. If an operator requests a restart, replace this
+    process by a new one.
+
+    With `options.only_checks`, just load the code and the keys, and return. `neighbours(folder)`
+    returns the folders of other replicas that may be on the same disk. Raises EngineError.
+    """
     served_class, restart, folder = None, options.restart, relative_to_cwd(config.folder)
     if options.class_name:
         from engine.replicated.definition import load_class
@@ -107,7 +112,8 @@ def serve_replica(
 
 
 def _executor_of(handler: KvRequestHandler) -> closing[CommandExecutor]:
-    """Create the executor of Redis commands. A leader needs it even without a gateway."""
+    """Create the executor that runs Redis commands on the leader. A replica needs it even if it has
+    no Redis port itself, since other replicas forward their commands to the leader."""
     from engine.redis.executor.executor import Executor
 
     return closing(Executor(handler))
@@ -116,8 +122,8 @@ def _executor_of(handler: KvRequestHandler) -> closing[CommandExecutor]:
 def serve_host_replica(
     cluster: ClusterFile, replica: HostReplica, config: ReplicaConfig, options: ServeOptions
 ) -> None:
-    """Run a replica of a cluster file as `serve_replica` does; at its first start, wait for the
-    other replicas before."""
+    """Run one of the replicas listed in a cluster file, with `serve_replica`. At its very first
+    start, wait for the other replicas first."""
     from engine.kv.hosts.replica import follow_cluster_file, prepare_start
 
     current_file = (lambda: cluster) if options.only_checks else follow_cluster_file(cluster)
@@ -142,7 +148,8 @@ def serve_host_replica(
 
 
 def _load_remaining_parts(config: ReplicaConfig, *, has_gateway: bool) -> None:
-    """Load the modules and keys that a replica loads while it opens its sockets."""
+    """Import the modules and read the keys that a replica otherwise loads only when it opens its
+    sockets, so that the check before an upgrade covers them too."""
     from engine.wire.keyring import Keyring
     from engine.wire.token_auth import is_keyring_path
 

@@ -1,7 +1,7 @@
 """Client of the store for asyncio: `AsyncStore`, with the methods of `engine.kv.client.Store`.
 
-All requests of one event loop iteration share a frame, so a thousand concurrent tasks cost little
-more than one. There is no thread: the event loop watches the sockets.
+All requests made in one iteration of the event loop are sent in one message, so a thousand
+concurrent tasks cost little more than one. There is no thread: the event loop watches the sockets.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ class AsyncStore:
     may share it, and `async with` closes it.
 
     It may be created before any event loop runs; each loop, and each forked child, gets connections
-    of its own. A watch belongs to its loop until that is closed.
+    of its own. A watch belongs to the loop in which it was started, until that loop is closed.
 
-    The cancellation of a task ends only that task's call. Its write is not sent from then on, but
-    may have been sent before.
+    Cancelling a task ends only that task's call. A cancelled write is never sent afterwards, but it
+    may already have been sent and may take effect.
     """
 
     def __init__(
@@ -67,7 +67,8 @@ class AsyncStore:
 
     @settable_property
     def is_sharded(self) -> bool:
-        """Return whether the store is known to be sharded, which the first response shows."""
+        """Return whether the store is known to be sharded. The client learns that from its first
+        response."""
         return self._engine_connections.configuration is not None
 
     async def __aenter__(self) -> Self:
@@ -78,7 +79,7 @@ class AsyncStore:
 
     def close(self) -> None:
         """Close the connections of this process. Pending requests and watches fail with
-        ConnectionFailed, or a write that was sent with OutcomeUnknown."""
+        ConnectionFailed; a write that was already sent fails with OutcomeUnknown."""
         self._engine_connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
@@ -97,12 +98,14 @@ class AsyncStore:
     async def get_many(
         self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
     ) -> list[KeyValue | None]:
-        """Return the result of `get` for each key, all of one moment: see `Store.get_many`."""
+        """Return the result of `get` for each key, with all keys read at the same moment: see
+        `Store.get_many`."""
         shard_count = self._engine_connections.current().core.shard_count
         return await _run_steps(self, reads.get_many(keys, revision, shard_count, local=local))
 
     async def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
-        """Return the members of a container, or None if it does not exist: see `Store.members`."""
+        """Return the members of a Redis hash, list, set or sorted set, or None if the key does not
+        exist: see `Store.members`."""
         return await _run_steps(self, read_members(key, local=local, consistent=consistent))
 
     async def put(self, key: Text, value: Text, *, lease: int = 0, ttl: float | None = None) -> int:
@@ -163,12 +166,13 @@ class AsyncStore:
         return await self.delete_range(name, commands.prefix_end(name))
 
     async def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if its value equals `expected` (None: no such key); return whether it did."""
+        """Write a key if its value equals `expected`, or with `expected=None` if the key does not
+        exist. Return whether it was written."""
         return bool(await self.run(operations.cas(key, expected, value, lease)))
 
     async def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if it was last modified at the revision `expected` (0: no such key), and
-        return whether it was written."""
+        """Write a key if it was last modified at the revision `expected`, or with `expected=0` if
+        the key does not exist. Return whether it was written."""
         return bool(await self.run(operations.cas_revision(key, expected, value, lease)))
 
     async def put_version(self, key: Text, value: Text, version: int) -> int:
@@ -181,7 +185,8 @@ class AsyncStore:
         then: Sequence[commands.Command],
         otherwise: Sequence[commands.Command] = (),
     ) -> Txn:
-        """Run the operations `then` if all compares hold, else `otherwise`."""
+        """Run a transaction atomically: the operations in `then` if all `compares` hold, else those
+        in `otherwise`."""
         result: Txn = await self.run(operations.txn(compares, then, otherwise))
         return result
 
@@ -195,7 +200,8 @@ class AsyncStore:
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> AsyncIterator[Page]:
-        """Yield the pages that `range` reads: see `Store.pages`."""
+        """Yield the keys from `start` to before `end` as `Page` objects, one for each request: see
+        `Store.pages`."""
         return _read_pages(self, reads.RangeCursor(start, end, **options))
 
     def range(
@@ -283,8 +289,9 @@ class AsyncStore:
     ) -> AsyncWatchStream:
         """Watch a key, a range or a `prefix` for events after a revision: see `Store.watch`.
 
-        Without `after`, the watch has every write that this store begins from now on in this event
-        loop, and those of all clients once it has `started`.
+        Without `after`, the watch reports every write that this client starts from now on in this
+        event loop. Writes of other clients are guaranteed to be reported only once the stream has
+        `started`.
         """
         watched = operations.watched_range(start, end, prefix)
         after = None if after is None else commands.as_revision(after, "after")
@@ -299,14 +306,14 @@ class AsyncStore:
         return info
 
     async def compact(self, revision: int) -> int:
-        """Discard the event history up to a revision; return the revision up to which it is
-        discarded."""
+        """Discard the event history up to `revision`, and return the revision up to which the
+        history is now discarded."""
         return int(await self.run(operations.compact(revision)))
 
     async def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
-        """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
-        given. If the task is cancelled, the request is not sent from then on; its outcome is
-        unknown, since it may have been sent before."""
+        """Run a request that was built by `engine.kv.client.operations`, and return its result.
+        `timeout` overrides the client's timeout. If the task is cancelled, the request is never
+        sent afterwards, but its outcome is unknown, since it may already have been sent."""
         if type(plan) is not CheckedRequest:
             plan = operations.checked(plan)
         connection = self._engine_connections.current()
@@ -340,7 +347,9 @@ _OWN_METHODS = AsyncStore.run, AsyncStore.run_all
 
 
 async def _run_steps(store: AsyncStore, steps: reads.Steps[reads.Result]) -> reads.Result:
-    """Run a procedure of several reads. A store that overrides only `run` gets each one there."""
+    """Drive a generator that yields lists of read requests: send it the results of each list, and
+    return its final value. The requests go through `run_all`, or one by one through `run` if a
+    subclass overrides only `run`."""
     run, run_all = store.run, method_of(store, AsyncStore, "run_all")
     functions = [getattr(method, "__func__", None) for method in (run, run_all)]
     one_by_one = functions[0] is not _OWN_METHODS[0] and functions[1] is _OWN_METHODS[1]
@@ -368,8 +377,8 @@ async def _rows_of(pages: AsyncIterator[Page]) -> AsyncIterator[KeyValue]:
 
 
 class AsyncLease:
-    """Asynchronous `Lease`: an asynchronous context manager that revokes the lease, except in a
-    forked child."""
+    """Lease of an `AsyncStore`, the asyncio version of `Lease`. Leaving `async with` revokes it,
+    except in a forked child."""
 
     def __init__(
         self, store: AsyncStore, lease_id: int, ttl: float, key: Text | None = None

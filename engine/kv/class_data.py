@@ -1,11 +1,11 @@
-"""Marks by which the store recognizes the data of a replicated class (`engine.replicated`), and
-refuses to serve it as keys.
+"""Markers that identify the data of a replicated class (`engine.replicated`), so that the key/value
+store can refuse to serve it.
 
     03 "class" JSON  log entry that binds a group to a class; it precedes all commands
-    07 …             first chunk of a snapshot: that binding. A restored backup lacks it
-    08 …             next chunks: the object. The chunks of an empty store follow
+    07 …             first chunk of a snapshot: the same binding. A restored backup lacks it
+    08 …             next chunks: the object's state. The chunks of an empty store follow
 
-`engine.replicated.state_machine` has their contents.
+`engine.replicated.state_machine` defines their contents.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from engine.errors import RefusedError
 CLASS_ENTRY = b"\x03class"
 BINDING_CHUNK, OBJECT_CHUNK = b"\x07", b"\x08"
 HALTED = "halted"
-"""Figure of the status that is 1 after the replicas were found to differ."""
+"""Name of the status value that is 1 after the replicas of a class were found to have different
+states."""
 NO_SNAPSHOTS = "snapshots_blocked"
-"""Figure of the status that is 1 while a class has state that a snapshot would lose."""
+"""Name of the status value that is 1 while a replicated class has state that a snapshot would lose,
+so that no snapshot is taken."""
 
 
 def not_a_store(subject: str = "This replica") -> RefusedError:

@@ -1,7 +1,9 @@
-"""File `class`, which marks the folder of a replica as that of a replicated class.
+"""The file `class`, which marks a replica's folder as holding a replicated class instead of a
+key/value store.
 
-It has the JSON of the group's binding (`engine.kv.class_data`), so that other code is refused
-before it starts. It is empty while any class may take the data over, as in a restored backup.
+The file contains the JSON that binds the group to its class (`engine.kv.class_data`), so that a
+replica with other code is refused before it starts. An empty file means that any class may take
+over the data, as after restoring a backup.
 """
 
 from __future__ import annotations
@@ -19,7 +21,8 @@ def has_class_file(folder: str) -> bool:
 
 
 def class_folders(cluster: str) -> list[str]:
-    """Return the marked folders of the replicas in the folder of a cluster, if there is one."""
+    """Return the replica folders inside the folder `cluster` that are marked as holding a
+    replicated class; [] if `cluster` cannot be listed."""
     try:
         folders = [os.path.join(cluster, name) for name in os.listdir(cluster) if name.isdecimal()]
     except OSError:

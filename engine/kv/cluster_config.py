@@ -2,10 +2,11 @@
 
     DIR/            mode 0700, locked while the cluster is up
       cluster.json  the configuration
-      sharded       exists if the store is a part of a sharded one
-      shards/       the other parts, if it is the first group
-      (`engine.shards.deployments.store_folders`) 1/ 2/ 3/      data folders of the replicas
-      (`engine.storage.member_dir`) 1.log …       their log files
+      sharded       exists if the folder holds a group or the controller of a sharded store
+      shards/       in the first group's folder: the other groups and the controller
+                    (`engine.shards.deployments.store_folders`)
+      1/ 2/ 3/      data folders of the replicas (`engine.storage.member_dir`)
+      1.log …       their log files
 
 Grammar of `cluster.json`, version 1: one JSON object, and a newline. Worked example::
 
@@ -17,16 +18,17 @@ Grammar of `cluster.json`, version 1: one JSON object, and a newline. Worked exa
 `sockets` is a private folder with a short name (`engine.kv.socket_directory`). It is removed when
 the cluster stops, and created again under the same name. Founders of the group know each other from
 the start; any other member waits until the leader adds it. A member that has replaced another has
-the key `inherits`: the id by which its Redis port is counted.
+the key `inherits`: the id of the replaced member, whose Redis port it takes over.
 
-`home` identifies the folder, so that a copy is recognized: the inode is equal, and the device or
-the path. A copy gets its own sockets when it is started. The Raft logs of its replicas still
-contain the addresses of the original, so `former` lists all previous socket folders, the oldest
-first, and replicas get a mapping from the old addresses to the new ones. Both keys may be missing.
+`home` identifies the folder, so that a copy is recognized. A folder is the original if its inode
+matches, and also its device or its path. A copy gets its own sockets when it is started. The Raft
+logs of its replicas still contain the addresses of the original, so `former` lists all previous
+socket folders, the oldest first, and replicas get a mapping from the old addresses to the new ones.
+`home` and `former` may be missing.
 
-A part of a sharded store is known to the other parts by its sockets. So it always keeps them, also
-if it is moved to another file system, and a copy of it is not started beside the original, with
-whose parts it would exchange shards.
+The groups and the controller of a sharded store know each other by their sockets. So each always
+keeps its sockets, even if it is moved to another file system. A copy of one is not started while
+the original exists, because it would exchange shards with the original store.
 """
 
 from __future__ import annotations
@@ -61,9 +63,12 @@ _SHARDED_TEXT = b"This store is a part of a sharded one: a copy of this folder c
 
 
 class ReplicaInfo(Record):
-    """Replica of a local cluster: `id` from 1, its folder, its member id in the Raft group, and the
-    folder of its sockets. `former` lists the cluster's previous socket folders, the oldest
-    first. `inherits` is the id of the replica whose Redis port it has taken over, or 0."""
+    """Description of one replica of a local cluster. `id` counts from 1, `member` is its ID in the
+    Raft group, and `sockets` is the folder of its sockets.
+
+    `former` lists the cluster's previous socket folders, the oldest first. `inherits` is the id of
+    the replaced replica whose Redis port this one has taken over, or 0.
+    """
 
     id: int
     folder: str
@@ -75,7 +80,8 @@ class ReplicaInfo(Record):
 
     @property
     def port_owner(self) -> int:
-        """Return the id by which the replica's Redis port is counted."""
+        """Return the replica id from which this replica's Redis port is computed: its own, or that
+        of the replica which it has replaced."""
         return self.inherits or self.id
 
     @property
@@ -84,7 +90,8 @@ class ReplicaInfo(Record):
 
     @property
     def original_peers(self) -> str:
-        """Return the original peer address, which the Raft logs of all copies contain."""
+        """Return the peer address in the cluster's first socket folder. The Raft log keeps this
+        address even after the cluster is copied and gets new sockets."""
         return _peer_address((*self.former, self.sockets)[0], self.id)
 
     @property
@@ -96,7 +103,8 @@ class ReplicaInfo(Record):
         return f"ipc://{self.sockets}/{self.id}.admin"
 
     def has_used(self, sockets: str) -> bool:
-        """Return whether this is the current socket folder of the cluster, or a previous one."""
+        """Return whether `sockets` is the cluster's current socket folder, or one of its previous
+        ones."""
         return sockets == self.sockets or sockets in self.former
 
 
@@ -122,7 +130,7 @@ def _used_ids(folder: str) -> set[int]:
 
 
 class DirectoryIdentity(Record):
-    """Identity of a folder, which its copies do not share."""
+    """Inode, device and path of a folder, which distinguish it from a copy."""
 
     inode: int
     device: int
@@ -152,8 +160,8 @@ def read_identity(folder: str) -> DirectoryIdentity:
 
 
 def has_cluster_file(cluster: str) -> bool:
-    """Return whether a path is a cluster file (`engine.kv.cluster_file`) or a folder with one,
-    rather than the folder of a cluster on this machine."""
+    """Return whether a path is a cluster file (`engine.kv.cluster_file`) or a folder that contains
+    one. If not, the path may be the folder of a cluster on this machine."""
     if os.path.isdir(cluster):
         return os.path.lexists(os.path.join(cluster, CLUSTER_FILE))
     return "://" not in cluster and (os.path.isfile(cluster) or cluster.endswith(".toml"))
@@ -268,18 +276,21 @@ def open_or_create(folder: str, replica_count: int) -> tuple[list[ReplicaInfo], 
 
 
 def mark_as_sharded(folder: str) -> None:
-    """Record that the store in a folder is a part of a sharded one: a group, or the controller."""
+    """Write the marker file which records that a folder holds one group, or the controller, of a
+    sharded store."""
     if not is_marked_as_sharded(folder):
         write_atomically(os.path.join(folder, SHARDED), _SHARDED_TEXT, mode=0o600)
 
 
 def is_marked_as_sharded(folder: str) -> bool:
-    """Return whether the store in a folder is a part of a sharded one."""
+    """Return whether a folder is marked as holding one group, or the controller, of a sharded
+    store."""
     return os.path.exists(os.path.join(folder, SHARDED))
 
 
 def further_groups(folder: str) -> dict[int, str]:
-    """Return the folders of the groups after the first, by number, if the store is sharded."""
+    """Return the folders of groups 2 and up of the sharded store in `folder`, by group number; {}
+    if the store is not sharded. Group 1 lives in `folder` itself."""
     shards = os.path.join(folder, "shards")
     try:
         names = os.listdir(shards)
@@ -290,8 +301,8 @@ def further_groups(folder: str) -> dict[int, str]:
 
 
 def client_endpoints(folder: str) -> list[str]:
-    """Return the client endpoints of all groups of the store in a folder, without those whose
-    folders are lost or foreign. Raises EngineError."""
+    """Return the client endpoints of all groups of the store in a folder. Groups whose folders are
+    missing or belong to another store are left out. Raises EngineError."""
     # Until a group is marked, it would answer as an empty store of its own.
     groups = {n: path for n, path in further_groups(folder).items() if is_marked_as_sharded(path)}
     if is_marked_as_sharded(folder) and os.path.isdir(os.path.join(folder, "shards")):
@@ -325,7 +336,8 @@ def has_log(replica: ReplicaInfo) -> bool:
 
 
 def lost_data(replica: ReplicaInfo) -> str:
-    """Return how a replica of a cluster that has served has lost its data; "" if it has not."""
+    """Check whether a replica has lost its data, and return the evidence, such as "its log is
+    missing"; "" if nothing is lost. Call it only for a cluster that has run before."""
     try:
         if read_member_id(replica.folder) != replica.member:
             return "its folder has the data of another replica"
@@ -338,7 +350,8 @@ def lost_data(replica: ReplicaInfo) -> str:
 
 
 def check_copy(folder: str) -> None:
-    """Raise RefusedError if a folder has a copy of a cluster that must not be started."""
+    """Raise RefusedError if a folder is a copy of one part of a sharded store. Such a copy must not
+    be started, since it would exchange shards with the original."""
     if os.path.exists(os.path.join(folder, "cluster.json")):
         _is_copy(folder, read_cluster(folder)[1])
 
@@ -402,7 +415,8 @@ def new_cluster(folder: str, replica_count: int) -> list[ReplicaInfo]:
 
 
 def new_replica(folder: str, replicas: Sequence[ReplicaInfo]) -> ReplicaInfo:
-    """Create another replica with its own folder. It is not yet part of the cluster."""
+    """Create the folder and the IDs for an additional replica, and return its description. The
+    replica is not yet a member of the cluster."""
     number = max(_used_ids(folder) | {replica.id for replica in replicas}) + 1
     path = os.path.join(os.path.abspath(folder), str(number))
     sockets, former = replicas[0].sockets, replicas[0].former

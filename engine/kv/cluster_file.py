@@ -48,11 +48,12 @@ from engine.record import Record
 VERSION, SHARDED_VERSION = 1, 2
 DEFAULT_PORT = 7000
 PORTS = 3
-"""Consecutive ports of a replica: for peers, clients and operators."""
+"""Number of consecutive ports that a replica uses: one each for peers, clients and operators."""
 PORT_MAX = 65536 - PORTS
 FILE_BYTES_MAX = 1 << 18
 _DEEP_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{DEPTH_MAX}}}"""
-"""A key `a.b.c…` with too many parts, for which `tomllib` needs quadratic time and memory."""
+"""Pattern of a dotted TOML key, `a.b.c…`, with too many parts. Such files are refused, because
+`tomllib` needs quadratic time and memory for them."""
 GROUP_MAX = (1 << 31) - 1
 HEAD = """\
 # The replicas of a store. After a change, copy this file into the folder of every host and client.
@@ -91,8 +92,11 @@ class HostAddress(Record):
 
 
 class HostReplica(Record):
-    """A replica in the cluster file. `group` is its part of a sharded store, otherwise None.
-    `later` is set for a founder of a part that is younger than the store."""
+    """A replica as listed in the cluster file.
+
+    In a sharded store, `group` is the number of its group or `CONTROLLER`; otherwise it is None.
+    `later` is set for a founding member of a group or controller that was created after the store.
+    """
 
     id: int
     address: HostAddress
@@ -140,15 +144,16 @@ class ClusterFile(Record):
 
     @property
     def client_endpoints(self) -> list[str]:
-        """Return the endpoints of all replicas that have keys of applications."""
+        """Return the client endpoints of all replicas except those of the shard controller, which
+        stores no application keys."""
         endpoints = [replica.client for replica in self.replicas if replica.group != CONTROLLER]
         from engine.kv.sharding import ShardedEndpoints, StoreEndpoints
 
         return (ShardedEndpoints if self.is_sharded else StoreEndpoints)(endpoints)
 
     def replicas_of(self, part: int | None) -> tuple[HostReplica, ...]:
-        """Return the replicas of a part of a sharded store, or with None those of another store.
-        Raises NotFoundError."""
+        """Return the replicas of one group of a sharded store, or of its controller. For a store
+        that is not sharded, pass None to get all replicas. Raises NotFoundError."""
         if replicas := tuple([replica for replica in self.replicas if replica.group == part]):
             return replicas
         known = ", ".join(map(str, self.groups))
@@ -209,21 +214,23 @@ def _checked_address(host: str, port: int, *, listens: bool = False) -> HostAddr
 
 
 def check_addresses(addresses: list[HostAddress]) -> None:
-    """Raise UsageError unless the replicas of one cluster can have these addresses."""
+    """Raise UsageError if these addresses cannot form one group: there are too many or none, or two
+    replicas would share a port."""
     _check_count(len(addresses))
     _check_ports(addresses)
 
 
 def check_replicas(replicas: Sequence[HostReplica]) -> None:
-    """Raise UsageError unless one cluster file can list these replicas."""
+    """Raise UsageError if a group among these replicas has too many members, if there are no
+    replicas, or if two replicas would share a port."""
     for count in Counter([replica.group for replica in replicas]).values() or (0,):
         _check_count(count)
     _check_ports([replica.address for replica in replicas])
 
 
 def free_address(first: HostAddress, replicas: Iterable[HostReplica]) -> HostAddress:
-    """Return the first address from this one on whose ports none of the replicas uses. Raises
-    UsageError."""
+    """Return `first`, or if one of the `replicas` uses its ports, the next address on the same host
+    whose ports are free. Raises UsageError."""
     address = first
     for used in sorted([replica.address for replica in replicas]):
         if _share_a_port(address, used):

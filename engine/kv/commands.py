@@ -1,9 +1,10 @@
 """Commands of the store: the table of operations, result codes, the format of frames and log
-entries, and functions that build them. These take text for bytes and integers of any type, and
-raise UsageError for other arguments.
+entries, and functions that build commands. These functions accept text in place of bytes, and any
+integer type; they raise UsageError for other arguments.
 
-All frames are msgpack: arrays, integers, byte strings, booleans and nil. There are no maps, and
-text appears only in the reason of a failed request. Grammar::
+A *frame* is a batch of requests from one client, or of the answers to them. All frames are msgpack:
+arrays, integers, byte strings, booleans and nil. There are no maps, and text appears only in the
+reason of a failed request. Grammar::
 
     write    = [number, request, …]       1 to 1024 requests, answered in this order
     request  = [session, sequence, op, argument, …]
@@ -15,34 +16,36 @@ text appears only in the reason of a failed request. Grammar::
 
 `number` is chosen by the client and returned with the answers. A session makes retries safe: a
 duplicate request, with the same sequence (1, 2, 3 …; gaps are allowed) as the previous one, is not
-carried out, but gets the same answer again. The session b"" has no such memory, and its sequence is
-any number from 1 on.
+carried out, but gets the same answer again. Requests with the session b"" are not checked for
+duplicates, and may have any sequence from 1 on.
 
 An empty answer frame means that the request frame was malformed: none of its requests was carried
-out, and its sender does not follow the protocol. Everything else is an answer. A frame with a write
-above the group's format level (`engine.kv.format_level`) is dropped too, and the leader answers
-that write with REFUSED, and the others with [TOO_LARGE, "answer"], after which they are sent alone.
+out, and its sender does not follow the protocol. Every other frame is answered. A frame is dropped
+too if one of its writes is above the group's format level (`engine.kv.format_level`). The leader
+then answers that write with REFUSED, and the other requests with [TOO_LARGE, "answer"], which makes
+the client resend each in a frame of its own.
 
 `OPERATIONS` has the arguments of each op, and the fields of its successful answer, which begins
 with OK and the revision. A row of RANGE is [key, value, create, mod, version, lease], and one of
 LEASES is [id, ttl, remaining, keys].
 
-A *range* is from `start` to before `end`; `end` b"" is past the last key, nil is `start` alone.
-RANGE returns at most `limit` rows (0: any), 10 000 rows and 1 MiB, but at least one row; `more` is
-set if there are more, which begin at `next_key` of the last key. `total` counts the whole range.
-All reads of a frame, and of a transaction, share these limits: a GET that no longer fits is
-answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
+A *range* is from `start` to before `end`; an `end` of b"" is past the last key, and nil means only
+the key `start`. RANGE returns at most `limit` rows (0: any), 10 000 rows and 1 MiB, but at least
+one row; `more` is set if there are more, which begin at `next_key` of the last key. `total` counts
+the whole range. All reads of a frame, and of a transaction, share these limits: a GET that no
+longer fits is answered with [TOO_LARGE, "answer"], and a RANGE is shortened and may be empty.
 
 For a container (`engine.kv.containers`), a row of RANGE has an empty value, and the kind in the
-highest byte of its version. MEMBERS returns its rows from `row` on, within the limits of RANGE; of
-a sorted set only those by member. Of a stream it returns consumer groups, up to the rows "q", only
-with `WITH_GROUPS` in the limit, since clients of 0.3 would take them for entries. `at` is the Unix
-time in milliseconds at which the key expires, or 0 if it was given none.
-`engine.kv.state.effects` has the arguments of EFFECTS.
+highest byte of its version. MEMBERS returns the container's rows from `row` on, within the limits
+of RANGE. For a sorted set it returns only the rows that are ordered by member. For a stream it
+returns the rows of consumer groups (all but the rows "q") only if the limit has the flag
+`WITH_GROUPS`, since clients of 0.3 would take them for entries. `at` is the Unix time in
+milliseconds at which the key expires, or 0 if it was given none. `engine.kv.state.effects` has the
+arguments of EFFECTS.
 
 Some reads have further forms, whose answer has one more field. They are not ops of their own, since
-a replica drops a frame with an unknown op; one of an older release answers them without that field,
-which the client detects at once:
+a replica drops a frame with an unknown op; a replica of an older release answers these forms
+without the extra field, which the client detects at once:
 
 * RANGE with the flag AT_REVISION reads the keys as they were at revision `flags >> 8`, which is
   appended to the answer. A transaction ignores the flag, since all replicas must give it the same
@@ -171,29 +174,36 @@ WRONG_KIND = 11
 """Result codes, with which an `Answer` begins."""
 
 KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION, WITH_LEVEL = 1, 2, 4, 8, 16
-"""Flags of RANGE. Values are b"" with KEYS_ONLY, and there are no rows with COUNT_ONLY."""
+"""Flags of the RANGE operation. With KEYS_ONLY all values in the answer are b"", and with
+COUNT_ONLY the answer has no rows. The module's docstring explains AT_REVISION and WITH_LEVEL."""
 VALUE, VERSION, CREATE, MOD, LEASE = range(5)
 """Targets of `compare`: the value of a key, its number of writes, the revisions that created and
 last modified it, and its lease."""
 EQUAL, NOT_EQUAL, LESS, GREATER = range(4)
 """Operators of `compare`."""
 KEEP_LEASE = KEEP_VALUE = -1
-"""Markers with which a write keeps the lease of its key, and EFFECTS its value."""
+"""Special arguments of writes. As the lease of a write, `KEEP_LEASE` keeps the key's current lease.
+As the kind of a write in EFFECTS, `KEEP_VALUE` keeps the key's value and changes only its expiry.
+"""
 AFTER_ID = 1 << 62
-"""Flag in the limit of LEASES: the other bits are the id after which the list begins."""
+"""Flag in the `limit` argument of LEASES. If it is set, the other bits are a lease id, and only
+leases with greater ids are listed."""
 WITH_GROUPS = WITH_TIME = 1 << 62
-"""Flags in the limit of MEMBERS, and in the id of LEASE_GET."""
+"""Flags that extend the answers of two reads. `WITH_GROUPS`, in the `limit` of MEMBERS, adds the
+consumer groups of a stream. `WITH_TIME`, in the `id` of LEASE_GET, adds the Unix time at which the
+lease ends."""
 
 FRAME_REQUESTS_MAX = 1024
-"""Maximum number of requests in a frame."""
+"""Maximum number of requests in a frame, the batch that a client sends in one message."""
 TXN_OPS_MAX = 128
 """Maximum number of compares, and of operations in a branch, of a transaction."""
 LONG_TXN_OPS_MAX = 1024
-"""Replacement of `TXN_OPS_MAX` from format level 2 on. Only the Redis port uses it."""
+"""Maximum number of compares, and of operations in a branch, of a transaction from format level 2
+on. Only the Redis port sends transactions longer than `TXN_OPS_MAX`."""
 ROWS_MAX = 10_000
 """Maximum number of keys that one request lists or deletes."""
 READ_BYTES_MAX = 1 << 20
-"""Limit of the keys and values in the answers to one frame."""
+"""Maximum total size of the keys and values in the answers to one frame (batch) of requests."""
 
 SLOTS = 1 << 14
 """Number of hash slots, by which keys are assigned to shards."""
@@ -204,7 +214,8 @@ INTEGER_MAX = (1 << 63) - 1
 REVISION_MAX = INTEGER_MAX >> 8
 """Greatest revision that fits into the flags of RANGE; no store reaches it."""
 TIME_MAX = 1 << 62
-"""Latest valid time: deadlines must fit in 64 bits."""
+"""Greatest timestamp, in nanoseconds, that a log entry may have. It leaves room for lease deadlines
+to fit in 64 bits."""
 
 ENTRY_VERSION = 1
 """Version of the format of log entries."""
@@ -212,9 +223,9 @@ _HEAD = struct.Struct("<BBHIQ")
 
 Text = bytes | str
 Command = tuple[Any, ...]
-"""(op, argument, …)"""
+"""A command as a tuple: (op code, argument, …)."""
 Answer = tuple[Any, ...]
-"""(result code, field, …)"""
+"""The answer to a command as a tuple: (result code, field, …)."""
 
 
 # --- operations -----------------------------------------------------------------------------------
@@ -246,7 +257,8 @@ class Operation(Record):
     level: int
     """First format level that has the operation: see `engine.kv.format_level`."""
     in_txn: bool = False
-    """A transaction may contain it. It must have a key or a range."""
+    """True if a transaction may contain the operation. Such an operation must take a key or a
+    range."""
 
     @property
     def is_write(self) -> bool:
@@ -285,7 +297,8 @@ OPERATIONS = {row.code: row for row in (
 
 
 def operations_with(argument: str) -> dict[int, int]:
-    """Return the op codes that have an argument, each with its position in their commands."""
+    """Find the operations that have an argument of this name, and return its position in their
+    command tuples, by op code."""
     names = {code: row.arguments.split() for code, row in OPERATIONS.items()}
     return {code: 1 + names[code].index(argument) for code in names if argument in names[code]}
 
@@ -299,7 +312,8 @@ def operations_in(command: Command) -> Sequence[Command]:
 
 
 def pack_entry(group: int, time: int, frames: Sequence[tuple[int, bytes]]) -> bytes:
-    """Encode the body of a log entry from write frames, each with the number of its principal."""
+    """Encode the body of a log entry. `frames` has a pair for each frame of writes: the number that
+    identifies its sender (the principal), and the encoded frame."""
     sizes: list[int] = []
     for principal, frame in frames:
         sizes += (principal, len(frame))
@@ -309,7 +323,8 @@ def pack_entry(group: int, time: int, frames: Sequence[tuple[int, bytes]]) -> by
 
 
 class Entry(Record):
-    """Content of a log entry; `principals[n]` sent `frames[n]`."""
+    """Decoded body of a log entry: its group, its timestamp, and its frames of writes.
+    `principals[n]` is the number of the sender of `frames[n]`."""
 
     group: int
     time: int
@@ -341,14 +356,16 @@ def unpack_entry(body: bytes) -> Entry | None:
 
 
 def new_session(birth: int, random_bytes: bytes) -> bytes:
-    """Return a new session id, made of the replicated time and 8 random bytes."""
+    """Return a new session id, made of `birth` (the store's current time in nanoseconds) and 8
+    random bytes."""
     if len(random_bytes) != 8:
         raise ValueError("a session has 8 random bytes")
     return birth.to_bytes(8, "big") + random_bytes
 
 
 def request(session: bytes, sequence: int, command: Command) -> Command:
-    """Return a write with the session and sequence number that identify its retries."""
+    """Prefix a write command with the session and the sequence number by which the store recognizes
+    its retries."""
     return (session, sequence, *command)
 
 
@@ -391,14 +408,15 @@ def as_optional_bytes(text: Text | None) -> bytes | None:
 
 
 def as_lease(lease: int) -> int:
-    """Return the `lease` of a write. Raises UsageError."""
+    """Validate the `lease` argument of a write, and return it as an int. Raises UsageError."""
     if type(lease) is int and KEEP_LEASE <= lease <= INTEGER_MAX:
         return lease
     return as_integer(lease, "lease", KEEP_LEASE)
 
 
 def as_revision(revision: int, name: str = "revision") -> int:
-    """Return a revision, which in a sharded store may have any size. Raises UsageError."""
+    """Validate a revision argument, and return it as an int. There is no upper limit, since a
+    sharded store combines the revisions of all shards in one number. Raises UsageError."""
     return as_integer(revision, name, 0, None)
 
 
@@ -423,18 +441,21 @@ def delete_range(start: Text, end: Text | None) -> Command:
 
 
 def cas_value(key: Text, expected: Text | None, value: Text, lease: int = 0) -> Command:
-    """Build a put that needs the value `expected`, or with None a missing key."""
+    """Build a put that succeeds only if the key has the value `expected`, or with None only if the
+    key does not exist."""
     return CAS_VALUE, as_bytes(key), as_optional_bytes(expected), as_bytes(value), as_lease(lease)
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> Command:
-    """Build a put that needs a last change at revision `expected`, or with 0 a missing key."""
+    """Build a put that succeeds only if the key was last changed at revision `expected`, or with 0
+    only if the key does not exist."""
     revision = as_integer(expected, "expected")
     return CAS_REVISION, as_bytes(key), revision, as_bytes(value), as_lease(lease)
 
 
 def put_version(key: Text, value: Text, version: int) -> Command:
-    """Build a put that needs this version of the key, or with 0 a missing key."""
+    """Build a put that succeeds only if the key has this `version`, or with 0 only if the key does
+    not exist."""
     return PUT_VERSION, as_bytes(key), as_bytes(value), as_integer(version, "version")
 
 
@@ -513,12 +534,13 @@ def key_range(start: Text, end: Text | None, limit: int = 0, flags: int = 0) -> 
 
 
 def at_revision(command: Command, revision: int) -> Command:
-    """Return a RANGE that reads the keys as they were at a revision."""
+    """Return a copy of a RANGE command that reads the keys as they were at `revision`."""
     return *command[:4], command[4] & 0xFF | AT_REVISION | as_revision(revision) << 8
 
 
 def revision_to_read(command: Command) -> int | None:
-    """Return the revision of `at_revision`, or None for any other command."""
+    """Return the past revision that a RANGE command reads (see `at_revision`). Return None for a
+    RANGE of the current state, and for any other command."""
     return command[4] >> 8 if command[0] == RANGE and command[4] & AT_REVISION else None
 
 
@@ -551,7 +573,8 @@ def get_info() -> Command:
 
 
 def next_key(key: Text) -> bytes:
-    """Return the smallest key that is greater than this one, where a range continues."""
+    """Return the smallest possible key after `key`. A range read that ended at `key` continues
+    there."""
     return as_bytes(key) + b"\0"
 
 

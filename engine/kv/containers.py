@@ -1,13 +1,14 @@
 """Containers: keys that hold a hash, a list, a set, a sorted set or a stream instead of a string.
 
-The record of such a key has its *kind*, and its value is the container's *ID*: 8 bytes, of which
+The record of such a key states its *kind*, and its value is the container's *ID*: 8 bytes, of which
 the first is at least 0x80. The members are *rows* in a second ordered table, whose keys begin with
 that ID. So a change of one member takes the same time in a container of any size, and renaming or
 deleting a container touches only its key. Every change of a row also rewrites the key, whose
 revision therefore covers all members.
 
-A row costs about 50 bytes beside its content. So a small container is *packed*: its key has the
-rows in place of an ID. One that has outgrown this keeps its ID until it is deleted::
+A row costs about 50 bytes beside its content. So a small container is *packed*: the value of its
+key holds all rows in place of an ID. A container that has grown too large for that is never packed
+again::
 
     packed = 0x00 msgpack {row: value, …}
 
@@ -49,25 +50,29 @@ STRING, HASH, LIST, SET, SORTED_SET, STREAM = range(6)
 KIND_NAMES = ("string", "hash", "list", "set", "zset", "stream")
 """Names of the kinds, as in the reply to TYPE."""
 KIND_SHIFT = 56
-"""Position of the kind in the version of a record, of a row of RANGE and of a watch event."""
+"""Bit position at which a key's kind (string, hash, list, …) is stored within its 64-bit version.
+This holds in stored records, in rows of RANGE and in watch events."""
 VERSION_MASK = (1 << KIND_SHIFT) - 1
 
 ID_BYTES = 8
 ID_MIN, ID_MAX = 1 << 63, (1 << 64) - 2
 PACKED = b"\0"
 PACKED_ROWS_MAX, PACKED_BYTES_MAX = 32, 512
-"""Limits up to which writers pack a container; every change of it writes all its rows."""
+"""Largest number of rows and size of a container that is stored packed, as one value in its key.
+They are small, since every change of a packed container rewrites all its rows."""
 
 FIRST_POSITION = 1 << 63
 POSITION_STEP = 1 << 16
-"""Position of the first element of a new list, and the distance of those that are pushed."""
+"""List elements are ordered by a position number. The first element of a new list gets
+`FIRST_POSITION`, and each pushed element lies `POSITION_STEP` away from its neighbour."""
 BY_MEMBER, BY_SCORE = b"m", b"s"
 STREAM_HEAD = struct.Struct(">16sQ16s")
 STREAM_ID_BYTES = 16
 CONSUMER_ROWS, GROUP_ROWS, PENDING_ROWS, OWNED_ROWS = (
     b"\xff" * STREAM_ID_BYTES + tag for tag in (b"c", b"g", b"p", b"q")
 )
-"""Prefixes of the rows of consumer groups. All rows before `CONSUMER_ROWS` are head and entries."""
+"""Prefixes of the row keys in which a stream stores its consumer groups. They sort after the
+stream's head and all its entries."""
 GROUP_VALUE, CONSUMER_VALUE = struct.Struct(">16sq"), struct.Struct(">Q")
 UNKNOWN_READ_COUNT = -1
 
@@ -82,7 +87,8 @@ def is_container_id(value: bytes) -> bool:
 
 
 def pack_rows(rows: Mapping[bytes, bytes]) -> bytes | None:
-    """Return the value of a packed container, or None if these rows are too much for one."""
+    """Encode the rows of a small container as one value, to be stored in its key. Return None if
+    the rows are too many or too large for that."""
     if len(rows) > PACKED_ROWS_MAX or sum(map(len, rows.values())) > PACKED_BYTES_MAX:
         return None
     packed: bytes = PACKED + _pack(rows)
@@ -90,18 +96,21 @@ def pack_rows(rows: Mapping[bytes, bytes]) -> bytes | None:
 
 
 def unpack_rows(value: bytes) -> dict[bytes, bytes]:
-    """Return the rows of a packed container, in any order."""
+    """Decode the value that `pack_rows` has made of a small container. The rows are in no
+    particular order."""
     rows: dict[bytes, bytes] = msgpack.unpackb(value[1:])
     return rows
 
 
 def end_of_rows(container: bytes) -> bytes:
-    """Return the key that follows all rows of a container."""
+    """Return the smallest row key after all rows of the container with this ID, for use as the end
+    of a range."""
     return (int.from_bytes(container) + 1).to_bytes(ID_BYTES)
 
 
 def pack_score(score: float) -> bytes:
-    """Encode a score, which must not be NaN. The two zeros are the same score."""
+    """Encode the score of a sorted set so that the bytes sort like the numbers. It must not be NaN;
+    0.0 and -0.0 get the same encoding."""
     (bits,) = _BITS.unpack(_DOUBLE.pack(score + 0.0))
     return _BITS.pack(bits ^ (_ALL_BITS if bits >= _SIGN else _SIGN))
 
@@ -117,23 +126,29 @@ def _name(name: bytes) -> bytes:
 
 
 def group_row(group: bytes) -> bytes:
-    """Return the row of a consumer group, whose value is a `GROUP_VALUE`."""
+    """Return the row key under which a stream stores a consumer group. The row's value is a
+    `GROUP_VALUE`."""
     return GROUP_ROWS + group
 
 
 def consumer_row(group: bytes, consumer: bytes = b"") -> bytes:
-    """Return the row of a consumer, whose value is a `CONSUMER_VALUE`, or the prefix of all."""
+    """Return the row key under which a stream stores a consumer of a group; the row's value is a
+    `CONSUMER_VALUE`. Without `consumer`, return the prefix of the keys of all the group's
+    consumers."""
     return CONSUMER_ROWS + _name(group) + consumer
 
 
 def pending_row(group: bytes, entry_id: bytes = b"") -> bytes:
-    """Return the row of a pending entry, whose value `pack_pending` makes, or the prefix of all."""
+    """Return the row key under which a stream stores a pending entry of a group; `pack_pending`
+    encodes the row's value. Without `entry_id`, return the prefix of the keys of all the group's
+    pending entries."""
     return PENDING_ROWS + _name(group) + entry_id
 
 
 def owned_row(group: bytes, consumer: bytes | None = None, entry_id: bytes = b"") -> bytes:
-    """Return the row that lists a pending entry under its consumer, or the prefix of all such rows
-    of the consumer or of the group."""
+    """Return the row key that indexes a pending stream entry by the consumer that owns it. Without
+    `entry_id`, return the prefix of that consumer's keys; without `consumer`, that of the whole
+    group."""
     return OWNED_ROWS + _name(group) + (b"" if consumer is None else _name(consumer) + entry_id)
 
 
@@ -142,14 +157,15 @@ def pack_pending(delivered: int, deliveries: int, consumer: bytes) -> bytes:
 
 
 def unpack_pending(value: bytes) -> tuple[int, int, bytes]:
-    """Return the time of the last delivery, the number of deliveries, and the consumer."""
+    """Decode the stored value of a pending stream entry into (time of the last delivery, number of
+    deliveries, consumer)."""
     delivered, deliveries = _PENDING.unpack_from(value)
     return delivered, deliveries, value[_PENDING.size :]
 
 
 def split_group_row(row: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return the prefix of a row of consumer groups (such as `PENDING_ROWS`), the name of its
-    group, and the rest of the row."""
+    """Split the key of a row about consumer groups into its prefix (such as `PENDING_ROWS`), the
+    name of the group, and the remaining bytes."""
     prefix, rest = row[: len(GROUP_ROWS)], row[len(GROUP_ROWS) :]
     if prefix == GROUP_ROWS:
         return prefix, rest, b""
@@ -167,8 +183,12 @@ def unpack_many_scores(packed: list[bytes]) -> Iterable[float]:
 
 
 class NoValue(bytes):
-    """Value of a container in a row or an event. It is empty, and cannot be written. It carries the
-    kind, since programs unpack those records and would break on a further field."""
+    """Empty placeholder that a read or a watch event has as the value of a container (a hash, list,
+    set, sorted set or stream). It cannot be written back.
+
+    `kind` names the type of the container. It is stored here because a further field in `KeyValue`
+    or `Event` would break programs that unpack those tuples.
+    """
 
     kind: str
 

@@ -1,8 +1,8 @@
 """Format level of a group: which operations, log entries and snapshots all its members understand.
 
-A replica ignores an entry or a frame that it does not know, so a group would diverge if some of its
-members carried out what others ignore. The level is therefore part of the replicated state, and
-what is new in a level has no effect on any replica before the group has reached it.
+A replica ignores a log entry or a request that it does not know, so a group would diverge if some
+of its members carried out what others ignore. The level is therefore part of the replicated state,
+and what is new in a level has no effect on any replica before the group has reached it.
 `engine.kv.server.level_negotiation` raises it.
 
     level  release   adds
@@ -24,7 +24,8 @@ Grammar of the entry that raises the level, little-endian::
 Worked example: 03 6c 65 76 65 6c 02 00 raises it to 2.
 
 A replicated class has level 2 from the start. The snapshot of a shard gets the level of its group
-only when the shard needs it: with effects, with a put with a ttl, or while it hides expired keys.
+only when the shard needs it: after a Redis command has changed it, after a put with a ttl, or when
+it has expired keys that are hidden but not yet deleted.
 """
 
 from __future__ import annotations
@@ -42,7 +43,8 @@ EXPIRY_LEVEL = 5
 CURRENT_LEVEL = 5
 """Highest level that this release knows."""
 FORMAT_LEVEL = "format_level"
-"""Name of the level among the figures of a status; releases before 0.3 do not report it."""
+"""Name under which a replica reports its format level in `Status.figures`; releases before 0.3 do
+not report it."""
 
 _ENTRY = struct.Struct("<6sH")
 _PREFIX = b"\x03level"
@@ -54,13 +56,14 @@ def encode_level(level: int) -> bytes:
 
 
 def is_level_entry(body: bytes) -> bool:
-    """Return whether the body of an entry is one of `encode_level`."""
+    """Return whether `body` is a log entry that raises the format level, as made by
+    `encode_level`."""
     return len(body) == _ENTRY.size and body.startswith(_PREFIX)
 
 
 def level_after(body: bytes, level: int) -> int:
-    """Return the level of a group after an entry. Raises RefusedError if this release does not know
-    it."""
+    """Return the format level of a group that is at `level` and applies the log entry `body`.
+    Raises RefusedError if the entry sets a level that this release does not know."""
     if is_level_entry(body):
         level = max(level, _ENTRY.unpack(body)[1])
         check_level(level)
@@ -77,7 +80,8 @@ def check_level(level: int) -> None:
 
 
 def required_level(requests: Sequence[Command]) -> int:
-    """Return the level that well-formed write requests need, with those in their transactions."""
+    """Return the lowest format level that supports all these well-formed write requests, including
+    the operations inside transactions."""
     level = FIRST_LEVEL
     for request in requests:
         for command in operations_in(request[2:]):
@@ -92,7 +96,8 @@ def _has_optional_fields(counts: Sequence[Command], writes: Sequence[Command]) -
 
 
 def refusal(what: str) -> str:
-    """Return the reason for refusing something that needs a higher level than its group has."""
+    """Return the error text for a feature, named by `what`, that needs a higher format level than
+    the group has."""
     return (
         f"{what} needs a newer release on all replicas of the group, and all must have answered "
         "since: run `engine kv upgrade`, and start or remove replicas that are down"

@@ -14,17 +14,24 @@ from engine.wire.codec import register_message
 CLIENT_REQUEST, CLIENT_RESPONSE, CLIENT_REQUESTS = 160, 161, 179
 
 FRAME_BYTES_MAX = 12 << 20
-"""Limit of a frame. It is forwarded to other replicas whole, together with other data. The limit of
-the store for a request is usually much lower."""
+"""Maximum size of a frame, the batch of requests in one message. A frame must fit whole, together
+with other data, into a message to another replica. The store's own limit for a request is usually
+much lower."""
 WRITE, READ, LOCAL, EXECUTE = range(4)
-"""Modes of a request frame: appended to the log; answered after a linearizable read; answered from
-the state of this replica, which may lag behind; Redis commands for the leader to run, from format
-level 3 on (`engine.redis.executor.requests`)."""
+"""Modes of a request frame, which say how the replica handles it:
+
+* `WRITE`: append it to the log.
+* `READ`: answer it with a linearizable read.
+* `LOCAL`: answer it from the state of this replica, which may lag behind.
+* `EXECUTE`: run its Redis commands on the leader (`engine.redis.executor.requests`); from format
+  level 3 on.
+"""
 
 
 @register_message(CLIENT_REQUEST)
 class ClientRequest(Record):
-    """Frame of independent requests; `mode` is `WRITE`, `READ`, `LOCAL` or `EXECUTE`."""
+    """Message with one frame, an encoded batch of independent requests. `mode` is `WRITE`, `READ`,
+    `LOCAL` or `EXECUTE`."""
 
     mode: int
     frame: bytes
@@ -32,7 +39,8 @@ class ClientRequest(Record):
 
 @register_message(CLIENT_RESPONSE)
 class ClientResponse(Record):
-    """Answer frames of `sender`, one for each request frame."""
+    """Response of replica `sender` to a client, with one encoded batch of answers for each batch
+    (frame) of requests."""
 
     sender: int
     frames: tuple[bytes, ...]
@@ -40,14 +48,16 @@ class ClientResponse(Record):
 
 @register_message(162)
 class GetTime(Record):
-    """Request for the replicated time, answered with `Time`."""
+    """Request for the store's replicated time (the timestamp of its last applied log entry),
+    answered with `Time`."""
 
     number: int
 
 
 @register_message(163)
 class Time(Record):
-    """Replicated time in ns, with which a session id begins."""
+    """Response to `GetTime`: the store's replicated time in nanoseconds. The client puts it at the
+    start of a new session id."""
 
     sender: int
     number: int
@@ -56,8 +66,8 @@ class Time(Record):
 
 @register_message(164)
 class Watch(Record):
-    """Start a watch for keys from `start` to before `end` (b"": no end; None: only `start`), after
-    a revision.
+    """Request to watch the keys from `start` to before `end` for events after the revision `after`.
+    An `end` of b"" means no upper bound, and None means only the key `start`.
 
     The server sends `WatchEvents` whenever there are events, at most `credit` times. A `Watch` with
     the same number renews the credit; with a credit of 0 it cancels the watch.
@@ -72,12 +82,13 @@ class Watch(Record):
 
 @register_message(165)
 class WatchEvents(Record):
-    """Events of a watch after revision `since`, where the previous message ended; a client that
-    missed that one restarts the watch.
+    """Message with the events of a watch after revision `since` and up to revision `after`. `since`
+    is where the previous message ended, so a client can detect a missed message and restart the
+    watch.
 
-    An event is (revision, key, deleted, value, create revision, version). Revisions are complete,
-    in order, and sent once. The next message continues after `after`. If `compacted` is not 0,
-    events up to that revision are lost and the watch is cancelled.
+    An event is (revision, key, deleted, value, create revision, version). The events of one
+    revision are never split between messages; they arrive in order, and once. If `compacted` is not
+    0, events up to that revision are lost and the watch is cancelled.
     """
 
     sender: int
@@ -91,13 +102,14 @@ class WatchEvents(Record):
 WATCHES_MAX = 100_000
 """Maximum number of watches of one client on a replica, or in a shard."""
 WANTS_PROGRESS = 1 << 61
-"""Flag in the number of a `GetWatchStatus`; releases before 0.3 ignore it."""
+"""Flag in the `number` of a `GetWatchStatus` with which the client requests `WatchProgress`
+reports; releases before 0.3 ignore it."""
 
 
 @register_message(173)
 class GetWatchStatus(Record):
-    """Request for the `WatchStatus` of this connection. With `WANTS_PROGRESS` it also starts a new
-    series of `WatchProgress` reports, which have its number."""
+    """Request for the `WatchStatus` of this connection. If `number` has the flag `WANTS_PROGRESS`,
+    the replica also starts a new series of `WatchProgress` reports, which carry the same number."""
 
     number: int
 
@@ -105,7 +117,7 @@ class GetWatchStatus(Record):
 @register_message(174)
 class WatchStatus(Record):
     """Number of watches that `sender` holds for this connection, and the sum of their
-    `watch_checksum`. A client with other figures has lost a message."""
+    `watch_checksum`. If the client's own count or sum differs, a message was lost."""
 
     sender: int
     number: int
@@ -115,11 +127,13 @@ class WatchStatus(Record):
 
 @register_message(183)
 class WatchProgress(Record):
-    """Report that the *covered* watches of this connection have no further events up to `revision`.
+    """Report that the watches of this connection have no further events up to `revision`. It
+    applies only to *covered* watches: those that are up to date on the replica.
 
-    `changed` has (number, since) for each watch that has changed since the previous report of the
-    series: it is covered, after the revision `since` of its last message or request, unless that is
-    -1. `sequence` counts from 0; a client that has missed a report requests a new series.
+    `changed` has a pair (number, since) for each watch that has changed since the previous report.
+    `since` is -1 if the watch is not covered; otherwise it is the revision of the watch's last
+    message or request. `sequence` numbers the reports from 0, and a client that has missed one
+    requests a new series.
     """
 
     sender: int
@@ -130,8 +144,8 @@ class WatchProgress(Record):
 
 
 def watch_checksum(number: int, after: int, credit: int) -> int:
-    """Return the checksum of a watch from its position and its credit. Checksums are added, so
-    updating one watch costs the same however many there are."""
+    """Return the checksum of one watch from its number, its last revision and its credit. The
+    checksums of a connection's watches are summed, so updating one watch takes constant time."""
     return (number * 0x9E3779B1 ^ after * 0x85EBCA77 ^ credit * 0xC2B2AE3D) & 0xFFFFFFFF
 
 
@@ -140,15 +154,19 @@ def watch_checksum(number: int, after: int, credit: int) -> int:
 SHARDED_STORE = "the store is sharded, and requests must name their shard: use a newer client"
 """Reason for which a sharded store rejects requests that do not name a shard."""
 FOREIGN_STORE = "a group of another store, or of a restored one, answers at this address"
-"""Reason for which a group rejects the requests of a client that expects another store."""
+"""Reason with which a group rejects the requests of a client that expects a store with another
+identity."""
 
 
 @register_message(176)
 class WrongShard(Record):
-    """Response to request frames and watches of a shard that `sender` does not serve: nothing was
-    carried out. `holder` is the group to try next, 0 if unknown, and `configuration` the number of
-    the newest configuration that `sender` follows. If `holder` has left, it is not in that
-    configuration, and `endpoints` are those of its replicas for clients."""
+    """Response that `sender` does not serve the shard of the requests or watches with these
+    `numbers`; nothing was carried out.
+
+    `holder` is the group to try next, 0 if unknown. `configuration` is the number of the newest
+    shard configuration that `sender` follows. If `holder` has left the store and is missing from
+    that configuration, `endpoints` has its client endpoints.
+    """
 
     sender: int
     numbers: tuple[int, ...]
@@ -168,7 +186,8 @@ class GetConfiguration(Record):
 
 @register_message(178)
 class Configuration(Record):
-    """Response with a configuration, None if the replica does not know it."""
+    """Response to `GetConfiguration`: the requested shard configuration, or None if the replica
+    does not know it."""
 
     sender: int
     number: int
@@ -186,18 +205,21 @@ class ClientRequests(Record):
 
 @register_message(201)
 class GetGroups(Record):
-    """Request for the groups of a sharded store, answered with `Groups`. It is also the first
-    message of each connection: a group of another store than `store` rejects all requests that
-    follow. `store` is "" if the client does not know the identity."""
+    """Request for the groups of a sharded store, answered with `Groups`.
+
+    A client also sends it first on each connection, with the identity of the store that it expects
+    in `store` ("" if it knows none). A group of a different store then rejects all further
+    requests.
+    """
 
     store: str
 
 
 @register_message(202)
 class Groups(Record):
-    """Response with the identity of the store, "" if it has none yet, and the client endpoints of
-    all groups that it ever had: one that has left serves its shards until it has handed them
-    over."""
+    """Response to `GetGroups`: the identity of the store ("" if it has none yet), and the client
+    endpoints of every group that it ever had. Former groups are included, since a group that has
+    left serves its shards until it has handed them over."""
 
     store: str
     endpoints: dict[int, tuple[str, ...]]
@@ -216,10 +238,11 @@ class TakeSnapshot(Record):
 
 @register_message(167)
 class SnapshotTaken(Record):
-    """Snapshot of the log up to entry `last` of `term`, with `size` bytes.
+    """Response to `TakeSnapshot`: a snapshot of `size` bytes is ready, and ends with entry `last`
+    of `term`.
 
-    The size is 0 if the replica has no space for the file. Its data is then encoded while this
-    client fetches it, in order and to its end.
+    `size` is 0 if the replica has no disk space for the file. The replica then encodes the snapshot
+    while this client fetches it, so the client must fetch it in order and to the end.
     """
 
     number: int
@@ -265,11 +288,13 @@ class Hash(Record):
 
 # The fields of a `Status` are fixed for all releases, but its figures can have any name.
 VERSION_PREFIX = "version="
-"""Beginning of the name of a figure with the value 1; the rest is the version of the replica."""
+"""Prefix with which a replica reports its release in `Status.figures`. The values there are
+integers, so the release is part of the name: ("version=0.4.0", 1)."""
 STARTED_MS = "started_ms"
-"""Figure of a replica that can restart itself: the Unix time at which it has loaded its code."""
+"""Name of the status value with the Unix time, in milliseconds, at which the replica loaded its
+code. Only a replica that can restart itself reports it."""
 RESTART_PENDING = "restart_pending"
-"""Figure that is 1 while an operator has reserved the restart of the replica."""
+"""Name of the status value that is 1 while an operator has reserved the replica for a restart."""
 
 
 @register_message(199)
@@ -292,8 +317,8 @@ class RedisAddress(Record):
 
 @register_message(172)
 class StateDigest(Record):
-    """State digest of `sender` after the log entry `index`: see
-    `engine.kv.server.corruption_check`."""
+    """Checksum of the state of replica `sender` after the log entry `entry_index`. Replicas compare
+    these to detect corruption: see `engine.kv.server.corruption_check`."""
 
     sender: int
     entry_index: int

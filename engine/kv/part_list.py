@@ -1,4 +1,5 @@
-"""Part list of a sharded store on this machine: the folders that belong to it.
+"""The file `parts.json`, which lists the groups and the controller of a sharded store on this
+machine.
 
 A *part* is a group or the shard controller. Grammar of `DIR/shards/parts.json`, version 1: one JSON
 object, and a newline. Worked example::
@@ -8,10 +9,10 @@ object, and a newline. Worked example::
      "1": {"state": "removed", "sockets": "/tmp/engine-77b2e0", "replicas": 0},
      "2": {"state": "new", "sockets": "", "replicas": 3}}}
 
-Part 0 is the controller. A part is identified by the random name of its socket folder, which its
-`cluster.json` has as well (`engine.kv.cluster_config`). No part is ever deleted from the list, so
-no number is used twice. `replicas` and `shards` are the numbers with which a new part and a new
-store are to be created.
+Part 0 is the controller. A part is identified by the random name of its socket folder, which also
+appears in its `cluster.json` (`engine.kv.cluster_config`). No part is ever deleted from the list,
+so no number is used twice. `replicas` is the number of replicas with which a new part is to be
+created, and `shards` the number of shards of a new store.
 """
 
 from __future__ import annotations
@@ -36,13 +37,14 @@ STATES = NEW, JOINING, READY, REMOVED, UNVERIFIED = (
     "removed",
     "unverified",
 )
-"""States of a part. Only the folder of a new part may be created. A joining part has its folder,
-but may be unknown to the controller. An unverified one has a folder that was not compared with the
-controller's records yet, as in a store of release 0.2."""
+"""States of a group or controller in the part list. Its folder may be created only while it is NEW.
+When JOINING, it has its folder, but the controller may not know it yet. UNVERIFIED means that its
+folder has not yet been compared with the controller's records, as in a store of release 0.2."""
 
 
 class Part(Record):
-    """Entry of the part list."""
+    """Entry of `parts.json` for one group or the controller: its state, its socket folder, and the
+    number of replicas to create while it is new."""
 
     state: str
     sockets: str = ""
@@ -50,7 +52,8 @@ class Part(Record):
 
 
 class PartList(Record):
-    """Parts of a store by number, and the number of shards of a new store."""
+    """Content of `parts.json`: the groups and the controller (number 0) of a sharded store.
+    `shards` is the number of shards with which a new store is to be created."""
 
     parts: dict[int, Part]
     shards: int = 0
@@ -61,8 +64,8 @@ def part_list_path(folder: str) -> str:
 
 
 def read_part_list(folder: str) -> PartList:
-    """Return the part list of a store, which is empty without its file. Raises RefusedError or
-    UsageError."""
+    """Read `parts.json` of the sharded store in `folder`. Return an empty list if the file does not
+    exist. Raises RefusedError or UsageError."""
     path = part_list_path(folder)
     try:
         with open(path, "rb") as file:
@@ -92,8 +95,9 @@ def _parse_part(state: str, sockets: str, replicas: int) -> Part:
 
 @contextmanager
 def edit_parts(folder: str, shards: int = 0) -> Iterator[dict[int, Part]]:
-    """Lock the part list of a store, and write the changes of the block durably. `shards` is the
-    number of shards of a new store. Raises RefusedError or UsageError."""
+    """Lock `parts.json` and yield its entries by number. If the block changes them, write the file
+    durably. `shards` sets the number of shards of a new store. Raises RefusedError or UsageError.
+    """
     path = part_list_path(folder)
     try:
         make_directories(os.path.dirname(path), 0o700)

@@ -1,4 +1,5 @@
-"""Quota of a replica as operators see it: its figures in a status, and sizes as text."""
+"""The storage quota as operators see it: its values in a replica's status, and the formatting of
+sizes."""
 
 from __future__ import annotations
 
@@ -8,26 +9,31 @@ from engine.record import Record
 
 WARNING_PERCENT = 80
 MOVE_PERCENT = 90
-"""Use of the quota up to which shards are copied to a group; the rest is left for writes."""
+"""A group accepts incoming shards only while it uses less than this percentage of its quota. The
+remainder is left for writes."""
 BY_DISK = "disk"
-"""Last field of a refusal if the disk has lowered the quota."""
+"""Marker at the end of the answer that refuses a write beyond the quota, if a small disk has
+lowered the quota."""
 DISK_QUOTA_MIN = 1 << 20
-"""Size below which the disk does not lower the quota: the log's reserve is as large."""
+"""Smallest quota that a lack of disk space can impose. The log keeps a reserve of the same size."""
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 class QuotaFigures(Record):
-    """Quota of a replica; the fields are figures of its status."""
+    """Quota of a replica and its use. Each field is reported under the same name in
+    `Status.figures`."""
 
     quota_bytes: int
     quota_used_bytes: int
-    """Size of the keys, records and sessions of all shards, also of those that move."""
+    """Size of the keys, records and sessions of all shards, including shards that are moving in or
+    out."""
     quota_by_memory: int
-    """1 if the memory of a replica has lowered the quota."""
+    """1 if the quota is lowered because a replica of the group has too little memory."""
     quota_full: int
     """1 while writes are refused."""
     quota_by_disk: int = 0
-    """1 if the disk of a replica has lowered the quota; releases before 0.5 do not report it."""
+    """1 if the quota is lowered because a replica of the group has too little disk space; releases
+    before 0.5 do not report it."""
 
     @property
     def percent(self) -> int:
@@ -52,7 +58,8 @@ class QuotaFigures(Record):
         return f"{used} of {quota} ({', '.join(notes)})"
 
     def in_refusal(self) -> tuple[int, int] | tuple[int, int, str]:
-        """Return the fields that the leader adds to the answer to a write beyond the quota."""
+        """Return the fields that the leader appends when it refuses a write beyond the quota: the
+        used bytes, the quota, and `BY_DISK` if the disk has lowered the quota."""
         sizes = self.quota_used_bytes, self.quota_bytes
         return (*sizes, BY_DISK) if self.quota_by_disk else sizes
 
@@ -67,19 +74,21 @@ class QuotaFigures(Record):
 
 
 def quota_of(figures: Mapping[str, int]) -> QuotaFigures | None:
-    """Return the quota among the figures of a status; None for releases before 0.3."""
+    """Extract the quota values from a replica's `Status.figures`. Return None for a release before
+    0.3, which reports none."""
     if "quota_bytes" not in figures:
         return None
     return QuotaFigures(*[figures.get(name, 0) for name in QuotaFigures._fields])
 
 
 def is_near(used: int, limit: int) -> bool:
-    """Return whether the use of a limit deserves a warning."""
+    """Return whether `used` has reached `WARNING_PERCENT` of `limit`, so that the operator should
+    be warned."""
     return used > 0 and 100 * used >= WARNING_PERCENT * limit
 
 
 def format_size(size: float) -> str:
-    """Return a number of bytes with a binary unit, as quotas are given."""
+    """Format a number of bytes with a binary unit, such as "1.5 MiB"."""
     unit, *larger = UNITS
     while size >= 1024 and larger:
         size /= 1024

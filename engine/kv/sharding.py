@@ -19,9 +19,10 @@ from engine.wire.codec import decode_as, encode, register_message
 
 SHARD_BITS = 14
 SHARDED = 1 << 62
-"""Flag of numbers that name a shard."""
+"""Bit that is set in the number of a request if its lowest `SHARD_BITS` bits name a shard."""
 UNSHARDED = -1
-"""Shard of a number that names none."""
+"""Placeholder for the shard number in a store without shards, and for a request number that names
+no shard."""
 NO_GROUP = 0
 """Owner of a shard that is assigned to no group."""
 SHARDS_MAX = SLOTS
@@ -38,21 +39,22 @@ class GroupEndpoints(Record):
 
 
 class StoreEndpoints(list[str]):
-    """Client endpoints that stand for a whole store, even if there is only one of them."""
+    """List of client endpoints that stands for a whole store. Even if it has only one endpoint, the
+    client treats it as the store, and not as one particular replica."""
 
 
 class ShardedEndpoints(StoreEndpoints):
-    """Client endpoints of a store that is known to be sharded. A client does not take a replica
-    among them that has lost its data for an empty store of one group."""
+    """Client endpoints of a store that is known to be sharded. With this knowledge, a client does
+    not mistake a replica that has lost its data for an empty, unsharded store."""
 
 
 @register_message(_KIND)
 class ShardConfiguration(Record):
     """Assignment of shards to groups.
 
-    `owners` has the group of each shard, and `since` the number of the configuration that assigned
-    the shard to it. `controllers` are the endpoints for replicas at which later configurations are
-    found.
+    `owners[shard]` is the group of a shard, and `since[shard]` the number of the configuration that
+    assigned it to that group. `controllers` are the peer endpoints of the shard controller, from
+    which replicas fetch later configurations.
     """
 
     number: int
@@ -67,8 +69,8 @@ def initial_sharding(
     controllers: Sequence[str] = (),
     groups: Mapping[int, GroupEndpoints] | None = None,
 ) -> ShardConfiguration:
-    """Return configuration 0. It has no groups, or one that has all shards: a store that was not
-    sharded before."""
+    """Return shard configuration number 0. Without `groups`, no shard has an owner. When an
+    existing store becomes sharded, `groups` has its single group, which then owns all shards."""
     owners = tuple(groups or (NO_GROUP,)) * shard_count
     return ShardConfiguration(0, owners, (0,) * shard_count, dict(groups or {}), tuple(controllers))
 
@@ -79,7 +81,7 @@ def configuration_key(number: int) -> bytes:
 
 
 def encode_sharding(configuration: ShardConfiguration) -> bytes:
-    """Return the body of a configuration's message, as it is stored."""
+    """Encode a shard configuration for storing, in the same format as the body of its message."""
     return encode(configuration)[1]
 
 
@@ -99,10 +101,12 @@ def slots_of(shard: int, shard_count: int) -> range:
 
 
 def number_for(counter: int, shard: int) -> int:
-    """Return the number of a request to a shard."""
+    """Combine a client's request `counter` and a `shard` into the number of a request to a sharded
+    store."""
     return SHARDED | counter << SHARD_BITS | shard
 
 
 def shard_in(number: int) -> int:
-    """Return the shard that a number names, or `UNSHARDED`."""
+    """Extract the shard from the number of a request; return `UNSHARDED` if the number names
+    none."""
     return number & ((1 << SHARD_BITS) - 1) if number >= SHARDED else UNSHARDED

@@ -22,7 +22,8 @@ from engine.wire.addresses import private_address
 
 FREE_BYTES_MIN = 16 << 20
 SPARE = ".sockets"
-"""Empty folder in that of a store, which becomes the folder for sockets if their disk is full."""
+"""Name of an empty folder that is kept inside a store's folder. If the disk is too full to create
+the socket folder, this one is renamed to take its place."""
 
 
 class SocketDirectory:
@@ -42,9 +43,12 @@ class SocketDirectory:
 
     @classmethod
     def acquire(cls, path: str, spare: str = "") -> SocketDirectory | None:
-        """Lock the folder at this path, which is created if missing, on a full disk from `spare`.
-        Returns None if another cluster uses it, or if it cannot be created. Raises RefusedError if
-        other users can access it."""
+        """Lock the socket folder at `path`, and create it first if it is missing. If the disk is
+        full, the empty folder `spare` is renamed to `path` instead.
+
+        Returns None if another cluster uses the folder, or if it cannot be created. Raises
+        RefusedError if other users can access it.
+        """
         try:
             if spare:
                 _create_with_spare(path, spare)
@@ -122,7 +126,8 @@ def has_listener(address: str) -> bool:
 
 
 def _create_with_spare(path: str, spare: str) -> None:
-    """Create a folder, and a spare one for the next time. Raises OSError."""
+    """Create the folder `path`, or on a full disk rename the empty folder `spare` to it. Then try
+    to create `spare` for the next start. Raises OSError."""
     try:
         os.mkdir(path, 0o700)
     except OSError as error:

@@ -70,7 +70,8 @@ def _has_only(value: Any, *kinds: type) -> bool:
 
 
 def _rows_of(*shapes: tuple[type, ...]) -> Check:
-    """Return the check of a list of lists, whose fields have the types of one of these shapes."""
+    """Return a function that checks a list of rows: the field types of each row must match one of
+    `shapes`."""
     return lambda value: (
         type(value) is tuple
         and all(type(row) is tuple and tuple(map(type, row)) in shapes for row in value)

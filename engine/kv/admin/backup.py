@@ -55,7 +55,8 @@ from engine.waiting import wait_until
 
 ATTEMPTS = 5
 CATCH_UP_SECONDS = 60.0
-"""Longest wait for two replicas to reach the same revision."""
+"""Longest time that `engine kv hash` waits for two replicas to reach the same revision, so that
+their checksums can be compared."""
 
 
 class StoreAdminClient(AdminClient):
@@ -179,8 +180,8 @@ def existing_file_error(path: str) -> RefusedError:
 
 
 def publish_file(temporary: str, path: str) -> None:
-    """Give a complete file its name, durably. Raises RefusedError if the name exists, or
-    OSError."""
+    """Give the finished file `temporary` its final name `path`, as a hard link, and sync the
+    folder. Raises RefusedError if `path` exists, or OSError."""
     try:
         os.link(temporary, path)
     except FileExistsError:
@@ -217,7 +218,8 @@ def restore_for_hosts(path: str, folder: str, addresses: Sequence[HostAddress]) 
 
 @contextmanager
 def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[bytes]]]:
-    """Verify a backup, and provide its header and the chunks for a new cluster in a folder."""
+    """Verify the whole backup at `path`, create `folder`, and yield the backup's header and the
+    snapshot chunks for the new cluster."""
     check_new_folder(folder)
     file, backup = open_backup(path)
     with closing(file):
@@ -236,8 +238,9 @@ def _restoring(path: str, folder: str) -> Iterator[tuple[Snapshot, Iterator[byte
 
 
 def _restored_chunks(chunks: Iterator[bytes], clock: int) -> Iterator[bytes]:
-    """Yield the chunks of a backup for a new cluster. The object of a replicated class loses its
-    binding, so that a changed class can take it over."""
+    """Convert the chunks of a backup into those for a new cluster, with new revisions. For a
+    replicated class, drop the record of which class the data belongs to, so that a changed class
+    can take it over."""
     for chunk in chunks:
         if chunk.startswith(OBJECT_CHUNK):
             yield chunk
@@ -267,9 +270,12 @@ def open_backup(path: str) -> tuple[LocalFile, Snapshot]:
 
 
 class NewCluster(Closeable):
-    """Cluster that begins with a snapshot up to entry `last` of this term. Write the chunks of the
-    snapshot, then call `finish`; without that the cluster cannot be started. It is a context
-    manager."""
+    """Creates the folders of a local cluster that starts from a snapshot, which ends with entry
+    `last` of `term`.
+
+    Call `write` for each chunk of the snapshot, then `finish`; without that the cluster cannot be
+    started. It is a context manager.
+    """
 
     def __init__(self, folder: str, replica_count: int, last: int, term: int) -> None:
         self.replicas = new_cluster(folder, replica_count)
@@ -300,8 +306,8 @@ class NewCluster(Closeable):
         write_cluster(self._folder, self.replicas)  # last, so that it cannot be started before
 
     def close(self) -> None:
-        """Close the folders, and remove that of the sockets, which is created again at the first
-        start."""
+        """Close the replicas' folders, and remove the socket folder, which is created again at the
+        first start."""
         for directory in self._logs:
             directory.close()
         remove_socket_directory(self.replicas[0].sockets)
@@ -332,8 +338,9 @@ def get_hashes(
 def comparable_hashes(
     endpoints: ClusterEndpoints, timeout: float | None
 ) -> dict[int, messages.Hash | None]:
-    """Like `get_hashes`, but if all revisions differ, wait for a follower to catch up. Further
-    writes end the wait."""
+    """Return the checksum of each replica by id, or None for one that does not answer. If no two
+    replicas are at the same revision, wait for a follower to catch up, but stop waiting if clients
+    are writing."""
     hashes: dict[int, messages.Hash | None] = {}
     newest = set()
 

@@ -98,8 +98,9 @@ def stop_cluster(folder: str) -> int:
 
 
 def stop_clusters(folders: Iterable[str]) -> list[int]:
-    """Stop the clusters that are up in these folders, and return the pids of their supervisors.
-    They stop together, since the gateways of each may owe confirmations to the others."""
+    """Stop the clusters that are up in these folders, and return the pids of their supervisors. All
+    are signalled before any is waited for, since a stopping Redis gateway may still have to send
+    confirmations to the other groups."""
     pids = {folder: pid for folder in folders if (pid := supervisor_pid(folder))}
     for pid in pids.values():
         _send_signal(pid, signal.SIGTERM)

@@ -24,14 +24,15 @@ if TYPE_CHECKING:
 
 ELECTION_SECONDS = 5.0
 SILENCE_SECONDS = 4.0
-"""Time after which a command acts without a replica that has not answered."""
+"""Time after which an admin command stops waiting for a replica that has not answered, and
+continues without it."""
 
 Answer = TypeVar("Answer")
 
 
 class AdminEndpoint(Record):
-    """Replica that another machine may run. Without a cluster file only its admin endpoint is
-    known, and `id` is its position in the list of endpoints."""
+    """Address of a replica that may run on another machine. Without a cluster file, only its admin
+    endpoint is known, and `id` is its position in the list of endpoints."""
 
     id: int
     admin: str
@@ -40,7 +41,8 @@ class AdminEndpoint(Record):
 
     @property
     def is_unreachable(self) -> bool:
-        """Return whether nothing listens at a socket on this machine."""
+        """Return whether the endpoint is a Unix socket at which no process listens. For TCP this is
+        always False, since it cannot be checked at once."""
         return self.admin.startswith("ipc:///") and not has_listener(self.admin)
 
 
@@ -48,21 +50,27 @@ AnyReplica = ReplicaInfo | AdminEndpoint
 
 
 class ClusterEndpoints(Record):
-    """Replicas of a cluster. `folder` is that of `engine kv up`, otherwise ""; `file` is the
-    cluster file, if there is one. `connection_options` has the keys and the address mapping."""
+    """The replicas of one group, and how to connect to their admin endpoints.
+
+    `folder` is the folder of `engine kv up`, or "" for any other cluster. `file` is the cluster
+    file, if there is one. `connection_options` has the keys and the address mapping.
+    """
 
     replicas: tuple[AnyReplica, ...]
     folder: str
     connection_options: Mapping[str, Any]
     file: ClusterFile | None = None
     leader_timeout: float = 0.0
-    """Time for which `wait_for_leader` goes on even if no majority answers."""
+    """Seconds for which `wait_for_leader` keeps trying even if no majority answers. With 0, it
+    gives up as soon as a majority is known to be down."""
     part: int | None = None
-    """Group or controller, if the cluster file is that of a sharded store."""
+    """Number of the group, or `CONTROLLER`, if the replicas come from the cluster file of a sharded
+    store; otherwise None."""
 
     def with_timeout(self, timeout: float | None) -> ClusterEndpoints:
-        """Return endpoints that wait this long for the leader of a cluster file: a host that does
-        not answer at once may be starting or slow."""
+        """Return a copy whose `wait_for_leader` waits up to `timeout`, even if no majority answers.
+        This applies only with a cluster file, since a remote host that does not answer at once may
+        be starting or slow."""
         if self.file is None:
             return self
         return self._replace(leader_timeout=inf if timeout is None else timeout)
@@ -99,7 +107,8 @@ class ClusterEndpoints(Record):
             raise self.explain_refusal(error) from None
 
     def explain_refusal(self, error: RefusedError) -> RefusedError:
-        """Return the error for an endpoint that refuses admin requests."""
+        """Return `error`, the refusal of an admin request, with a hint at its likely cause: a
+        client endpoint was given, or a key that is not the admin's."""
         if self.folder:
             return error
         if self.file is None:
@@ -117,8 +126,9 @@ class ClusterEndpoints(Record):
         return error
 
     def wait_for_leader(self, seconds: float = ELECTION_SECONDS) -> tuple[AnyReplica, Status]:
-        """Return the leader and its status, and wait for it while a majority answers, or runs on
-        this machine and is only slow. Raises ConnectionFailed."""
+        """Return the leader and its status. If there is none yet, wait as long as an election is
+        possible: while a majority answers, or is running on this machine. Raises ConnectionFailed.
+        """
         deadline = Deadline(self.leader_timeout or seconds)
         patience = 1.0
         while True:
@@ -145,8 +155,8 @@ def _listens_here(replica: AnyReplica) -> bool:
 def file_endpoints(
     file: ClusterFile, part: int | None, connection_options: Mapping[str, Any]
 ) -> ClusterEndpoints:
-    """Return the replicas of a part in a cluster file; None for a store that is not sharded. Raises
-    NotFoundError."""
+    """Return the admin endpoints of the replicas in a cluster file. `part` selects a group or the
+    controller of a sharded store, and is None for any other store. Raises NotFoundError."""
     replicas = file.replicas_of(part)
     hosts = [AdminEndpoint(one.id, one.admin, one.member, one.client) for one in replicas]
     return ClusterEndpoints(tuple(hosts), "", connection_options, file, part=part)
@@ -158,9 +168,12 @@ def resolve_cluster(
     via: Mapping[str, str] | None = None,
     part: int | None = None,
 ) -> ClusterEndpoints:
-    """Resolve the folder of `engine kv up`, a cluster file or its folder, or a list of endpoints:
-    A,B,C. Of the cluster file of a sharded store it returns one part, by default the first group.
-    Raises EngineError."""
+    """Return the admin endpoints that `cluster` names. It is the folder of `engine kv up`, a
+    cluster file or its folder, or a comma-separated list of endpoints.
+
+    For the cluster file of a sharded store, `part` selects a group or the controller; the default
+    is the first group. Raises EngineError.
+    """
     if has_cluster_file(cluster):
         from engine.kv.cluster_file import read_cluster_file
         from engine.kv.hosts.keys import client_keys

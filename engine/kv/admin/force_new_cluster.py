@@ -1,7 +1,7 @@
 """`--force-new-cluster` for the store: see `engine.replica.force_new_cluster`.
 
 The lost majority may have given out revisions, fencing tokens and lease ids that the survivor has
-never seen, so the new group continues as one that is restored from a backup
+never seen, so the new group skips ahead to unused ones, as after restoring a backup
 (`engine.kv.admin.revision_bump`).
 """
 
@@ -49,8 +49,8 @@ def force_new_store(config: ReplicaConfig) -> int:
 
 
 def force_new_local_store(folder: str) -> None:
-    """Reduce the stopped cluster of `engine kv up` to its best survivor, unless a majority of its
-    replicas is intact. Raises EngineError."""
+    """Make the surviving replica with the most recent log the only member of the stopped local
+    cluster in `folder`. Do nothing if a majority of its replicas is intact. Raises EngineError."""
     if not os.path.exists(os.path.join(folder, "cluster.json")):
         raise NotFoundError(f"{folder} has no store that --force-new-cluster could continue.")
     if is_marked_as_sharded(folder):
@@ -83,8 +83,13 @@ def has_intact_majority(folder: str) -> bool:
 
 
 def _rank(replica: ReplicaInfo) -> tuple[bool, LogEnd] | None:
-    """Return the rank of a replica among the survivors, or None if it is lost. A replica that was
-    forced before a crash kept `cluster.json` from being written comes first."""
+    """Return a sort key by which the best survivor is chosen, or None if the replica's data is
+    lost.
+
+    A more recent log ranks higher. Highest of all is a replica that an earlier
+    `--force-new-cluster` has already converted, if that run crashed before it updated
+    `cluster.json`.
+    """
     try:
         check_quarantine(replica.folder)
         with (
@@ -100,7 +105,9 @@ def _rank(replica: ReplicaInfo) -> tuple[bool, LogEnd] | None:
 
 
 def rebuild_store(chunks: Iterator[bytes] | None, entries: Iterable[Entry]) -> Iterator[bytes]:
-    """Return the first snapshot of the new group. Raises RefusedError."""
+    """Apply the survivor's log `entries` to its snapshot `chunks`, and return the chunks of the new
+    group's first snapshot, with new revisions. Raises RefusedError if the data belongs to a sharded
+    store."""
     store = KvStateMachine(GROUP)
     if chunks is not None:
         head = next(chunks)
@@ -118,8 +125,9 @@ def rebuild_store(chunks: Iterator[bytes] | None, entries: Iterable[Entry]) -> I
 
 
 def sharded_store_error() -> RefusedError:
-    """Return the error for a group or a controller. Either could forget that a shard has moved, and
-    then two groups would serve it."""
+    """Return the error that refuses `--force-new-cluster` for a group or the controller of a
+    sharded store. Either could forget that a shard has moved, and then two groups would serve it.
+    """
     return RefusedError(
         "--force-new-cluster is only for a store with a single group, since a part of a sharded "
         "store could forget that a shard has moved: use `engine shards rebuild-controller`, or "

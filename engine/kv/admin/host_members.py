@@ -1,7 +1,8 @@
 """Membership changes of a store on several hosts, made in the operator's folder.
 
-Running replicas accept the key of a new one when its cluster file has been copied to them. No
-request can do that: which keys a host trusts is decided only by the files on that host.
+Running replicas accept the key of a new replica only after the changed cluster file has been copied
+to their hosts. No request can replace that step: which keys a host trusts is decided only by the
+files on that host.
 """
 
 from __future__ import annotations
@@ -25,9 +26,12 @@ def change_replicas(
     add_at: HostAddress | None,
     timeout: float | None = members.CHANGE_SECONDS,
 ) -> ClusterFile:
-    """Remove a replica of a group (0: none) and add one (None: none) in one change, and return the
-    new cluster file, in which an added replica is the last. It votes when it has started and
-    caught up. Raises EngineError."""
+    """Remove the replica `remove_id` and add one at `add_at`, in a single membership change. Pass 0
+    or None to skip either part.
+
+    Return the new cluster file, which lists an added replica last. That replica votes once it has
+    started and caught up. Raises EngineError.
+    """
     cluster = endpoints.file
     assert cluster is not None
     if remove_id:
@@ -49,8 +53,9 @@ def change_replicas(
 
 
 def _check_members(endpoints: ClusterEndpoints, cluster: ClusterFile) -> None:
-    """Raise RefusedError if the group has a voter that the cluster file does not list, which a
-    change would remove, and ConnectionFailed if it has no leader."""
+    """Raise RefusedError if the group has a voter that the cluster file does not list, since a
+    change based on that file would remove it. Raises ConnectionFailed if the group has no leader.
+    """
     listed = {replica.member for replica in cluster.replicas}
     for seat in endpoints.wait_for_leader()[1].seats:
         if seat.id not in listed and seat.role == "voter":

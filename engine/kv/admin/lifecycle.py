@@ -128,7 +128,8 @@ class ClusterStart:
         return False
 
     def _check_majority(self) -> None:
-        """Fail at once if too many replicas have exited for good."""
+        """Raise an error at once if so many replicas have exited, and will not be restarted, that
+        no majority is left."""
         children = self._supervisor.children
         stopped = {number: child for number, child in children.items() if child.has_stopped}
         if 2 * len(stopped) < len(children):

@@ -12,8 +12,8 @@ SUPERVISOR_LOG = "up.log"
 
 
 def rotate_if_large(path: str) -> bool:
-    """Move the lines of a log file that has reached its limit to `PATH.1`, in place of older ones,
-    and return whether it did.
+    """If a log file has reached `LOG_BYTES_MAX`, move its content to `PATH.1`, replacing that file.
+    Return whether it was rotated.
 
     The file is copied and truncated, since running processes keep appending to it. Lines that the
     disk has no space for are lost.

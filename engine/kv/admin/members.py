@@ -31,15 +31,15 @@ from engine.waiting import Deadline, wait_until
 Replica = TypeVar("Replica", ReplicaInfo, AnyReplica)
 
 Members = dict[int, tuple[str, bool]]
-"""Address of each member, and whether it votes or is about to."""
+"""Members of a group by ID, each as (peer address, whether it is or will become a voter)."""
 
 CHANGE_SECONDS = 60.0
 """Default timeout of a change; None waits without limit."""
 
 
 def add(folder: str, timeout: float | None = CHANGE_SECONDS, *, inherits: int = 0) -> ReplicaInfo:
-    """Add a replica and return once it is a voter. `inherits` is that of `ReplicaInfo`. Raises
-    EngineError."""
+    """Add a replica to the local cluster in `folder`, and return it once it is a voter. `inherits`
+    is the id of a replica whose Redis port it takes over, or 0. Raises EngineError."""
     deadline = _Deadline(timeout)
     replicas = load_cluster(folder)
     replica = new_replica(folder, replicas)._replace(inherits=inherits)
@@ -79,9 +79,12 @@ def replace(
     timeout: float | None = CHANGE_SECONDS,
     on_added: Callable[[], object] = lambda: None,
 ) -> ReplicaInfo:
-    """Add a replica, call `on_added`, then remove another replica, which may be dead. The new one
-    inherits its Redis port: both serve there for a moment, so no connection is refused. Raises
-    EngineError."""
+    """Replace the replica `number`, which may be dead: add a new one, call `on_added`, then remove
+    the old one. Return the new replica.
+
+    It takes over the old one's Redis port. Both listen there for a moment, so no connection is
+    refused. Raises EngineError.
+    """
     old = _find_replica(load_cluster(folder), number)
     replica = add(folder, timeout, inherits=old.port_owner)
     on_added()
@@ -98,8 +101,9 @@ def set_members(
     added: Mapping[int, str],
     timeout: float | None = CHANGE_SECONDS,
 ) -> None:
-    """Remove all members but those that are `kept`, add others with their addresses, and return
-    when that is committed. The added ones need not run yet. Raises EngineError."""
+    """Change a group's members: keep only the IDs in `kept`, and add those in `added`, which maps
+    IDs to peer addresses. Return when the change is committed. The added members need not be
+    running yet. Raises EngineError."""
     deadline = _Deadline(timeout)
     joining = {member: (address, True) for member, address in added.items()}
 
@@ -142,8 +146,8 @@ def transfer_leadership(
 
 
 def _member_id(endpoints: ClusterEndpoints, replica: AnyReplica) -> int:
-    """Return the member id of a replica. Raises ConnectionFailed if only the replica knows it and
-    does not answer."""
+    """Return a replica's ID in the Raft group. If only its endpoint is known, ask the replica, and
+    raise ConnectionFailed if it does not answer."""
     if replica.member:
         return replica.member
     status = endpoints.statuses().get(replica.id)
@@ -232,7 +236,7 @@ def _wait_until_caught_up(replica: ReplicaInfo, deadline: _Deadline) -> Status:
 def _wait_for_member(
     endpoints: ClusterEndpoints, member: int, deadline: _Deadline, *, votes: bool
 ) -> None:
-    """Wait until a member is a voter, or is no longer part of the group."""
+    """Wait until a member has become a voter, or with `votes=False` until it has left the group."""
     while True:
         status = _leader_status(endpoints, deadline)
         roles = {seat.id: seat.role for seat in status.seats}

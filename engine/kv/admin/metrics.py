@@ -80,12 +80,12 @@ SHARD_GAUGES = {
     "frozen_shards": "Shards that another group is taking over or has just taken over.",
     "arriving_shards": "Shards that the group copies from another one, to take them over.",
 }
-"""Figures that exist only in the groups of a sharded store."""
+"""Help text of each gauge that only the groups of a sharded store report."""
 CLASS_GAUGES = {
     HALTED: "1 after the replicas of a class were found to differ.",
     NO_SNAPSHOTS: "1 while a class has state that a snapshot would lose.",
 }
-"""Figures that exist only for a replicated class."""
+"""Help text of each gauge that only the replicas of a replicated class report."""
 COUNTERS = {
     "write_requests": "Answered writes and other requests that go through the log.",
     "read_requests": "Answered reads.",
@@ -128,7 +128,7 @@ REDIS_COUNTERS = {
 } | {
     name: f"Not a counter: use {PREFIX}{gauge}." for name, (gauge, _) in COUNTERS_AS_GAUGES.items()
 }
-"""Counters that exist only where Redis clients are served."""
+"""Help text of each counter that only replicas with a Redis port report."""
 HISTOGRAMS = {
     WRITE_DURATION: "Time from the arrival of a write at the leader to its response.",
     READ_DURATION: "Time from the arrival of a linearizable read to its response.",
@@ -136,9 +136,11 @@ HISTOGRAMS = {
 }
 REFUSED_COUNTER = re.compile(r"(peers|clients|admin|redis)_refused_(\w+)")
 REFUSED_TOTAL = "refused_by_reason_total"
-"""Counter that exists once a connection was refused."""
+"""Name of the counter of refused connections by endpoint and reason. It appears only after the
+first refusal."""
 HOST_INFO = "host_info"
-"""Gauge that exists for replicas that are reached over TCP."""
+"""Name of the gauge whose label gives a replica's host. It appears only for replicas that are
+reached over TCP."""
 PROCESS_METRICS: dict[str, tuple[str, str]] = {
     "process_cpu_seconds_total": ("cpu_seconds", "Processor time of the process."),
     "process_resident_bytes": ("resident_bytes", "Resident memory of the process."),
@@ -147,8 +149,8 @@ PROCESS_METRICS: dict[str, tuple[str, str]] = {
 
 
 class PolledReplica(Record):
-    """Replica as a monitor knows it. `member` is 0 if it was given by its `admin` endpoint only and
-    has not answered yet."""
+    """Replica whose status is polled for metrics or the dashboard. `member`, its ID in the Raft
+    group, is 0 if only its `admin` endpoint was given and it has not answered yet."""
 
     id: int
     member: int
@@ -161,8 +163,9 @@ class PolledReplica(Record):
 
 
 class ClusterSample(Record):
-    """Replicas of a cluster, with the status of those that answered, and the figures of their
-    processes (`cpu_seconds`, `resident_bytes`, `open_fds`), both by replica `id`."""
+    """Result of polling one group: its replicas, the `statuses` of those that answered, and the
+    resource use of their `processes` (`cpu_seconds`, `resident_bytes`, `open_fds`). Both mappings
+    are by replica `id`."""
 
     replicas: Sequence[PolledReplica]
     statuses: Mapping[int, Status]
@@ -170,8 +173,8 @@ class ClusterSample(Record):
 
 
 def format_group_metrics(groups: Mapping[str, ClusterSample]) -> str:
-    """Return the metrics text of the groups of a sharded store by name; the name "" is that of a
-    store that is not sharded."""
+    """Return the Prometheus text for a store. `groups` has the sample of each group under the value
+    of its label `group`; an unsharded store has the single name ""."""
     text = MetricsText(PREFIX)
     for name, sample in groups.items():
         text.labels = {"group": name} if name else {}
@@ -228,7 +231,8 @@ def _add_cluster(text: MetricsText, sample: ClusterSample) -> None:
 
 
 def _rows(known: Sequence[tuple[int, Status]], field: str, name: str) -> list[Series]:
-    """Return the series of the replicas that have this figure."""
+    """Return a series for each replica whose status has the value `name` in its list `field`, which
+    is "figures" or "counters"."""
     return [
         ({"replica": number}, value)
         for number, status in known

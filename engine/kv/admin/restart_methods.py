@@ -1,7 +1,8 @@
 """Ways to restart one replica during an upgrade.
 
 Each is a context manager that checks what can be checked in advance, and yields the function that
-restarts the replica. Both steps raise EngineError with the end of a sentence about the replica.
+restarts the replica. Both steps raise EngineError with a text such as "keeps running, because …",
+before which the caller puts the replica's name.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ def choose_method(
     command: Sequence[str],
     timeout: float | None,
 ) -> Method:
-    """Return the way to restart a replica; nothing happens before it is entered. Raises
-    RefusedError if there is none."""
+    """Return a context manager that prepares the restart of a replica, and yields the function that
+    performs it. It uses `command` if one is given, otherwise the replica itself or its supervisor.
+    Nothing happens until it is entered. Raises RefusedError if no way is available."""
     if command:
         return _by_command(command, _variables(replica, status), timeout)
     if STARTED_MS in dict(status.figures):
@@ -59,7 +61,8 @@ class RestartClient(AdminClient):
         self._run_step(PrepareRestart(self._next_number()))
 
     def restart(self) -> None:
-        """Restart the replica; only its status shows whether it has started again."""
+        """Ask the replica to restart. It sends no reply, so only its later status shows whether it
+        has started again."""
         with suppress(OutcomeUnknown):  # it closes the connection instead of replying
             self._run_step(Restart(self._next_number()))
 
@@ -85,7 +88,8 @@ def _by_request(
 
 
 def _supervisor_restarts(folder: str, pid: int) -> bool:
-    """Return whether the supervisor of a folder starts a process again when it has ended."""
+    """Return whether process `pid` is a child of the supervisor of `folder`, and would be restarted
+    by it after an exit."""
     import psutil
 
     try:
@@ -121,7 +125,8 @@ def _by_supervisor(pid: int, timeout: float | None) -> Iterator[Callable[[], Non
 
 
 def _variables(replica: AnyReplica, status: Status) -> dict[str, str]:
-    """Return the environment variables that name a replica."""
+    """Return the environment variables (ENGINE_REPLICA_ID and others) that tell the operator's
+    restart command which replica to restart."""
     peers = [seat.address for seat in status.seats if seat.id == status.member]
     host = next(filter(None, map(tcp_host, (replica.admin, *peers))), "localhost")
     return {

@@ -34,11 +34,13 @@ from engine.sansio import Nanos
 
 MICROSECOND: Nanos = 1000
 CLOCK_MIN: Nanos = 1_767_225_600 * 1_000_000_000
-"""The beginning of 2026. A clock that is earlier has not been set."""
+"""Start of the year 2026, in nanoseconds since 1970. A system clock that shows an earlier time is
+assumed to be unset."""
 
 
 def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
-    """Yield the chunks of a snapshot for a new cluster. `now` is the time since 1970.
+    """Rewrite the chunks of a snapshot for a new cluster: raise its revision, time and lease ids,
+    and drop its sessions and event history. `now` is the time since 1970.
 
     Raises RefusedError if the clock of this machine is behind the cluster of the backup, or if the
     backup has a newer format level.
@@ -74,5 +76,6 @@ def bump_revisions(chunks: Iterable[bytes], now: Nanos) -> Iterator[bytes]:
 
 
 def _shift_deadline(deadline: Nanos, offset: Nanos) -> Nanos:
-    """Return the deadline of a lease in the new time."""
+    """Shift a lease's deadline by `offset`, the jump of the store's clock, so that its remaining
+    time stays the same. A revoked lease stays revoked."""
     return deadline if deadline == REVOKED else deadline + offset

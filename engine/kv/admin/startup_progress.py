@@ -21,7 +21,8 @@ STUCK_SECONDS = 30.0
 
 
 class ReplicaProgress(Record):
-    """Progress of one replica: figures that increase while it advances, and a description."""
+    """Progress of one starting replica. `figures` are numbers that increase while it advances, and
+    `text` describes its state for messages."""
 
     replica: int
     figures: Mapping[str, int]
@@ -38,8 +39,9 @@ class ReplicaProgress(Record):
 
     @classmethod
     def of_process(cls, replica: int, pid: int) -> ReplicaProgress:
-        """Describe a replica that does not answer. The figures are coarse, so a replica that
-        repeatedly fails after the same amount of work makes no progress."""
+        """Describe a replica that does not answer yet, by the processor time and the reads of its
+        process. The numbers are rounded coarsely, so that a replica which keeps failing after the
+        same amount of work shows no progress."""
         import psutil
 
         cpu = read = 0
@@ -68,8 +70,9 @@ class StartupProgress:
         self._max_figures: dict[tuple[int, str], int] = {}
 
     def update(self, now: float, replicas: Iterable[ReplicaProgress]) -> bool:
-        """Record the current figures of all replicas, and return whether they show progress. Only a
-        new maximum counts, also across restarts of a replica."""
+        """Record the current progress numbers of all replicas, and return whether any has advanced.
+        A number counts only if it exceeds its earlier maximum, even across restarts of the replica.
+        """
         has_advanced = False
         for replica in replicas:
             has_advanced |= self.record(replica)
@@ -78,8 +81,8 @@ class StartupProgress:
         return has_advanced
 
     def record(self, replica: ReplicaProgress) -> bool:
-        """Record figures without counting them as progress; return whether one has a new
-        maximum."""
+        """Update the maxima of one replica's progress numbers, and return whether any has risen.
+        Unlike `update`, this does not reset the time for `is_stuck`."""
         grown = {
             (replica.replica, name): figure
             for name, figure in replica.figures.items()

@@ -1,7 +1,7 @@
 """Warnings about what is about to go wrong, found in the status of replicas.
 
-The `status` commands, the metrics and the dashboard all show these. A check makes no claim about a
-replica whose release lacks its figures.
+The `status` commands, the metrics and the dashboard all show these. A check is skipped for a
+replica whose release does not report the values that it needs.
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ if TYPE_CHECKING:
     from engine.replica.client_messages import Status
 
 SNAPSHOT_FAILURES_MAX = 2
-"""Number of consecutive failures that replicas on one disk may cause each other."""
+"""Number of consecutive failed snapshots that causes no warning yet. Replicas that share a disk can
+make each other fail this often."""
 SNAPSHOT_OVERDUE_MS_MAX = 30_000
 
 Figures = Mapping[str, int]
 
 
 class Problem(Record):
-    """Parts of a warning's sentence: "`what` on replica 1 (`details`): `advice`."."""
+    """Texts from which a warning is built. They appear in the form "`what` on replica 1
+    (`details`): `advice`"."""
 
     what: str
     details: str
@@ -34,7 +36,8 @@ class Problem(Record):
 
 
 class StatusWarning(Record):
-    """Problem of some replicas of one group. `part` is that group in a sharded store."""
+    """Warning about a `problem` that these `replicas` of one group share. In a sharded store,
+    `part` is the number of that group, or 0 for the controller."""
 
     kind: str
     replicas: tuple[int, ...]
@@ -152,8 +155,12 @@ def _limit_text(name: str, used: int, limit: int) -> str:
 
 
 class WarningCheck(Record):
-    """Check for one kind of warning, which needs `figure` in a status. With `is_replicated` it is
-    about the state of the group, which the replicas reach at slightly different times."""
+    """Check for one kind of warning. It runs only if a replica's status has the value named
+    `figure`.
+
+    `is_replicated` marks a check of the group's shared state. The replicas then share one warning,
+    even if their numbers differ slightly because some lag behind.
+    """
 
     figure: str
     find: Callable[[Figures], Problem | None]
@@ -170,11 +177,13 @@ CHECKS = {
     "descriptors": WarningCheck("descriptors_limit", _descriptors),
     "connections": WarningCheck("connections_limit", _connections),
 }
-"""Checks by kind, the most urgent first. Scripts and alerts depend on the kinds."""
+"""All checks by the kind of their warning, the most urgent first. Scripts and alerts depend on
+these names."""
 
 
 def check_replica(status: Status) -> dict[str, Problem | None]:
-    """Return the result of each check for which a replica has the figures, by kind."""
+    """Run all checks on a replica's status. Return the `Problem` or None for each kind of warning,
+    leaving out checks whose values the replica does not report."""
     figures = {**dict(status.figures), "disk_full": status.full}
     return {
         kind: check.find(figures)
@@ -185,7 +194,8 @@ def check_replica(status: Status) -> dict[str, Problem | None]:
 
 def find_warnings(statuses: Mapping[int, Status], part: int | None = None) -> list[StatusWarning]:
     """Return the warnings of a group, given the status of its replicas by id. Replicas with the
-    same problem share a warning, which has the figures of the most advanced one."""
+    same problem share one warning, which shows the numbers of the replica that has applied the most
+    entries."""
     by_progress = sorted(statuses, key=lambda number: (-statuses[number].applied, number))
     results = {number: check_replica(statuses[number]) for number in by_progress}
     warnings = []

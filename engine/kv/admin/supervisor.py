@@ -46,7 +46,8 @@ CHECK_SECONDS = 1.0
 
 
 class SupervisedReplica:
-    """Process of a replica, and the exit of the previous one."""
+    """Supervisor's record of one replica: its current process, when to start the next one, and how
+    the previous one exited."""
 
     def __init__(self) -> None:
         self.process: subprocess.Popen[bytes] | None = None
@@ -76,7 +77,8 @@ class SupervisedReplica:
 
 
 class ChildSupervisor(ABC):
-    """Starts a process for each replica in `children`, and with `restart` again when it exits."""
+    """Base class of supervisors. It starts a process for each replica in `children`, and with
+    `restart` starts it again whenever it exits."""
 
     def __init__(self, numbers: Collection[int], *, restart: bool = True) -> None:
         self.children = {number: SupervisedReplica() for number in numbers}
@@ -90,15 +92,16 @@ class ChildSupervisor(ABC):
         """Start the process of a replica. Raises OSError or EngineError."""
 
     def _last_error(self, number: int, child: SupervisedReplica) -> str:
-        """Return the error with which a replica has exited, unless that is in this process's
-        log."""
+        """Return the error message with which a replica has exited. Return "" if replicas write to
+        the supervisor's own log, where the message is already visible."""
         return ""
 
     def _name(self, number: int) -> str:
         return f"replica {number}"
 
     def _on_refusal(self, child: SupervisedReplica, now: float) -> None:
-        """Leave a replica down that has refused to run: a restart would fail in the same way."""
+        """Handle a replica that has exited with the code of RefusedError: do not restart it, since
+        it would fail in the same way."""
         child.start_at = None
 
     def check(self) -> float:
@@ -118,7 +121,8 @@ class ChildSupervisor(ABC):
         return min([CHECK_SECONDS, *[start_at - now for start_at in starts]])
 
     def _keep_children(self, numbers: Collection[int]) -> None:
-        """Stop all other replicas, and schedule the start of those that are new."""
+        """Supervise exactly the replicas with these ids: stop all others, and schedule the start of
+        new ones."""
         for number in self.children.keys() - set(numbers):
             process = self.children.pop(number).process
             if process is not None:
@@ -201,10 +205,11 @@ class ReplicaSupervisor(ChildSupervisor):
     ) -> None:
         """Lock the folder and read or create the cluster.
 
-        `redis_address_of` returns the address for Redis clients when a replica is first started,
-        and `health_address_of` that for HTTP probes. `redis_flags_of` returns the flags for Redis
-        clients that differ between replicas. Paths in `flags` must be absolute. Raises RefusedError
-        if another process has locked the folder, or another EngineError.
+        `redis_address_of` returns a replica's address for Redis clients, and `health_address_of`
+        its address for HTTP probes; each is called when the replica is first started.
+        `redis_flags_of` returns the Redis flags that differ between replicas. Paths in `flags` must
+        be absolute. Raises RefusedError if another process has locked the folder, or another
+        EngineError.
         """
         create_directory(folder)
         self._lock = lock_directory(folder)
@@ -322,11 +327,12 @@ class ReplicaSupervisor(ChildSupervisor):
 
 
 def _guard_data(replica: ReplicaInfo) -> None:
-    """Check the data of a replica of a sharded store, and keep earlier releases from opening it.
+    """Check that a sharded store's replica still has its data, and mark its directory so that
+    release 0.1 cannot open it.
 
-    Raises RefusedError if it is lost: the replica would begin as an empty store, or as one of
-    another group. Release 0.1 would serve it as a plain store until the format level has risen,
-    which takes all replicas.
+    Raises RefusedError if the data is lost, since the replica would start as an empty store, or as
+    a member of another group. The mark is needed because release 0.1 would serve the data as an
+    unsharded store until the group's format level rises, which needs all replicas.
     """
     if loss := lost_data(replica):
         raise RefusedError(

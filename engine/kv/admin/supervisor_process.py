@@ -14,7 +14,8 @@ from engine.kv.cluster_config import create_directory, unusable_directory_error
 
 
 class SupervisorProcess:
-    """`engine kv up` or `engine raft up`, which appends its messages to `up.log` in its folder."""
+    """Child process that runs `engine kv up` or `engine raft up`. Its messages are appended to
+    `up.log` in the cluster's folder."""
 
     def __init__(
         self, arguments: Sequence[str], folder: str, *, new_session: bool, **variables: str
@@ -28,7 +29,8 @@ class SupervisorProcess:
         try:
             with open_log(self.log_path) as log:
                 self.log_start = log.name, log.tell()
-                """File and position of its first message; /dev/null if the disk is full."""
+                """Path of the log file, and the offset at which this process's messages begin. The
+                path is /dev/null if the disk is too full to create the file."""
                 self.process = subprocess.Popen(
                     [sys.executable, "-P", "-m", "engine_cmd.main", *arguments],
                     stdin=subprocess.DEVNULL,
@@ -43,8 +45,9 @@ class SupervisorProcess:
         self.results = self.process.stdout
 
     def read_report(self) -> dict[str, Any]:
-        """Wait for the object of `--json`, which has "replicas" if they serve. Otherwise the
-        process has exited, and the object has "error" and "exit_code", or nothing."""
+        """Wait for the JSON object that the supervisor prints with `--json`, and return it. It has
+        "replicas" if the cluster is serving. Otherwise the process has exited, and the object has
+        "error" and "exit_code", or is empty."""
         with self.results:
             line = self.results.readline()
         report: dict[str, Any] = json.loads(line) if line.startswith(b"{") else {}

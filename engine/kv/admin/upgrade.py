@@ -37,11 +37,13 @@ SMALL_GROUPS = {
     2: "two replicas have no majority while one restarts: requests wait, and fail if that exceeds "
     "their timeout",
 }
-"""Warnings by the number of voters."""
+"""Warnings that an upgrade prints for a group too small to stay available, by its number of
+voters."""
 
 
 class Restarted(Record):
-    """Replica that was restarted and has caught up. A version is None if it is not reported."""
+    """Report about a replica that was restarted and has caught up. `previous_version` or `version`
+    is None if that release does not report its version."""
 
     id: int
     pid: int
@@ -55,8 +57,9 @@ class GroupUpgrade:
 
     `command` restarts a replica; without it the replicas restart themselves. `timeout` limits each
     wait, and `report` receives lines of progress. `neighbours` are other groups, by name, whose
-    replicas the command may restart too: they must be as complete as this one before each step.
-    With `is_patient`, the timeout begins again whenever a restarted replica advances in its start.
+    replicas the command may restart too; before each step, all their members must be up and caught
+    up as well. With `is_patient`, the timeout starts over whenever a restarted replica makes
+    progress in loading its data.
     """
 
     def __init__(
@@ -73,9 +76,12 @@ class GroupUpgrade:
         self._timeout, self._report, self._neighbours = timeout, report, neighbours
 
     def run(self, earlier: Mapping[int, Status] = {}) -> Iterator[Restarted]:
-        """Restart all replicas but those that have started again since their `earlier` status, and
-        yield each one when it has caught up. Raises RefusedError if a step would be unsafe, and
-        another EngineError if a replica may be down."""
+        """Restart the replicas one by one, and yield each when it has caught up. A replica that has
+        already restarted since its status in `earlier` is yielded without another restart.
+
+        Raises RefusedError if a step would be unsafe, and another EngineError if a replica may be
+        down.
+        """
         statuses, pending = self._wait_until_ready(), []
         for replica in self._endpoints.replicas:
             before, after = earlier.get(replica.id), statuses[replica.id]
@@ -102,7 +108,8 @@ class GroupUpgrade:
         return choose_method(self._endpoints, replica, status, self._command, self._timeout)
 
     def _restart(self, replica: AnyReplica, statuses: Statuses) -> tuple[Status, float]:
-        """Restart a replica; return its last status before that, and the time."""
+        """Restart one replica, after moving the leadership away from it. Return its last status
+        before the restart, and the time at which the restart began."""
         with ExitStack() as stack:
             with _about(replica):
                 restart = stack.enter_context(self._method(replica, statuses))
@@ -117,7 +124,9 @@ class GroupUpgrade:
         return statuses[replica.id], began
 
     def _resignation(self, replica: AnyReplica) -> Callable[[Statuses], str]:
-        """Return a condition that requests a transfer of leadership until it has taken place."""
+        """Return a condition for `_wait` that holds once `replica` is no longer the leader. Until
+        then, each check also requests a transfer of leadership, at most every `TRANSFER_SECONDS`.
+        """
         next_request_at = 0.0
 
         def check(statuses: Statuses) -> str:
@@ -154,7 +163,8 @@ class GroupUpgrade:
         return statuses
 
     def _wait_until_back(self, replica: AnyReplica, before: Status) -> Statuses:
-        """Wait until a replica has started again, and the group is complete."""
+        """Wait until a replica has restarted since its status `before`, and all members have caught
+        up. Return their statuses."""
 
         def check(statuses: Statuses) -> str:
             if replica.id in statuses and not has_restarted(before, statuses[replica.id]):
@@ -187,8 +197,9 @@ class GroupUpgrade:
     def _progress_of(
         self, replica: AnyReplica, before: Status, status: Status | None
     ) -> list[ReplicaProgress]:
-        """Return the progress of a restarted replica that has not reached its earlier state, if it
-        can be seen from this machine."""
+        """Return a list with the progress of a restarted replica that is still loading its data. It
+        is empty if the replica has reached its earlier state, or if its progress cannot be seen
+        from this machine."""
         if status is not None:
             is_loading = status.applied < before.applied
             return [ReplicaProgress.of_status(replica.id, status)] if is_loading else []
@@ -201,8 +212,9 @@ class GroupUpgrade:
         condition: Callable[[Statuses], str],
         has_advanced: Callable[[Statuses], bool] = lambda _: False,
     ) -> tuple[Statuses, str]:
-        """Wait until neither `condition` nor `CatchUpCheck` finds a problem. Return the statuses,
-        and the problem if the time is up."""
+        """Poll the statuses until all members have caught up and `condition` reports no problem.
+        Return the last statuses, and the problem that remains if the timeout has passed, or else
+        ""."""
         deadline, reported_at = Deadline(self._timeout), monotonic()
         catch_up = CatchUpCheck(self._endpoints.replicas)
         others = {name: CatchUpCheck(one.replicas) for name, one in self._neighbours.items()}
@@ -228,8 +240,9 @@ class GroupUpgrade:
 class CatchUpCheck:
     """Decides from successive statuses whether all members of a group have caught up.
 
-    They must apply the entries that the leader had at the first check. A busy group never has a
-    moment at which all have applied its latest entry.
+    A member has caught up when it has applied the entries that the leader had at the first check.
+    The target is fixed, because in a busy group there is never a moment at which all have applied
+    the latest entry.
     """
 
     def __init__(self, replicas: Sequence[AnyReplica]) -> None:
@@ -237,8 +250,8 @@ class CatchUpCheck:
         self._term = self._index = 0
 
     def problem(self, statuses: Statuses) -> str:
-        """Return why the group is not ready, or "". Raises RefusedError if the replicas are not
-        exactly its members."""
+        """Return why the group is not ready for a restart, or "" if it is. Raises RefusedError if
+        the given replicas are not exactly the group's members."""
         for replica in self._replicas:
             if replica.id not in statuses:
                 return f"replica {replica.id} does not answer at {replica.admin}"
@@ -279,8 +292,9 @@ def _check_members(newest: Status, statuses: Statuses) -> None:
 
 
 def _other_upgrade(statuses: Statuses, reserved: int) -> str:
-    """Return the problem if another upgrade has reserved a replica. Raises RefusedError if this one
-    has a reservation too, because each would wait for the other."""
+    """Return a text if another upgrade has reserved a replica for a restart, otherwise "".
+    `reserved` is the replica that this upgrade has reserved, or 0. Raises RefusedError if both have
+    a reservation, because each would wait for the other."""
     for number, status in statuses.items():
         if number != reserved and dict(status.figures).get(RESTART_PENDING):
             if reserved:
@@ -295,7 +309,8 @@ def _count_voters(statuses: Statuses) -> int:
 
 @contextmanager
 def _about(replica: AnyReplica) -> Iterator[None]:
-    """Name the replica in the errors of `engine.kv.admin.restart_methods`."""
+    """Put "Replica N" before the message of an EngineError in the block. The errors of
+    `engine.kv.admin.restart_methods` are worded to follow it."""
     try:
         yield
     except EngineError as error:

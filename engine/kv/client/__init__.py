@@ -1,25 +1,25 @@
 """Blocking client of the store (`Store`), and the protocol logic that it shares with `AsyncStore`.
 
-`store.py` has the public classes. `process_connections.py` lets threads
-share a `Store`, with the sockets of `connection.py` and the thread of `connection_thread.py`.
-`connection_aio.py` is their counterpart for `engine.kv.aio`. `added_names.py` leaves the names of
-newer members to subclasses.
+* `store.py` has the public classes. `added_names.py` keeps their newer methods from clashing with
+  names in users' subclasses.
+* `process_connections.py` lets threads share a `Store`, using the sockets in `connection.py` and
+  the background thread in `connection_thread.py`. `connection_aio.py` does the same for
+  `engine.kv.aio`.
+* `operations.py` builds each request and its decoder, and `response_errors.py` converts result
+  codes to errors. `reads.py`, `deletes.py` and `pipeline.py` implement the calls that need several
+  requests.
+* `core.py` is the I/O-free core: batching, retries, leader redirects, and sessions against
+  duplicate requests. `pending_requests.py` defines its records. `routing_core.py` routes requests
+  to the groups of a sharded store, and `watches/` implements watches.
+* `member_follower.py` follows changes of the group's members, and `known_members.py` remembers
+  them. `idle_poller.py` keeps doing that while a `Store` makes no requests.
+* `kinds.py` recognizes keys that hold Redis containers, and `members.py` and `consumer_groups.py`
+  read their contents.
+* `key_export.py`, `key_import.py` and `effect_import.py` export and import keys in the format of
+  `key_records.py`. `json_bytes.py` and `member_json.py` convert keys, values and members for JSON,
+  and `txn_json.py` parses the transactions of the command line.
 
-`operations.py` builds each request and its decoder,
-`response_errors.py` converts result codes to errors; `reads.py`, `deletes.py` and `pipeline.py`
-take several requests. `core.py` is the I/O-free core: batching, retries, leader redirects and
-sessions against duplicate requests; `pending_requests.py` has its records. `watches` has the
-watches. `txn_json.py` reads the transactions of the command line.
-
-`member_follower.py` keeps the replicas of a connection current, with the knowledge of
-`known_members.py`; `idle_poller.py` runs it between the requests of a `Store`.
-
-`kinds.py` marks containers among the keys, and `members.py` and `consumer_groups.py` read them.
-
-`key_export.py`, `key_import.py` and `effect_import.py` transfer keys in the format of
-`key_records.py`. `json_bytes.py` and `member_json.py` convert keys, values and members for JSON.
-
-The public names are imported on first use, since the core does not need ZeroMQ.
+The public names are imported on first use, so that the core can be imported without ZeroMQ.
 """
 
 from __future__ import annotations

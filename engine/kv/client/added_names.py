@@ -1,7 +1,9 @@
-"""Members that a class got after its first release, whose names a user's subclass may already use.
+"""Keeps attributes that the client classes gained after their first release from clashing with the
+same names in users' subclasses.
 
-Private ones begin with `_engine_`. A public property is a `settable_property`. The class calls a
-public method of this kind only through `method_of`.
+New private attributes begin with `_engine_`. A new public property is a `settable_property`, which
+an instance attribute can hide. The class calls its new public methods only through `method_of`,
+which ignores an unrelated member of the same name.
 """
 
 from __future__ import annotations
@@ -12,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 __all__ = ["method_of", "settable_property"]
 
 _POSITIONAL = {"pages": ["start", "end"], "run_all": ["plans"], "run_steps": ["steps"]}
-"""Parameters of the methods that `method_of` finds."""
+"""Names of the leading parameters of each method that `method_of` looks up. A subclass's method
+with the same parameters counts as an override."""
 
 
 if TYPE_CHECKING:
@@ -20,7 +23,8 @@ if TYPE_CHECKING:
 else:
 
     class settable_property:  # noqa: N801 (like `property`)
-        """Property that an attribute of the instance hides."""
+        """Like `property`, but an assignment creates an instance attribute that hides it, so that a
+        subclass can use the name for its own data."""
 
         def __init__(self, fget: Callable[[Any], Any]) -> None:
             self.fget, self.__doc__ = fget, fget.__doc__
@@ -30,8 +34,8 @@ else:
 
 
 def method_of(client: object, base: type, name: str) -> Any:
-    """Return a client's method with its overrides and patches, or that of `base` if the client uses
-    the name for something else."""
+    """Return the method `name` of `client`, including an override or a mock. If a subclass uses
+    that name for something unrelated, return the method of `base`, bound to `client`, instead."""
     own, found = vars(base)[name], getattr(client, name, None)
     if found is own or getattr(found, "__func__", None) is own or _is_override(found, name):
         return found
@@ -39,8 +43,9 @@ def method_of(client: object, base: type, name: str) -> Any:
 
 
 def _is_override(found: Any, name: str) -> bool:
-    """Return whether a member is a mock, or a function that calls the method of this name, has its
-    parameters, or passes on any arguments."""
+    """Return whether `found` is meant to replace the method `name`, rather than being an unrelated
+    member. It is if it is a mock, or a function that calls a method of that name, has the same
+    parameters, or takes only `*args, **kwargs`."""
     from inspect import Parameter, isfunction, signature, unwrap
 
     if not isfunction(function := getattr(found, "__func__", found)):

@@ -1,4 +1,5 @@
-"""Connection of a blocking client to all replicas of a store, and the tasks that run on it."""
+"""Connection of a blocking client to all replicas of a store, and the generators (`Task`) that
+exchange requests over it."""
 
 from __future__ import annotations
 
@@ -32,11 +33,13 @@ T = TypeVar("T")
 CLOSED = "The store's connection was closed."
 FORKED = "The process forked during this call, which continues in the parent: make a new call."
 CURRENT_FOR: Nanos = SECOND // 2000
-"""Time after a step for which a connection is taken to be as it was."""
+"""If the connection was polled less than this long ago, a new request is sent at once, without
+polling for input first."""
 
 Task = Generator[Nanos | None, None, T]
-"""Work on a connection, which is resumed after each step until it returns. It yields the time at
-which it needs a step at the latest, or None."""
+"""Type of a generator that does work on a connection. It is resumed after each
+`StoreConnection.step` until it returns its result. It yields the latest time at which it must be
+resumed, or None."""
 
 
 class ConnectionSettings(Record):
@@ -49,8 +52,9 @@ class ConnectionSettings(Record):
 
 
 def import_transport(settings: ConnectionSettings) -> None:
-    """Import the modules that connecting would import. A child that is forked while another thread
-    imports a module inherits the lock of that module, and could never connect."""
+    """Import now the modules that would otherwise be imported while connecting. If a child were
+    forked while another thread imports a module, it would inherit that module's lock and could
+    never connect."""
     if settings.token is not None:
         import_module("hmac")
         if is_keyring_path(settings.token):
@@ -72,17 +76,19 @@ def signals_blocked() -> Iterator[None]:
 
 
 def _abandon(requests: list[PendingRequest]) -> None:
-    """End requests: one that was reported as failed must not be sent again."""
+    """Abandon the requests that are not done yet, so that a request reported as failed is never
+    sent again."""
     for request in requests:
         if not request.done:
             request.abandon()
 
 
 class StoreConnection:
-    """Sockets, sessions and protocol state, for one thread at a time.
+    """Sockets, sessions and protocol state of a blocking client. Only one thread may use it at a
+    time.
 
-    `configuration` is the newest one that the client knows: the groups may have replaced all
-    replicas of `settings`.
+    `configuration` is the newest shard configuration that the client already knows, if any. It is
+    needed because the replicas listed in `settings` may all have been replaced since.
     """
 
     def __init__(
@@ -96,7 +102,8 @@ class StoreConnection:
             token=settings.token, via=settings.via, listed_keys=lambda: members.known.keys.values()
         )
         self.failure = ""
-        """Why the connection has ended, which any thread may set; every task then returns."""
+        """Reason why the connection has ended, or "" while it is usable. Any thread may set it,
+        which makes every running task return."""
 
     def close(self) -> None:
         """Close the sockets."""
@@ -117,7 +124,8 @@ class StoreConnection:
         return ready.wake_at
 
     def _follow_members(self) -> None:
-        """Close and open connections as the follower demands."""
+        """Close the connections that the `MemberFollower` no longer needs, and send its queued
+        messages, which may open new ones."""
         members = self.members
         while members.unused:
             self.environment.disconnect(members.unused.pop())
@@ -141,7 +149,9 @@ class StoreConnection:
     def exchange_blocking(
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None, process: int
     ) -> list[PendingRequest] | EngineError:
-        """Do the same as `exchange`, with the steps and waits, in the process of this identity."""
+        """Send all requests at once, and block until they are answered. Return them with their
+        answers, or the first error. `process` is the caller's `process_identity()`; if a signal
+        handler forks meanwhile, the child gets a UsageError."""
         requests: list[PendingRequest] = []
         try:
             self._submit_all(plans, timeout, requests)

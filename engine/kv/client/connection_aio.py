@@ -39,8 +39,8 @@ def wake(*futures: asyncio.Future[None]) -> None:
 
 
 class Waiter(Protocol):
-    """Receiver of the news that a request is done, such as a future. If it is `done` before that,
-    its task was cancelled, and the request is abandoned."""
+    """Object that is notified when a request is done, such as an asyncio future. If its `done()` is
+    true earlier, the waiting task was cancelled, and the request is abandoned."""
 
     def done(self) -> bool: ...
     def set_result(self, result: None, /) -> None: ...
@@ -60,7 +60,7 @@ class Countdown:
 
 
 class LoopConnection(StoreConnection):
-    """Connection that an event loop steps, once `attach` has named it."""
+    """Connection to a store that an asyncio event loop drives. `attach` binds it to that loop."""
 
     loop: Loop
 
@@ -70,13 +70,15 @@ class LoopConnection(StoreConnection):
         super().__init__(settings, configuration)
         self.process = process_identity()
         self.watch_waiters: set[asyncio.Future[None]] = set()
-        """Futures of the tasks that wait for a watch; only `close` visits them."""
+        """Futures of the tasks that are waiting for a watch event, so that `close` can wake
+        them."""
         self.dropped_watches: deque[StoreWatch] = deque()
         """Watches to cancel with the next step. Finalizers append to it, in any thread."""
         self._requests: list[tuple[PendingRequest, Waiter]] = []
 
     def attach(self, loop: Loop) -> None:
-        """Run in this loop from now on; the previous one must be closed."""
+        """Bind the connection to `loop`, which drives it from now on. A previous loop must be
+        closed."""
         self.loop = loop
         for request, waiter in self._requests:
             if hasattr(waiter, "get_loop"):  # its task has ended with that loop
@@ -84,7 +86,8 @@ class LoopConnection(StoreConnection):
         self._descriptors: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._members_timer: asyncio.TimerHandle | None = None
-        """Timer of the follower, which is not set anew with every step as `_timer` is."""
+        """Timer for the next work of the `MemberFollower`. It is separate from `_timer`, which is
+        reset with every step."""
         self._is_step_scheduled = False
         self._set_members_timer()
         self.schedule_step()
@@ -92,8 +95,8 @@ class LoopConnection(StoreConnection):
     def submit(
         self, plan: PreparedRequest, timeout: Nanos | None, waiter: Waiter
     ) -> PendingRequest:
-        """Send a request with the next step; a step notifies `waiter` once it has its answer or its
-        error. Raises ConnectionFailed after `close`."""
+        """Queue a request, which the next step of the connection sends. `waiter` is notified once
+        the request has its answer or its error. Raises ConnectionFailed after `close`."""
         if self.failure:
             raise ConnectionFailed(self.failure)
         mode, command, deduplicate, _, key = plan
@@ -229,12 +232,14 @@ class LoopConnections:
         return connection
 
     def paused(self) -> LoopConnection | None:
-        """Return a connection whose loop is between two runs, if there is one."""
+        """Return a connection whose event loop is neither running nor closed, as between two calls
+        of `run_until_complete`; None if there is none."""
         own = [one for one in self._own() if not one.loop.is_closed()]
         return next((one for one in own if not one.loop.is_running()), None)
 
     def close(self) -> None:
-        """Close the connections of this process; that of a loop in another thread, in that loop."""
+        """Close all connections of this process. If a connection's event loop is running in another
+        thread, that loop is asked to close it."""
         self._is_closed, running = True, None
         with suppress(RuntimeError):  # no loop runs in this thread
             running = asyncio.get_running_loop()
@@ -249,7 +254,8 @@ class LoopConnections:
         return [one for one in [*self._by_loop.values()] if one.process == process_identity()]
 
     def _take_orphan(self) -> LoopConnection | None:
-        """Remove and return a connection whose loop is closed; no other thread gets it."""
+        """Remove and return a connection whose event loop is closed, so that a new loop can take it
+        over; None if there is none. Two threads never get the same one."""
         for key in [*self._by_loop]:
             is_orphan = key[0] == process_identity() and key[1].is_closed()
             connection = self._by_loop.pop(key, None) if is_orphan else None

@@ -1,4 +1,5 @@
-"""Thread that runs the tasks of any number of callers together on one connection.
+"""Background thread that runs the requests and watches of any number of callers on one shared
+connection.
 
 Callers only append to a queue and wait. So a caller that is interrupted, or whose signal handler
 blocks, cannot delay or damage the work of the others.
@@ -61,7 +62,8 @@ class _Wakeup:
 
 
 class ConnectionThread:
-    """Owns a connection until `close`, or until an unexpected exception ends it."""
+    """Thread that owns a store connection and runs tasks on it for other threads. It lives until
+    `close`, or until an unexpected exception ends it."""
 
     def __init__(self, connection: StoreConnection) -> None:
         self.connection = connection
@@ -84,8 +86,8 @@ class ConnectionThread:
         return self._process != process_identity()
 
     def run(self, task: Task[T]) -> T:
-        """Run a task of `connection` and return its result. Raises ConnectionFailed if the
-        connection ends before the task begins."""
+        """Run a task (a generator that uses `connection`) on this thread, wait for it, and return
+        its result. Raises ConnectionFailed if the connection ends before the task begins."""
         if threading.get_ident() == self._thread.ident or sys.is_finalizing():
             raise UsageError("A finalizer cannot wait for this store: make the call earlier.")
         # The main thread returns to Python regularly, for signals that another thread received.
@@ -105,11 +107,13 @@ class ConnectionThread:
         return result
 
     def start_task(self, task: Task[None]) -> None:
-        """Run a task of `connection` without waiting for it."""
+        """Run a task (a generator that uses `connection`) on this thread, without waiting for
+        it."""
         self._submit(_Call(task))
 
     def close(self, *, wait: bool) -> None:
-        """End all tasks and close the connection; with `wait`, before this returns."""
+        """End all tasks and close the connection. With `wait`, return only after the thread has
+        ended."""
         self.connection.failure = self.connection.failure or CLOSED
         self._notify()
         may_join = self._thread.is_alive() and threading.get_ident() != self._thread.ident
@@ -162,7 +166,8 @@ class ConnectionThread:
             self._wait(earliest(step_at, resume_at))
 
     def _resume(self, calls: list[_Call]) -> tuple[list[_Call], Nanos | None]:
-        """Resume the tasks; return the calls that go on, and the time of their next step."""
+        """Resume the task of each call once, and wake the callers of finished ones. Return the
+        calls that are not finished, and the earliest time at which one must be resumed again."""
         waiting, resume_at = [], None
         for call in calls:
             if call.is_abandoned:
@@ -181,8 +186,8 @@ class ConnectionThread:
         return waiting, resume_at
 
     def _wait(self, deadline: Nanos | None) -> None:
-        """Wait for input, a new call or the deadline. `select.poll` is what gevent replaces, where
-        this thread is a greenlet that must not block the process."""
+        """Wait for input, a new call or the deadline. This uses `select.poll` because gevent
+        patches it: under gevent this thread is a greenlet, which must not block the process."""
         environment, wakeup = self.connection.environment, self._wakeup
         assert wakeup is not None
         poll = select.poll()

@@ -1,6 +1,8 @@
-"""Consumer groups among the rows of a stream that a client reads or imports.
+"""Converts the consumer groups of a Redis stream between their stored rows and records, for reading
+and importing streams.
 
-As with the rows by score of a sorted set, `OWNED_ROWS` are not read: an import derives them.
+The index of pending entries by consumer (`OWNED_ROWS`) is not read from the store; an import
+derives it from the other rows.
 """
 
 from __future__ import annotations
@@ -59,7 +61,8 @@ class Pending(Record):
 
 
 def _with_prefix(rows: Rows, prefix: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield the group, the rest of the row and the value of the rows with a prefix."""
+    """Yield (group name, remainder of the row key, value) for each of a stream's rows whose key has
+    this prefix."""
     for row, value in rows.items():
         if row.startswith(prefix):
             _, group, rest = containers.split_group_row(row)
@@ -82,13 +85,15 @@ def pending_in(rows: Rows) -> Iterator[Pending]:
 
 
 def owned_rows(rows: Rows) -> Rows:
-    """Return the rows that list the pending entries under their consumers."""
+    """Derive, from a stream's pending entries, the index rows that list those entries by
+    consumer."""
     pending = pending_in(rows)
     return {containers.owned_row(one.group, one.consumer, one.entry_id): b"" for one in pending}
 
 
 def check_references(rows: Rows) -> None:
-    """Raise ValueError if the group of a consumer, or the consumer of an entry, is missing."""
+    """Raise ValueError if a stream's rows have a consumer whose group is missing, or a pending
+    entry whose consumer is missing."""
     for consumer in consumers_in(rows):
         if containers.group_row(consumer.group) not in rows:
             raise ValueError(f'"groups" lacks {key_text(consumer.group)}, which has a consumer')
@@ -101,8 +106,12 @@ def check_references(rows: Rows) -> None:
 
 
 def reconcile(rows: Rows) -> Rows:
-    """Return a valid stream, given rows of different moments. It ends at the last ID of its head,
-    which was read first. A group may deliver an entry again, but skips none."""
+    """Make a valid stream out of rows that were read at different moments, while the stream
+    changed.
+
+    The stream's head was read first, so everything after the last ID in it is dropped. A consumer
+    group of the result may deliver an entry again, but skips none.
+    """
     last_id = STREAM_HEAD.unpack(rows[b""])[0]
     groups = {
         one.name: one if one.last_id <= last_id else Group(one.name, last_id, UNKNOWN_READ_COUNT)

@@ -1,10 +1,10 @@
 """I/O-free core of the store's clients: any number of concurrent requests, with batching, retries
 and leader discovery.
 
-All requests that are submitted before a step share a frame. Each pending write has a session of its
-own and keeps its sequence number when it is retried, so the store carries it out once. A write
-without a response in time ends with `OutcomeUnknown` if it was sent to a server, and with
-`ConnectionFailed`, which means not done, if it never was.
+All requests that are submitted before a step are sent together in one message, a *frame*. Each
+pending write has a session of its own and keeps its sequence number when it is retried, so the
+store carries it out once. A write without a response in time ends with `OutcomeUnknown` if it was
+sent to a server, and with `ConnectionFailed`, which means not done, if it never was.
 """
 
 from __future__ import annotations
@@ -53,30 +53,35 @@ from engine.sansio import (
 RETRY_AFTER: Nanos = SECOND // 10
 """First timeout of a request, after which it is sent to the next server."""
 DOUBLINGS_MAX = 5
-"""Number of times that the timeout doubles, up to 3.2 s: once for every round over all servers.
-Otherwise a server that needs longer than `RETRY_AFTER`, for example for a value of many megabytes,
-would receive retries faster than it can answer them."""
+"""Number of times that the timeout of a request may double, which takes it to 3.2 s. It doubles
+after each round of attempts at all servers. Without doubling, a server that needs longer than
+`RETRY_AFTER`, for example for a value of many megabytes, would receive retries faster than it can
+answer them."""
 AVOID_SERVER_FOR: Nanos = SECOND // 5
 """Time during which a server that did not respond is avoided, even if others name it as leader."""
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
 """Delay before the next server is tried while no leader is known."""
 FORGET_RESPONSE_AFTER: Nanos = 60 * SECOND
-"""Time after which a late response to a frame that timed out is no longer expected."""
+"""Time after which the client stops waiting for a late response to requests that have timed out and
+were resent."""
 FRAME_BYTES = 1 << 19
 FRAME_REQUESTS = 256
 WINDOW_BYTES = 4 << 20
-"""Limit of the frames in flight, beyond which large requests wait: a replica has to keep all that
-it receives in memory, and appends no more than this at once."""
+"""Maximum size of the unanswered requests at one server; further large requests wait. A replica has
+to keep all that it receives in memory, and appends no more than this to its log at once."""
 LARGE_REQUEST_BYTES = 1 << 13
 REQUEST_BYTES_MAX = FRAME_BYTES_MAX - 16
-"""Limit of one request; no frame can carry more, whatever the limits of the store are."""
+"""Maximum size of one encoded request. No message can carry more, whatever limits the store is
+configured with."""
 RESPONSE_FULL = commands.TOO_LARGE, "answer"
-"""Answer to a read for which the response frame had no space left."""
+"""Answer to a read that did not fit into the response along with the other reads of its batch. The
+client then resends it alone."""
 EXPIRED = (commands.SESSION_EXPIRED,)
 
 
 class ClientCore:
-    """Client protocol logic: `submit` requests, then run `step` and `ready` as for every `Core`."""
+    """Protocol logic of a client of one Raft group, without I/O. The caller submits requests with
+    `submit`, passes input to `step`, and sends what `ready` returns."""
 
     def __init__(self, servers: Sequence[str], rng: random.Random) -> None:
         self.leader_cache = LeaderCache(servers)
@@ -84,7 +89,8 @@ class ClientCore:
         self.contacted: set[str] = set()
         self._rng, self._packer = rng, msgpack.Packer(buf_size=LARGE_REQUEST_BYTES)
         self._replicated_time: Nanos | None = None
-        """Last known replicated time; new session ids begin with it."""
+        """The store's time as last reported by a replica, or None. The id of a new session begins
+        with it."""
         self.idle_sessions: list[list[Any]] = []
         """[session, last sequence] of the sessions that no pending write uses."""
         self.watch_registry = WatchRegistry(self.new_number)
@@ -92,8 +98,9 @@ class ClientCore:
         self._unsent: list[PendingRequest] = []
         self._in_flight: dict[int, InFlightFrame] = {}
         self._info_reads: list[PendingRequest] = []
-        """Requests for the revision of the store. Later writes wait for their answers, so a watch
-        that starts at such a revision has the events of these writes."""
+        """Unanswered INFO requests, which read the store's revision. Writes submitted later are
+        held back until these are answered, so that a watch which starts at such a revision sees
+        those writes."""
         self._sends: list[Send] = []
         self._backoff_until: Nanos = 0
         """Time before which nothing is sent, because no leader is known."""
@@ -109,16 +116,18 @@ class ClientCore:
         """Set once a server has sent the events or the status of a watch."""
         self._time_request = GetTime(0)
         self.window_sharers: Iterable[ClientCore] = ()
-        """Cores of all shards, if the store is sharded: they share `WINDOW_BYTES` for a server."""
+        """In a sharded store, the cores of all shards. Together they may have at most
+        `WINDOW_BYTES` in flight to one server."""
 
     @property
     def pending(self) -> bool:
-        """Return whether the next step has something to send, or an earlier deadline than the last
-        one had."""
+        """Return whether the caller must run another step without waiting for input: there are
+        messages to send, or the watches are due earlier than the wake-up time that `ready`
+        returned."""
         return bool(self._sends) or self.watch_registry.due_at < self._next_wakeup
 
     def new_number(self) -> int:
-        """Return a number for a frame or a watch."""
+        """Return an unused number that identifies a frame of requests or a watch."""
         self.leader_cache.number += 1
         return self.leader_cache.number
 
@@ -137,13 +146,14 @@ class ClientCore:
         return request
 
     def add_request(self, request: PendingRequest) -> None:
-        """Send a request with the next frame."""
+        """Queue a request, to be sent with the next batch."""
         if request.command[0] == commands.INFO:
             self._info_reads.append(request)
         self._unsent.append(request)
 
     def take_requests(self) -> list[PendingRequest]:
-        """Return the requests that are not done, for another core to send."""
+        """Remove and return all unfinished requests, so that the cores of the shards can send them
+        once the store turns out to be sharded."""
         waiting, self._unsent, self._in_flight = self._waiting_requests(), [], {}
         return waiting
 
@@ -201,8 +211,8 @@ class ClientCore:
         """Handle the answer that a session has expired, which happens after a long silence or a
         restore.
 
-        All idle sessions are as old and are dropped. A request that was sent only once was not
-        carried out, and is sent again in a new session.
+        All idle sessions are dropped, since they are just as old. A request that was sent only once
+        was not carried out, and is sent again in a new session.
         """
         self.idle_sessions.clear()
         self._replicated_time = self._time_requested_at = None
@@ -239,8 +249,9 @@ class ClientCore:
             self._retry(frame, maybe_executed=message.unknown)
 
     def _refuse_writes(self, frame: InFlightFrame) -> bool:
-        """End the writes of a frame for which no disk has space, unless another attempt may have
-        been carried out. Return whether all of its requests are done."""
+        """Fail the writes of a frame with NoSpaceError after the store has reported full disks.
+        Lease renewals, and writes of which an earlier attempt may have succeeded, stay pending.
+        Return whether all requests of the frame are now done."""
         for request in frame.requests:
             if request.command[0] == commands.LEASE_KEEP_ALIVE:
                 continue  # a lock survives if there is space again before its lease ends
@@ -250,9 +261,9 @@ class ClientCore:
         return all_done(frame.requests)
 
     def _follow_redirect(self, server: str, message: Rejected) -> None:
-        """Follow a leader redirect: switch to the leader that the server names; if it names none,
-        try the next server. Several rejected frames of one server advance only once, otherwise
-        servers could be skipped."""
+        """Switch to the leader that a rejection names, or to the next server if it names none. Only
+        a rejection from the current server moves on to the next, so that several rejections from
+        one server do not skip servers."""
         cache = self.leader_cache
         leader = cache.addresses.get(message.leader, "")
         if leader in cache.servers and self._avoided_until.get(leader, 0) <= self.now:
@@ -265,7 +276,8 @@ class ClientCore:
                 self._try_next_server()
 
     def _avoid(self, server: str) -> None:
-        """Avoid a server for a while."""
+        """Stop using a server for `AVOID_SERVER_FOR`, and switch to another if it is the current
+        one."""
         self._avoided_until[server] = self.now + AVOID_SERVER_FOR
         if server == self.leader_cache.server:
             self._try_next_server()
@@ -280,7 +292,8 @@ class ClientCore:
         cache.switch_to(0)
 
     def _retry(self, frame: InFlightFrame, *, maybe_executed: bool) -> None:
-        """Retry the unfinished requests of a frame, unless it timed out and was retried before."""
+        """Queue the unfinished requests of a frame for sending again. If the frame had timed out,
+        they were already queued then, and are not queued twice."""
         for request in frame.requests:
             if not request.done:
                 request.send_count -= not maybe_executed
@@ -365,8 +378,8 @@ class ClientCore:
             self._send(server, message)
 
     def _choose_server(self) -> str:
-        """Return the server for the next request, or "" if none is connected; then all are
-        dialed."""
+        """Return the server for the next request. If none is connected, start connecting to all of
+        them, and return ""."""
         cache = self.leader_cache
         if (current := cache.server) in cache.connected:
             return current
@@ -401,7 +414,8 @@ class ClientCore:
             self._send_frames(server, requests)
 
     def _request_time(self, server: str) -> None:
-        """Ask a server for the replicated time, and all of them if that brings no response."""
+        """Request the store's time, which new sessions need, from `server`. If an earlier request
+        went unanswered, ask all servers."""
         asked_at = self._time_requested_at
         if asked_at is None or self.now >= asked_at + RETRY_AFTER:
             self._time_requested_at = self.now
@@ -409,7 +423,8 @@ class ClientCore:
                 self._send(address, self._time_request)
 
     def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:
-        """Return the requests to send, and keep the writes that wait for `_info_reads`."""
+        """Return those of `requests` that may be sent now. Writes that were submitted after a still
+        unanswered INFO request go back into the queue: see `_info_reads`."""
         reads = self._info_reads = [read for read in self._info_reads if not read.done]
         since = min([read.submitted_at for read in reads], default=NEVER)
         self._unsent += [one for one in requests if one.mode == WRITE and one.submitted_at >= since]
@@ -442,7 +457,9 @@ class ClientCore:
             self._send_frame(server, batch, packed)
 
     def _must_wait(self, server: str, unsent: int, size: int) -> bool:
-        """Return whether a request does not fit into the window. The first one always fits."""
+        """Return whether a request of `size` bytes must wait, because the data in flight to
+        `server` would exceed `WINDOW_BYTES`. It never waits if this core has nothing in flight
+        there."""
         own = unsent + self._bytes_at(server)
         others = [
             core._bytes_at(server) for core in self.window_sharers if own and core is not self
@@ -450,7 +467,8 @@ class ClientCore:
         return own > 0 and own + sum(others) + size > WINDOW_BYTES
 
     def _bytes_at(self, server: str) -> int:
-        """Return the size of the frames that a server may still hold, also after their timeout."""
+        """Return the size of the unanswered frames that a server may still hold in memory,
+        including recent ones that have timed out."""
         since = self.now - (RETRY_AFTER << DOUBLINGS_MAX)
         frames = [frame for frame in self._in_flight.values() if frame.address == server]
         return sum([frame.size for frame in frames if frame.sent_at > since])
@@ -477,7 +495,8 @@ class ClientCore:
         return packed
 
     def new_session(self) -> bytes:
-        """Return the id of a new session; it is valid once a write has been answered."""
+        """Return a new session id. It begins with the store's time, so call this only after that
+        time is known, as it is once a write has been answered."""
         return (self._replicated_time or 0).to_bytes(8, "big") + self._rng.randbytes(8)
 
     def _send_frame(self, server: str, requests: list[PendingRequest], packed: list[bytes]) -> None:
@@ -506,4 +525,5 @@ class ClientCore:
         return first
 
     def check(self) -> None:
-        """Check invariants, as every `Core` does: here there are none."""
+        """Do nothing: the `Core` interface requires this check of invariants, but this core has
+        none."""

@@ -15,22 +15,25 @@ from engine.kv.client.response_errors import unwrap
 
 
 class RangeDeletion:
-    """Deletion of the keys from `start` to before `end`: with one request if the store accepts
-    that, otherwise in parts, in the order of the keys.
+    """Deletes the keys from `start` to before `end`. It first tries a single request. If the range
+    is too large for that, it deletes the range piece by piece, in key order.
 
-    Run the requests of `requests` one after the other, inside `reporting_progress`.
+    The caller runs each request that `requests` yields, one after the other, inside
+    `reporting_progress`.
     """
 
     def __init__(self, start: Text, end: Text | None) -> None:
         self._start, self._end = as_bytes(start), as_range_end(end)
         self.deleted = self.parts = 0
-        """Numbers of the keys and of the parts that were deleted so far."""
+        """Progress so far: the number of deleted keys, and in `parts` the number of requests that
+        deleted any."""
         self._keys: list[bytes] = []
-        """First keys of the rest of the range."""
+        """Keys at the start of the remaining range, which the next request will delete."""
         self._was_refused = False
 
     def requests(self) -> Iterator[PreparedRequest]:
-        """Yield the next request when the last one has been run."""
+        """Yield the requests to run. The caller must run each before it takes the next, since the
+        result decides what follows."""
         yield self._delete_before(self._end)
         while self._was_refused:
             page = operations.page(self._start, self._end, 0, commands.KEYS_ONLY)
@@ -46,7 +49,8 @@ class RangeDeletion:
 
     @contextmanager
     def reporting_progress(self) -> Iterator[None]:
-        """Turn an error after the first part into OutcomeUnknown, with the number of keys."""
+        """Turn an error in the block into OutcomeUnknown if some keys were already deleted. Its
+        message gives their number."""
         try:
             yield
         except EngineError as error:

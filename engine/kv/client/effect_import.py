@@ -1,9 +1,9 @@
-"""Writes records of an import as effects (`engine.kv.state.effects`): containers, and strings that
-get a lease of their own.
+"""Imports keys with the EFFECTS operation (`engine.kv.state.effects`). It is needed for Redis
+containers, and for strings with an expiry that does not count as an ordinary lease.
 
 A container that is too large for one request is built under a temporary key in the same slot, and
-the last request renames it. So clients see the old key or the whole new one, and what an
-interrupted import has left expires.
+the last request renames it. So clients see either the old key or the whole new one. If the import
+is interrupted, the temporary key expires.
 """
 
 from __future__ import annotations
@@ -40,21 +40,23 @@ from engine.kv.state.leases import TTL_MS_MAX
 
 TEMPORARY_PREFIX = b"_import/"
 TEMPORARY_MS = 300_000
-"""Time after its last part for which an incomplete container is kept."""
+"""Time to live of the temporary key under which a large container is built. Each request that adds
+members renews it."""
 
 Write = tuple[Any, ...]
 
 
 class EffectImport:
-    """Writer of effects. IDs of containers follow a random one, and so differ from all in the
-    store."""
+    """Writes imported records to a store with EFFECTS requests. New containers get consecutive IDs
+    from a random start, so that they do not collide with IDs in the store."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._ids = count(ID_MIN + secrets.randbits(62))
 
     def write(self, records: Iterable[KeyRecord]) -> None:
-        """Write records with different keys. Small ones of a shard share a request."""
+        """Write records, whose keys must all differ. Small records of the same shard share a
+        request."""
         by_shard: dict[int, list[Write]] = {}
         shard_count = self._store.shard_count()
         for record in records:
@@ -66,11 +68,13 @@ class EffectImport:
         self._store.run_all([one for writes in by_shard.values() for one in _requests(writes)])
 
     def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
-        """Write a container whose rows arrive in pages, which may raise RefusedError."""
+        """Write a container whose rows arrive in `pages`. If that iterator raises RefusedError, the
+        key stays unchanged."""
         self._store.run_all(list(_requests(self._write_if_large(record, pages))))
 
     def _write_if_large(self, record: KeyRecord, pages: Iterable[Rows]) -> list[Write]:
-        """Write a container of several parts, or else return the write that is left to do."""
+        """If a container needs several requests, write it now and return []. Otherwise return a
+        list with its single write, for the caller to send."""
         parts = split_rows(item for rows in pages for item in _all_rows(record.kind, rows).items())
         first = list(islice(parts, 2))
         if len(first) > 1:
@@ -104,7 +108,8 @@ class EffectImport:
 
 
 def remaining_ms(record: KeyRecord) -> int:
-    """Return the milliseconds that are left of a key: 0 if it is permanent, -1 if none."""
+    """Return the milliseconds until a record's key expires: 0 if it never expires, and -1 if it has
+    expired already."""
     if record.expires_at:
         return min(max(0, record.expires_at - time_ns() // 1_000_000), TTL_MS_MAX) or -1
     return max(1, round(record.ttl * 1000)) if record.ttl else 0
@@ -149,7 +154,8 @@ def _requests(writes: list[Write]) -> Iterator[PreparedRequest]:
 
 
 def _effects(guards: dict[bytes, int], writes: Sequence[Write], growth: int) -> PreparedRequest:
-    """Return the request for writes to one shard. Its result is the revision."""
+    """Build an EFFECTS request with `writes` to one shard. It applies only if each key in `guards`
+    still has the given revision. Its result is the new revision."""
     guarded = tuple(guards), tuple(guards.values())
     command = commands.EFFECTS, guarded, (), tuple(writes), (), (), growth
     return CheckedRequest(WRITE, command, True, lambda *answer: unwrap(*answer)[0], writes[0][0])

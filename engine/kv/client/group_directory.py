@@ -1,4 +1,5 @@
-"""Groups of a sharded store as a client knows them, and its requests to learn more, without I/O."""
+"""A client's list of the groups of a sharded store, and the requests that keep the list current. It
+does no I/O."""
 
 from __future__ import annotations
 
@@ -22,17 +23,20 @@ def search_number(shard: int) -> int:
 
 
 class KnownStore:
-    """Knowledge about a client's store, which all its connections share."""
+    """What a client has learned about its store: its identity, members and shard configuration. All
+    connections of the client share it."""
 
     identity = ""
     """Identity of a sharded store, "" until it is known."""
     members = KnownMembers()
     configuration: ShardConfiguration | None = None
-    """Members and configuration for a connection that reaches no replica yet, or no longer."""
+    """Latest members and shard configuration that any connection has learned. A connection that is
+    new, or has lost all its replicas, starts from these."""
 
 
 class GroupReplicas(LeaderCache):
-    """Replicas of group `group`."""
+    """Client endpoints of the replicas of one group of a sharded store, and which of them is
+    believed to lead."""
 
     def __init__(self, group: int, servers: Sequence[str], connected: set[str]) -> None:
         super().__init__(servers)
@@ -40,8 +44,8 @@ class GroupReplicas(LeaderCache):
 
 
 class GroupDirectory:
-    """Endpoints of all groups, also of those that have left. `seeds` are the servers that the
-    client was given."""
+    """Client endpoints of all groups of a sharded store, including groups that have left it.
+    `seeds` are the addresses that the client was created with."""
 
     def __init__(
         self, seeds: Sequence[str], connected: set[str], contacted: set[str], store: KnownStore
@@ -51,7 +55,8 @@ class GroupDirectory:
         self.configuration: ShardConfiguration | None = None
         self.groups: dict[int, GroupReplicas] = {}
         self.sends: list[Send] = []
-        """Messages that must precede all requests of the same step."""
+        """Messages to send. They must go out before the requests of the same step, so that a
+        replica checks the store's identity first."""
         self.refresh_at: Nanos = 0
         """Time from which on the configuration may be requested again."""
         self._turn = 0
@@ -63,7 +68,8 @@ class GroupDirectory:
     # --- endpoints --------------------------------------------------------------------------------
 
     def adopt(self, configuration: ShardConfiguration) -> bool:
-        """Use a configuration if it is a newer one; return whether it is."""
+        """Switch to a shard configuration if it is newer than the current one, and return whether
+        it was."""
         if self.configuration is None:
             self._greet_all()
         elif configuration.number <= self.configuration.number:
@@ -74,7 +80,8 @@ class GroupDirectory:
         return True
 
     def add_former_group(self, group: int, endpoints: tuple[str, ...]) -> None:
-        """Use the client endpoints of a group, unless the configuration has some."""
+        """Remember the client endpoints of a group that has left the store. Do nothing if the
+        current configuration lists the group."""
         if self.configuration is None or group not in self.configuration.groups:
             self._set_endpoints(group, endpoints)
 
@@ -90,7 +97,8 @@ class GroupDirectory:
     # --- identity ---------------------------------------------------------------------------------
 
     def greet(self, server: str) -> None:
-        """Name the store on a new connection, so that a group of another one serves no request."""
+        """Send the expected identity of the store to a newly connected server, so that a replica of
+        another store refuses this client's requests."""
         self._send(server, GetGroups(self._store.identity))
 
     def _greet_all(self) -> None:
@@ -98,8 +106,9 @@ class GroupDirectory:
             self.greet(server)
 
     def on_groups(self, message: Groups) -> None:
-        """Learn the identity of the store and its former groups from a replica that agrees with the
-        configuration, or is about to send the first one."""
+        """Learn the store's identity and its former groups from a `Groups` response. Ignore the
+        response if it names another store, or if its identity cannot be compared and its groups
+        differ from the known configuration."""
         current = self.configuration.groups if self.configuration is not None else {}
         if message.store != self._store.identity or not message.store:
             agrees = all(message.endpoints.get(n) == one.clients for n, one in current.items())
@@ -115,8 +124,9 @@ class GroupDirectory:
     # --- requests ---------------------------------------------------------------------------------
 
     def refresh(self, now: Nanos, servers: Sequence[str] = ()) -> None:
-        """Ask the next of these servers for the configuration, by default of all, unless the last
-        request is recent."""
+        """Request the shard configuration from one of `servers` (by default all known ones), taking
+        them in turn. Do nothing if the last request was sent less than `CONFIGURATION_INTERVAL`
+        ago."""
         if now < self.refresh_at:
             return
         self.refresh_at = now + CONFIGURATION_INTERVAL
@@ -133,8 +143,8 @@ class GroupDirectory:
         self._send(server, GetConfiguration(0, -1))
 
     def search(self, shard: int, current: LeaderCache) -> None:
-        """Ask the replicas of all other groups for the time of a shard. Only those of the group
-        that serves it answer with the time."""
+        """Find out which group serves a shard: send a `GetTime` for it to the replicas of every
+        group except `current`. Only replicas of the serving group answer with the time."""
         for group in self.groups.values():
             for server in () if group is current else group.servers:
                 self._send(server, GetTime(search_number(shard)))

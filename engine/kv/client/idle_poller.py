@@ -1,4 +1,5 @@
-"""Thread that lets an idle `Store` follow its members, since no caller steps its connection."""
+"""Background thread that polls the connection of an idle `Store`, so that the client learns of
+membership changes even while it makes no requests."""
 
 from __future__ import annotations
 
@@ -12,12 +13,14 @@ from engine.kv.client.connection import signals_blocked
 from engine.runtime.forks import process_identity
 
 PAUSE_MIN, PAUSE_MAX = 0.01, 0.5
-"""Seconds between two polls. The pause is short during a handshake, which takes several."""
+"""Shortest and longest pause between two polls, in seconds. The pause is short after any activity,
+since a handshake takes several polls."""
 
 
 class IdlePoller:
-    """Calls a method again and again, until `close` or the end of its object. The method returns
-    whether anything has happened."""
+    """Thread that calls the bound method `poll` repeatedly, until `close` is called or the method's
+    object is garbage-collected. `poll` returns whether there was any input, which shortens the next
+    pause."""
 
     def __init__(self, poll: Callable[[], bool]) -> None:
         self._poll, self._process = weakref.WeakMethod(poll), process_identity()
@@ -26,7 +29,8 @@ class IdlePoller:
         self._thread = threading.Thread(target=self._run, name="store members", daemon=True)
 
     def start(self) -> None:
-        """Start the thread. If the process can have no more, only requests follow the members."""
+        """Start the thread. If the process cannot create another thread, go without: the client
+        then learns of new members only during requests."""
         with signals_blocked(), suppress(RuntimeError):
             self._thread.start()
 

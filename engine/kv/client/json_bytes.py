@@ -16,13 +16,15 @@ def bytes_to_json(data: bytes) -> str | dict[str, str]:
 
 
 def value_to_json(value: bytes) -> dict[str, object]:
-    """Return the fields for the value of a row or an event; a container has a kind instead."""
+    """Return the JSON fields for the value of a key or an event: {"value": …}, or for a Redis
+    container {"value": None, "kind": …}."""
     kind = getattr(value, "kind", None)
     return {"value": None, "kind": kind} if kind else {"value": bytes_to_json(value)}
 
 
 def bytes_from_json(value: Any) -> bytes:
-    """Return the bytes of a key or value. Raises ValueError, whose text follows its name."""
+    """Decode a key or value that JSON gives as a string or as {"base64": "…"}. Raises ValueError
+    with a text such as "is not valid base64", before which the caller puts the field's name."""
     if isinstance(value, str):
         try:
             return value.encode()

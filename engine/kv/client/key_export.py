@@ -19,7 +19,8 @@ from engine.kv.state.event_history import Compacted
 LOOKUPS_MAX = 1024
 """Number of leases that are looked up together."""
 SMALL_CONTAINERS, SMALL_ROWS = 64, 200
-"""Number of containers that are read together, and of their rows; a larger one is read alone."""
+"""An export reads `SMALL_CONTAINERS` containers at once, with up to `SMALL_ROWS` rows of each. A
+container with more rows is then read separately."""
 
 Formatter = Callable[[list[KeyRecord]], bytes]
 
@@ -27,9 +28,10 @@ Formatter = Callable[[list[KeyRecord]], bytes]
 class KeyExport:
     """Export of the keys with a prefix, as they were at `revision`.
 
-    Pages after the first are read from the event history. If it no longer reaches back that far, or
-    a replica of an older release responds, the export continues with the current keys. The
-    history has no members, so a container is always read as it is when its turn comes.
+    Pages after the first are read at that revision, with the help of the event history. If the
+    history no longer reaches back that far, or a replica of an older release responds, the export
+    continues with the current keys. The history does not record the members of containers, so each
+    container is exported as it is at the moment when it is read.
     """
 
     def __init__(self, store: Store, prefix: bytes) -> None:
@@ -58,7 +60,8 @@ class KeyExport:
             self._page = self._read_page(commands.next_key(found[-1].key))
 
     def _batches(self, records: Iterator[KeyRecord]) -> Iterator[list[KeyRecord]]:
-        """Yield lists of records, of which at most one large container is in memory."""
+        """Group records into lists for formatting. Each container ends a list, so that at most one
+        large container is in memory."""
         batch = []
         for record in records:
             self.count += 1
@@ -112,7 +115,8 @@ class KeyExport:
 
 
 def _look_up_expiries(store: Store, keys: dict[int, bytes]) -> dict[int, tuple[float, int]]:
-    """Return the remaining seconds of the leases of `look_up_leases`, and their Unix time or 0."""
+    """Return, by lease id, the remaining seconds and the Unix deadline (0 if none) of the leases
+    that have not ended. `keys` maps each lease id to one of its keys, which selects the shard."""
 
     def decode(answer: commands.Answer, attempts: int) -> tuple[float, int] | None:
         if answer[0] == commands.NOT_FOUND:
@@ -131,7 +135,8 @@ def _look_up_expiries(store: Store, keys: dict[int, bytes]) -> dict[int, tuple[f
 
 
 def look_up_leases(store: Store, keys: dict[int, bytes]) -> dict[int, LeaseInfo]:
-    """Return the leases that have not ended, by id. `keys` has a key of each, for its shard."""
+    """Look up leases, and return the ones that have not ended, by id. `keys` maps each lease id to
+    one of its keys, which selects the shard."""
     lookups = [
         operations.in_shard_of(key, operations.lease_time_to_live(lease))
         for lease, key in keys.items()

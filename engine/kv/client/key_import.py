@@ -21,22 +21,25 @@ from engine.kv.state.leases import ALL_SHARDS_LEASE
 from engine.kv.state.limits import Limits
 
 BATCH_KEYS = 512
-"""Number of keys that are written together; each takes a session."""
+"""Maximum number of keys that an import writes at once. Each write in flight occupies one session
+of the store."""
 BATCH_BYTES = 1 << 20
 REQUEST_OVERHEAD_BYTES = 64
 ROW_WEIGHT = 64
-"""Bytes that a row counts for in a batch, beside its content."""
+"""Bytes that each member of a container adds to the size of a batch, in addition to its content."""
 
 NumberedRecords = Iterable[tuple[int, KeyRecord]]
 """Records with the numbers of their lines."""
 
 
 class Unsupported(RefusedError):
-    """The store cannot hold a key. The message is the reason, as part of a sentence."""
+    """The store cannot hold an imported key, because of its limits or its format level. The message
+    is a clause that the caller puts after the file's name and line."""
 
 
 class _NewLease:
-    """Lease of an import, with the ttl and the key of one of its records."""
+    """Lease that an import has to grant for one or more keys. Its ttl is taken from `record`, one
+    of those keys."""
 
     __slots__ = ("id", "key", "key_count", "ttl")
 
@@ -50,14 +53,15 @@ class _NewLease:
 
 
 class KeyImport:
-    """Import of the file `name`. Of several records with the same key, the last one counts."""
+    """Imports the records of an export file into a store. `name` is the file's name, for error
+    messages. If several records have the same key, the last one wins."""
 
     def __init__(self, store: Store, name: str) -> None:
         self._store, self._name = store, name
         self._limits = Limits(*store.run(operations.limits())[: len(Limits._fields)])
         self._levels: dict[int, int] = {}
         self._shared: dict[int, _NewLease] = {}
-        """Leases of several keys, by their numbers in the file."""
+        """Leases that several keys share, by the lease number in the file."""
         self._effects = EffectImport(store)
         self.expired = 0
         """Number of records that expired before they were written."""
@@ -104,7 +108,8 @@ class KeyImport:
         return rows
 
     def _level(self, key: bytes) -> int:
-        """Return the format level of a key's shard; any below `EFFECTS_LEVEL` is the first."""
+        """Return the format level of the group that holds `key`. All levels below `EFFECTS_LEVEL`
+        are reported as 1."""
         shard = shard_of(key, self._store.shard_count())
         if shard not in self._levels:
             self._levels[shard] = self._store.run(level_of(key))
@@ -119,13 +124,14 @@ class KeyImport:
             _check_limit("lease", lease.key_count, "keys", self._limits.lease_keys)
 
     def write(self, records: NumberedRecords) -> None:
-        """Write the records that were checked. After an error, any part of them may be written."""
+        """Write records that have passed `check`. After an error, any subset of them may have been
+        written."""
         for batch in _batches(records):
             self._write_batch(batch)
 
     def write_pages(self, record: KeyRecord, pages: Iterable[Rows]) -> None:
-        """Check and write a container whose rows arrive in pages. If they raise RefusedError, or
-        this raises Unsupported, the key is unchanged."""
+        """Check and write a container whose rows arrive in `pages`. If that iterator raises
+        RefusedError, or a check raises Unsupported, the key stays unchanged."""
         self._effects.write_pages(record, (self._check_rows(record, one) for one in pages if one))
 
     def _write_batch(self, batch: list[KeyRecord]) -> None:
@@ -150,17 +156,20 @@ class KeyImport:
         self.expired += self._store.run_all(puts).count(None)
 
     def _gets_own_lease(self, record: KeyRecord, lease: _NewLease) -> bool:
-        """Return whether a key gets a lease that ends with it, as from a Redis client. The number
-        of other leases is limited."""
+        """Return whether a key is written with a private expiry, like a Redis key, instead of an
+        ordinary lease. That is preferred for a lease with a single key, since the number of
+        ordinary leases is limited."""
         return not lease.id and lease.key_count == 1 and self._level(record.key) >= EFFECTS_LEVEL
 
     def _reuse_leases(self, first_records: dict[_NewLease, KeyRecord]) -> None:
-        """Take over the lease of a key that has its value already, in two cases.
+        """Reuse an existing lease instead of granting a new one, if its key is already in the store
+        with the imported value. `first_records` has one key for each lease. There are two cases:
 
-        A lease with the record's ttl is from an earlier import of the file, and is renewed: a new
-        one for each attempt could exceed the store's limit of leases. A lease with the record's id
-        is the exported one, whose holder may still renew it: with a new one, its lock would expire.
-        A shorter one than the record's remaining time has that id only by chance.
+        * The existing lease has the record's ttl. It is from an earlier import of the file, and
+          is renewed. A new lease for each attempt could exceed the store's limit of leases.
+        * It has the record's lease id, and a longer ttl than the record's remaining time. It is
+          the exported lease itself, whose holder may still renew it; with a new lease, the
+          holder's lock would expire. A lease with a shorter ttl has the same id only by chance.
         """
         store = self._store
         stored = store.run_all([operations.get_or_kind(one.key) for one in first_records.values()])
@@ -197,7 +206,8 @@ def _check_limit(what: str, size: int, unit: str, limit: int) -> None:
 
 
 def _batches(records: NumberedRecords) -> Iterator[list[KeyRecord]]:
-    """Yield batches in which no key is twice, because their writes are carried out in any order."""
+    """Group records into batches of limited size. The writes of a batch are carried out in any
+    order, so a batch keeps only the last record of each key."""
     batch: dict[bytes, KeyRecord] = {}
     size = 0
     for _, record in records:

@@ -4,11 +4,12 @@
     {"key": "alive/a", "value": {"base64": "/w=="}, "lease": 7, "ttl": 28.5}
 
 `ttl` is the remaining time in seconds. Keys with the same `lease` share one; the number has no
-other meaning. A key that expires at a Unix time also has `expires_at_ms`, which alone counts. A
-line may also be the output of `engine kv get --json` or `range --json`.
+other meaning. A key that expires at a Unix time also has `expires_at_ms`, and an import then
+ignores its `ttl` and `lease`. A line may also be the output of `engine kv get --json` or `range
+--json`.
 
-A container has the fields of `engine.kv.client.member_json` instead of a value, which releases
-before 0.3 refuse. It never shares a lease. A large one takes consecutive lines, which differ only
+A container has the fields of `engine.kv.client.member_json` instead of a value; releases before 0.3
+refuse such a line. It never shares a lease. A large one takes consecutive lines, which differ only
 in `part` and their members::
 
     {"key": "tags", "kind": "set", "members": ["a", "b"], "expires_at_ms": 1900000000000}
@@ -43,17 +44,22 @@ _FIELDS = {
     "version",
     "error",
 }
-"""Fields of a record. The last four are those of `get --json`, and are not imported."""
+"""Fields allowed in a line of an import. `created`, `modified`, `version` and `error` appear in the
+output of `get --json`, and are not imported."""
 _CONTAINER_FIELDS = _FIELDS | {"kind", "members", "stream", "part", "parts", *GROUP_FIELDS}
 PART_ROWS, PART_BYTES = 5000, 1 << 19
-"""Size at which a part of a container is complete."""
+"""Number of rows, and their size, at which a large container is split into another line of an
+export or another request of an import."""
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 
 
 class KeyRecord(Record):
-    """Key and its value. It expires at the Unix time `expires_at` in milliseconds, or else after
-    `ttl` seconds; 0 is none. `lease` is 0 unless it may be shared. A container has `rows` instead
-    of a value."""
+    """One key of an export or import, with its value and its expiry.
+
+    It expires at the Unix time `expires_at` in milliseconds, or else after `ttl` seconds, or never
+    if both are 0. Records with the same nonzero `lease` share a lease. A container has `rows`
+    instead of a value.
+    """
 
     key: bytes
     value: bytes
@@ -65,7 +71,8 @@ class KeyRecord(Record):
 
 
 def split_rows(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[Rows]:
-    """Divide the rows of a container, with their values, into parts."""
+    """Split a container's (row, value) pairs into dicts of at most `PART_ROWS` rows and about
+    `PART_BYTES` bytes."""
     part: Rows = {}
     size = 0
     for row, value in rows:
@@ -79,7 +86,7 @@ def split_rows(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[Rows]:
 
 
 def format_records(records: Iterable[KeyRecord]) -> bytes:
-    """Return the lines of these records, in UTF-8."""
+    """Format records as the JSON lines of an export, encoded in UTF-8."""
     lines: list[str] = []
     for key, value, lease, ttl, kind, rows, expires_at in records:
         if rows is not None:
@@ -123,7 +130,8 @@ def parse_records(lines: Iterable[str], name: str) -> Iterator[tuple[int, KeyRec
 
 
 class _Parts:
-    """Container whose parts are being read, given its first one. Raises ValueError."""
+    """Collects the consecutive lines of an export that make up one container. It is created from
+    the `fields` of the first line. Raises ValueError."""
 
     def __init__(self, fields: dict[str, Any]) -> None:
         self._count, self._next = fields.get("parts", 1), 1
@@ -136,7 +144,8 @@ class _Parts:
         self.record = KeyRecord(key, b"", 0, ttl, fields["kind"], self._rows, at)
 
     def add(self, fields: Any) -> bool:
-        """Add the next part, and return whether it is the last one."""
+        """Add the members in the next line of the container, and return whether that was its last
+        line."""
         is_same = (
             isinstance(fields, dict) and (fields.get("key"), fields.get("kind")) == self._first
         )
@@ -159,7 +168,8 @@ class _Parts:
 
 
 def _objects_of(line: str) -> list[Any]:
-    """Return the object in a line, or those of `range --json`. Raises ValueError."""
+    """Parse a line of an import, and return its records: the line's own object, or all keys if the
+    line is the output of `range --json`. Raises ValueError."""
     try:
         document = parse_json(line)
     except json.JSONDecodeError as error:

@@ -1,4 +1,5 @@
-"""Containers among the keys that a client reads: their kind, and the error for a wrong one."""
+"""Tells strings from Redis containers (hashes, lists, sets, sorted sets, streams) in what a client
+reads, and defines the error `WrongKind`."""
 
 from __future__ import annotations
 
@@ -10,11 +11,11 @@ from engine.kv.containers import NoValue as NoValue
 
 
 class WrongKind(RefusedError):
-    """`key` holds another `kind` of data than the request needs; nothing was done.
+    """The `key` holds another `kind` of data than the request needs; nothing was done.
 
-    `get`, `get_many`, `append` and `cas` raise it for a container, and `members` for a string. In a
-    transaction, a container equals no value, and the answer to a `get` of it has the code
-    `commands.WRONG_KIND`.
+    `get`, `get_many`, `append` and `cas` raise it for a container (a Redis hash, list, set, sorted
+    set or stream), and `members` raises it for a string. In a transaction, a container compares
+    unequal to every value, and a `get` of it is answered with the code `commands.WRONG_KIND`.
     """
 
     def __init__(self, key: bytes, kind: str) -> None:
@@ -32,12 +33,15 @@ def key_text(key: bytes) -> str:
 
 
 def kind_of(value: bytes) -> str:
-    """Return the kind of the key that has this value."""
+    """Return the kind of a key, such as "string" or "hash", given the value that a read has
+    returned for it."""
     return value.kind if type(value) is NoValue else KIND_NAMES[STRING]
 
 
 def with_kind(fields: tuple[Any, ...], value_at: int, version_at: int) -> tuple[Any, ...]:
-    """Return a row or an event as programs get it, given the positions of these two fields."""
+    """Convert the fields of a key or an event from the wire format to what programs see. For a
+    container, the kind is moved from the top byte of the version into a `NoValue`, which replaces
+    the value. `value_at` and `version_at` are the positions of those two fields."""
     version = fields[version_at]
     if version <= VERSION_MASK:
         return fields

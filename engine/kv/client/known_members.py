@@ -9,23 +9,29 @@ from engine.replica.address_messages import Members
 
 
 class KnownMembers(Record):
-    """Knowledge of one moment. It is never changed, so that threads can pass it to each other."""
+    """What a client knows about the members of its store. It is immutable, so that threads can
+    share it; each update returns a new record."""
 
     commit: int = -1
-    """Commit index of the replica whose list this is."""
+    """Commit index of the replica that sent the newest member list. A list with a lower index is
+    outdated."""
     endpoints: Mapping[int, str] = {}
     """Client endpoint of each member, "" if it is unknown. Empty for a sharded store."""
     detours: Mapping[str, tuple[int, str]] = {}
-    """Member and its endpoint, by a different address at which it has answered: that of a proxy or
-    a forwarded port, or another name of its host."""
+    """Addresses at which a member has answered although they differ from its own endpoint, such as
+    a proxy, a forwarded port or another host name. Each maps to (member ID, that member's
+    endpoint)."""
     retired: frozenset[str] = frozenset()
-    """Given addresses that were the endpoints of members which have left or moved."""
+    """Addresses that the client was created with, but no longer uses because their members have
+    left or moved."""
     keys: Mapping[str, str] = {}
-    """Keys of replicas (`Members.keys`), by the address of the replica that has listed them."""
+    """Public keys of the replicas (`Members.keys`), by the address of the replica that has sent
+    them."""
 
     def addresses(self) -> list[str]:
-        """Return the addresses of the members. A detour takes the place of an endpoint, which the
-        client may be unable to reach."""
+        """Return the address to use for each member. If a member has answered through a proxy or
+        under another name, that address is used, since its own endpoint may be unreachable from
+        here."""
         detours = {
             address: (member, endpoint)
             for address, (member, endpoint) in self.detours.items()
@@ -37,12 +43,14 @@ class KnownMembers(Record):
         return [*detours, *direct]
 
     def shares_member(self, report: Members) -> bool:
-        """Return whether a list is one of this store. Member IDs are random, and never reused."""
+        """Return whether `report` lists a member that is already known. If so, it comes from the
+        same store, since member IDs are random and never reused."""
         return any(member in self.endpoints for member, _ in report.endpoints)
 
     def with_report(self, server: str, report: Members, given: Sequence[str]) -> KnownMembers:
-        """Return the knowledge after a list from a replica of this store. An outdated list only
-        adds endpoints that were missing."""
+        """Return a copy that is updated with the member list `report`, which came from `server`. An
+        outdated list only fills in missing endpoints. `given` are the addresses that the client was
+        created with."""
         # A path from another machine may lead to any local socket, which no key authenticates.
         scheme = server.partition(":")[0]
         listed = {member: one if one.startswith(scheme) else "" for member, one in report.endpoints}
@@ -64,7 +72,8 @@ class KnownMembers(Record):
         )
 
     def with_answer(self, server: str, member: int) -> KnownMembers:
-        """Return the knowledge after a known member has answered at a given address."""
+        """Return a copy which records that `member` has answered at `server`, one of the addresses
+        that the client was created with."""
         detours = {**self.detours, server: (member, self.endpoints[member])}
         if server == self.endpoints[member]:
             del detours[server]

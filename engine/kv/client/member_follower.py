@@ -1,14 +1,16 @@
-"""Follower of a store's members, between a client's sockets and its core, without I/O.
+"""Tracks the membership of a store for a client. It sits between the client's sockets and its core,
+and does no I/O.
 
-The client subscribes to the members on each connection (`engine.replica.address_publisher`). From
-their lists it learns the endpoints and keys of new replicas, and forgets removed ones.
+The client subscribes to the member list on each connection (`engine.replica.address_publisher`).
+From these lists it learns the endpoints and keys of new replicas, and forgets removed ones.
 
-Once it knows the members, the core gets a new connection only after the replica has named itself as
-one of them, so another store at a reused address gets no request. The exception is a *successor*: a
-store that has only the addresses of this one while no member answers, as after a restore.
+Once the members are known, a new connection is hidden from the core until its replica has
+identified itself as one of them. So a different store at a reused address gets no request. The
+exception is a *successor*, such as a store restored from a backup: a store with new members, all at
+addresses of the old one, is accepted while no old member answers.
 
-A sharded store has its endpoints and its identity in its configuration (`GroupDirectory`). There,
-the lists only bring keys, and the news that the configuration has other endpoints.
+A sharded store lists its endpoints and its identity in its configuration (`GroupDirectory`). There,
+the member lists only supply keys, and signal that the configuration has changed.
 """
 
 from __future__ import annotations
@@ -25,20 +27,23 @@ from engine.replica.address_messages import GetMembers, Members
 from engine.sansio import NEVER, SECOND, Event, LinkChanged, Nanos, Received, Send, peer
 
 RENEW_INTERVAL: Nanos = 30 * SECOND
-"""Interval at which subscriptions are repeated, which also keeps idle connections open."""
+"""Interval at which the client repeats its subscriptions to the member list. This also keeps idle
+connections open."""
 RETRY_INTERVAL: Nanos = SECOND // 4
 GRACE: Nanos = SECOND
-"""Time that the given addresses get to answer before endpoints take their place, and that the
-members get before a successor does."""
+"""Waiting time before the client switches addresses. The addresses that it was created with get
+this long to answer before it also uses the members' own endpoints. Known members get this long
+before a restored store at their addresses is accepted."""
 WATCHED_GROUPS = 2
 """Number of the groups of a sharded store to which an idle client stays connected."""
 
 
 class MemberFollower:
-    """Keeps the servers of a core current. `given` are the addresses that the client began with.
+    """Keeps a client core's list of servers in step with the store's membership. `given` are the
+    addresses that the client was created with.
 
-    The caller passes all events through `step`, also at `due_at`, and then takes `sends` and
-    `unused`.
+    The caller passes all events through `step`, and also calls it at `due_at`. Afterwards it sends
+    the messages in `sends`, and closes the connections in `unused`.
     """
 
     def __init__(self, core: RoutingCore, given: Sequence[str], store: KnownStore) -> None:
@@ -50,11 +55,13 @@ class MemberFollower:
         """Addresses whose connections are to be closed."""
         self._may_be_pinned = len(given) == 1 and not isinstance(given, StoreEndpoints)
         self._senders: dict[str, int] = {}
-        """Member at each connected address; 0 until it has answered."""
+        """ID of the member at each connected address; 0 until it has answered."""
         self._held: dict[str, Members | None] = {}
-        """Connections that the core does not get, each with its last list."""
+        """Connections that are hidden from the core because their replica is not known to be a
+        member, each with the last member list that it has sent."""
         self._held_since: Nanos = NEVER
-        """Time from which on these have been the only connections."""
+        """Time since which all open connections have been to replicas that are not known
+        members."""
         self._learns_from: Nanos = 0
         self._renew_at: Nanos = NEVER
 
@@ -63,7 +70,8 @@ class MemberFollower:
         return self._core.configuration is not None or self._core.plain.store_is_sharded
 
     def step(self, now: Nanos, events: list[Event]) -> list[Event]:
-        """Return the events for the core."""
+        """Handle member lists and connection changes, and return the events to pass on to the core.
+        Events of connections to unverified replicas are withheld."""
         if now < self.due_at and not self._held:
             for event in events:
                 if type(event) is not Received or type(event.message) is Members:
@@ -150,7 +158,8 @@ class MemberFollower:
             self.known = self.known.with_answer(server, member)
 
     def _learn_keys(self, server: str, keys: str, current: Sequence[str]) -> None:
-        """Trust the keys that a replica lists, and no longer those of replicas that have left."""
+        """Trust the replica keys that `server` has listed, and drop the lists that came from
+        servers which are no longer in `current`."""
         lists = self.known.keys
         if server in current:
             lists = {address: lists[address] for address in lists if address in current}
@@ -164,7 +173,8 @@ class MemberFollower:
             self._store.configuration = self._core.configuration or self._store.configuration
 
     def _catch_up(self, now: Nanos) -> None:
-        """Use what other connections have learned, since this one is new or reaches no replica."""
+        """Adopt the members and the configuration that the client's other connections have learned.
+        This is needed while this connection reaches no replica."""
         members, configuration = self._store.members, self._store.configuration
         if members is not self.known and members.commit >= self.known.commit:
             self.known, self.due_at = members, now
@@ -174,7 +184,9 @@ class MemberFollower:
     # --- connections ------------------------------------------------------------------------------
 
     def _check_held(self, now: Nanos, passed: list[Event]) -> None:
-        """Pass on the connections of members, or those of a successor."""
+        """Reveal to the core each hidden connection whose replica has turned out to be a member. If
+        no member has answered for `GRACE`, accept a restored store at the same addresses instead.
+        """
         if len(self._held) < len(self._senders):
             self._held_since = NEVER
         elif now - (since := min(self._held_since, now)) < GRACE:
@@ -217,7 +229,8 @@ class MemberFollower:
             self._held.pop(server, None)
 
     def _subscribe(self, now: Nanos) -> None:
-        """Connect to the members, and repeat the requests that are due."""
+        """Connect to the members that are not connected yet, and repeat the subscriptions to the
+        member list that are due."""
         if self._is_sharded:
             watched = self._core.group_servers(WATCHED_GROUPS)
         else:

@@ -43,7 +43,8 @@ _STREAM_FORM = '{"last_id": "1-0", "entries_added": 1, "max_deleted_id": "0-0"}'
 
 
 def members_to_json(kind: str, rows: Rows) -> dict[str, Any]:
-    """Return the fields of an object that has these rows."""
+    """Convert the stored rows of a container to JSON fields: "kind", "members", and for a stream
+    also its head and consumer groups."""
     fields: dict[str, Any] = {"kind": kind}
     if b"" in rows and kind == "stream":
         last, added, deleted = STREAM_HEAD.unpack(rows[b""])
@@ -90,7 +91,8 @@ _FORMATTERS: Mapping[str, Callable[[Rows], list[Any]]] = {
 
 
 def add_members(rows: Rows, fields: Mapping[str, Any]) -> None:
-    """Add the members of an object to the rows of its earlier parts. Raises ValueError."""
+    """Parse the members in one JSON line of a container, and add them to `rows`, which holds those
+    of its earlier lines. Raises ValueError."""
     kind, members = fields["kind"], fields.get("members")
     if not isinstance(kind, str) or kind not in _PARSERS:
         raise ValueError(f'"kind" must be one of {", ".join(_PARSERS)}')
@@ -197,10 +199,12 @@ _PARSERS: Mapping[str, tuple[Callable[[Any, Rows], tuple[bytes, bytes]], str]] =
     "zset": (_sorted_set_row, '[MEMBER, SCORE], with a number, "inf" or "-inf"'),
     "stream": (_stream_row, '[ID, [FIELD, VALUE, …]], with an ID from "0-1" to "last_id"'),
 }
-"""Parser of a member of each kind, and the form that it accepts."""
+"""For each kind of container: the function that parses one member from JSON, and a description of
+the expected form for error messages."""
 GROUP_FIELDS: Mapping[str, tuple[Callable[..., Group | Consumer | Pending], str]] = {
     "groups": (_group, "[GROUP, ID, ENTRIES_READ or null]"),
     "consumers": (_consumer, "[GROUP, CONSUMER, MILLISECONDS]"),
     "pending": (_pending, "[GROUP, ID, CONSUMER, MILLISECONDS, DELIVERIES]"),
 }
-"""The same for the lists of consumer groups."""
+"""For each JSON list about a stream's consumer groups: the function that parses one item, and a
+description of the expected form for error messages."""

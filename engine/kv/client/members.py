@@ -1,10 +1,11 @@
 """Reads the members of a container page by page: the I/O-free logic that `Store`, `AsyncStore` and
 the command line share.
 
-The store keeps no old members, so a read starts again if the key changes between two pages. A busy
-queue always does. The last attempts therefore go on: a member keeps its row, except near an element
-that LINSERT adds, so the result has each member once that existed all the time, and perhaps those
-that came or went.
+The store keeps no old versions of members, so a read starts again if the key changes between two
+pages. With a busy queue that would never end, so the last attempts continue despite changes. A
+member keeps its position in the stored order, except near an element that LINSERT adds. The result
+therefore has each member that existed throughout exactly once, and perhaps members that came or
+went.
 """
 
 from __future__ import annotations
@@ -34,33 +35,37 @@ from engine.kv.messages import LOCAL, READ
 from engine.record import Record
 
 ATTEMPTS = 3
-"""Number of reads that start again after any change."""
+"""Number of attempts to read a container that start over whenever it changes between two pages."""
 REPLACEMENTS_MAX = 5
-"""Number of further ones, which start again only if the whole container was replaced."""
+"""Number of further attempts to read a container after `ATTEMPTS`. These tolerate changed members,
+and start over only if the whole container was replaced."""
 STREAM_ID = struct.Struct(">QQ")
 
 Rows = dict[bytes, bytes]
-"""Rows of `engine.kv.containers` with their values, in order, except for those that repeat
-others: `BY_SCORE` and `OWNED_ROWS`."""
+"""Stored rows of a container (`engine.kv.containers`) with their values, in order. Index rows that
+only repeat others (`BY_SCORE` and `OWNED_ROWS`) are left out."""
 
 
 class Content(Record):
-    """Key of a container, and all its rows or a page of them."""
+    """A container as read from the store: `row` is the `KeyValue` of its key, and `rows` has all
+    its members or one page of them."""
 
     row: KeyValue
     container: bytes
     remaining: int
     expires_at: int
-    """Milliseconds until the key expires, and the Unix time if one was given; or 0."""
+    """Expiry of the key: `remaining` is the time left and `expires_at` the Unix deadline, both in
+    milliseconds. Each is 0 if the key has none."""
     rows: Rows
     more: bool
     is_consistent: bool = True
-    """False if the rows are of different moments."""
+    """False if the container changed while its pages were read."""
 
 
 def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) -> PreparedRequest:
-    """Read rows from `first` on. The result is a `Content`, or None unless the key is a container.
-    A replica of an earlier release does not answer."""
+    """Build a request for one page of a container's rows, from the row `first` on. Its result is a
+    `Content`, or None if the key is missing or holds a string. A replica of a release without
+    containers does not answer it."""
 
     def decode(answer: Answer, attempts: int) -> Content | None:
         if answer[0] in (commands.NOT_FOUND, commands.WRONG_KIND):
@@ -74,7 +79,8 @@ def page_of(key: bytes, first: bytes, limit: int = 0, *, local: bool = False) ->
 
 
 def read_content(key: bytes, *, local: bool = False) -> Steps[Content | None]:
-    """Read all rows of a key that was a container; the result is None if it no longer is one."""
+    """Read all rows of the container at `key`, page by page. The result is None if the key no
+    longer holds a container."""
     for attempt in range(ATTEMPTS + REPLACEMENTS_MAX):
         (page,) = yield [page_of(key, b"", local=local)]
         first, rows = page, {}
@@ -93,7 +99,8 @@ def read_content(key: bytes, *, local: bool = False) -> Steps[Content | None]:
 
 
 def read_key(key: bytes, *, local: bool) -> Steps[KeyValue | Content | None]:
-    """Read a key of any kind."""
+    """Read a key of any kind. The result is a `KeyValue` for a string, a `Content` for a container,
+    or None if the key is missing."""
     while True:
         (found,) = yield [operations.get_or_kind(key, local=local)]
         if not isinstance(found, WrongKind):
@@ -104,7 +111,7 @@ def read_key(key: bytes, *, local: bool) -> Steps[KeyValue | Content | None]:
 
 
 def read_members(key: Text, *, local: bool, consistent: bool) -> Steps[Any]:
-    """Read the result of `Store.members`."""
+    """Read a container and convert it to a Python dict, list or set, for `Store.members`."""
     found = yield from read_key(as_bytes(key), local=local)
     if found is None:
         return None
@@ -125,7 +132,7 @@ def scores(rows: Rows) -> dict[bytes, float]:
 
 
 def stream_entries(rows: Rows) -> list[tuple[str, list[bytes]]]:
-    """Return the ID of each entry of a stream, with its fields and values in turn."""
+    """Return the entries of a stream, each as (ID, [field, value, field, value, …])."""
     entries = (row for row in rows if b"" < row < CONSUMER_ROWS)
     return [(format_stream_id(row), msgpack.unpackb(rows[row])) for row in entries]
 
@@ -135,7 +142,7 @@ def format_stream_id(packed: bytes) -> str:
 
 
 def list_row(index: int) -> bytes:
-    """Return the row of an element of a new list."""
+    """Return the row key under which the element at `index` of a newly created list is stored."""
     return (FIRST_POSITION + index * POSITION_STEP).to_bytes(8)
 
 

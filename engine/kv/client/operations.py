@@ -63,14 +63,15 @@ class KeyValue(Record):
 
     @property
     def kind(self) -> str:
-        """Return "string", or for a container, whose `value` is empty, "hash", "list", "set",
-        "zset" or "stream"."""
+        """Return the type of the key's data: "string", "hash", "list", "set", "zset" or "stream".
+        For all but a string, `value` is empty."""
         return kind_of(self.value)
 
 
 class Page(Record):
-    """One response to a range: the keys `found` at `revision`. If `more` is set, continue at
-    `commands.next_key` of the last key. `total` counts the whole range."""
+    """One page of a range read: the keys `found` at `revision`. If `more` is set, the range
+    continues at `commands.next_key` of the last key. `total` is the number of keys in the whole
+    range."""
 
     revision: int
     found: tuple[KeyValue, ...]
@@ -82,8 +83,8 @@ class Txn(Record):
     """Result of a transaction. `succeeded` is true if all compares held.
 
     `answers` has a tuple for each operation that ran, which begins with a result code of
-    `engine.kv.commands`. That of a `get` is (OK, revision, value, created, modified, version,
-    lease), or begins with NOT_FOUND.
+    `engine.kv.commands`. The tuple for a `get` is (OK, revision, value, created, modified, version,
+    lease), or begins with NOT_FOUND if the key does not exist.
     """
 
     revision: int
@@ -92,9 +93,9 @@ class Txn(Record):
 
 
 class Info(Record):
-    """Figures of the whole store: its revision, the replicated `time` in ns, the `size` of its data
-    in bytes, and its numbers of keys, sessions and leases. The event history is discarded up to the
-    revision `compacted`."""
+    """Statistics of the whole store: its revision, its clock `time` in nanoseconds, the `size` of
+    its data in bytes, and its numbers of keys, sessions and leases. The event history has been
+    discarded up to the revision `compacted`."""
 
     revision: int
     time: int
@@ -115,15 +116,17 @@ class LeaseInfo(Record):
 
 
 class VersionUnknown(OutcomeUnknown):
-    """`put_version` was retried and found another version, so its first attempt may have
-    succeeded."""
+    """A retry of `put_version` found a different version. The first attempt may have caused that
+    change, so it is unknown whether the put succeeded."""
 
 
 class PreparedRequest(Record):
-    """Request that is ready to be sent. `mode` is `WRITE`, `READ` or `LOCAL`. With `deduplicate`
-    the store carries it out only once, however often it is sent. `decode` receives the response and
-    the number of attempts. In a sharded store, `key` selects the shard of a command without a
-    key."""
+    """Request that is ready to be sent with `Store.run`.
+
+    `mode` is `WRITE`, `READ` or `LOCAL`. With `deduplicate`, the store carries out `command` only
+    once, however often it is sent. `decode(answer, attempts)` converts the response into the
+    result. In a sharded store, `key` selects the shard for a command that names no key itself.
+    """
 
     mode: int
     command: commands.Command
@@ -147,8 +150,9 @@ construct_natively(CheckedRequest)
 
 
 def checked(plan: PreparedRequest) -> PreparedRequest:
-    """Return a request that the caller may have built by hand. Raises UsageError: a replica drops a
-    malformed request together with all others in its frame."""
+    """Validate a request that the caller may have built by hand, and return it as a
+    `CheckedRequest`. Raises UsageError if it is malformed, since a replica would drop it together
+    with all requests in the same message."""
     if not isinstance(plan, PreparedRequest) or not callable(plan.decode):
         raise invalid_argument("plan", "a request of `engine.kv.client.operations`", plan)
     mode, command = as_integer(plan.mode, "mode", min(_MODES), max(_MODES)), plan.command
@@ -159,13 +163,14 @@ def checked(plan: PreparedRequest) -> PreparedRequest:
 
 
 def all_checked(plans: Sequence[PreparedRequest]) -> list[PreparedRequest]:
-    """Return the argument of `run_all`: see `checked`."""
+    """Validate each request in a list with `checked`, and return them. Raises UsageError."""
     listed = as_list(plans, "plans", "a list of requests")
     return [plan if type(plan) is CheckedRequest else checked(plan) for plan in listed]
 
 
 def _can_be_sent(command: Any) -> bool:
-    """Return whether a command is well formed, or else has an op that is left to the replica."""
+    """Return whether a command is well formed. A command with an unknown op code passes if it can
+    be encoded, and the replica decides about it."""
     if type(command) is not tuple or not command or type(command[0]) is not int:
         return False
     if command[0] == commands.COMPACT and len(command) == 2:  # it may name all shards' revisions
@@ -212,7 +217,8 @@ def _decode_for_string(key: bytes, decode: Decode, answer: Answer, attempts: int
 
 
 def _with_kinds(answer: Answer) -> Answer:
-    """Return the answer to a RANGE in a transaction, with rows like those of a `Page`."""
+    """Convert the rows in the answer to a RANGE inside a transaction to the form that a `Page` has,
+    in which a container's value is a `NoValue`."""
     return *answer[:4], tuple([with_kind(row, 1, 4) for row in answer[4]])
 
 
@@ -233,8 +239,8 @@ def put(key: Text, value: Text, lease: int = 0) -> PreparedRequest:
 
 
 def put_with_ttl(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
-    """Write a key with a lease of its own; `lease` must be 0. The result is the new revision, or
-    None if the key's group is below format level 5 and has done nothing."""
+    """Write a key that expires after `ttl` seconds; `lease` must be 0. The result is the new
+    revision. It is None, and nothing was written, if the key's group is below format level 5."""
     if lease is not None and commands.as_lease(lease):
         raise UsageError("A put with a ttl gets a lease of its own: give a ttl or a lease.")
     command = commands.PUT_TTL, as_bytes(key), as_bytes(value), _ttl_ms(ttl)
@@ -252,14 +258,15 @@ def _decode_put_with_ttl(answer: Answer, attempts: int) -> int | None:
 
 
 def grant_for_put(key: Text, value: Text, lease: int, ttl: float) -> PreparedRequest:
-    """Grant the lease for a put with a ttl below format level 5, after a check of the put's
-    arguments."""
+    """Grant a lease of `ttl` seconds for a key, in the key's shard. This is the first half of a put
+    with a ttl on a group below format level 5, so the put's arguments are validated first."""
     put_with_ttl(key, value, lease, ttl)
     return in_shard_of(as_bytes(key), lease_grant(ttl))
 
 
 def put_with_own_lease(key: Text, value: Text, lease: int) -> PreparedRequest:
-    """Write a key with the lease of `grant_for_put`. After RefusedError the caller revokes it."""
+    """Write a key with the lease that `grant_for_put` has granted for it. If this raises
+    RefusedError, the caller must revoke that lease."""
 
     def decode(answer: Answer, attempts: int) -> int:
         if answer[0] == commands.NOT_FOUND:
@@ -286,20 +293,21 @@ def delete_range(start: Text, end: Text | None) -> PreparedRequest:
 
 
 def cas(key: Text, expected: Text | None, value: Text, lease: int = 0) -> PreparedRequest:
-    """Write a key if it has the value `expected`, or with None if it is missing. The result is
-    whether it was written."""
+    """Write a key if it has the value `expected`, or with `expected=None` if the key does not
+    exist. The result is whether it was written."""
     command = commands.cas_value(key, expected, value, lease)
     return _write(command, partial(_decode_for_string, command[1], _decode_success))
 
 
 def cas_revision(key: Text, expected: int, value: Text, lease: int = 0) -> PreparedRequest:
-    """Write a key if it last changed at revision `expected`, or with 0 if it is missing. The result
-    is whether it was written."""
+    """Write a key if it last changed at revision `expected`, or with `expected=0` if the key does
+    not exist. The result is whether it was written."""
     return _write(commands.cas_revision(key, expected, value, lease), _decode_success)
 
 
 def put_version(key: Text, value: Text, version: int) -> PreparedRequest:
-    """Write a key if it has this version, as `Store.put_version`; the result is the new one."""
+    """Write a key if it has this version, like `Store.put_version`; the result is its new
+    version."""
 
     def decode(answer: Answer, attempts: int) -> int:
         if answer[0] in (commands.COMPARE_FAILED, commands.NOT_FOUND) and attempts > 1:
@@ -393,7 +401,8 @@ def get(key: Text, *, local: bool = False) -> PreparedRequest:
 
 
 def get_or_kind(key: bytes, *, local: bool = False) -> PreparedRequest:
-    """Return a `get` whose result for a container is the error `WrongKind`."""
+    """Read a key like `get`, but if it holds a container, return the `WrongKind` error as the
+    result instead of raising it."""
     request = get(key, local=local)
 
     def decode(answer: Answer, attempts: int) -> object:
@@ -436,12 +445,13 @@ def page(
 
 
 def info() -> PreparedRequest:
-    """Read the figures of the store; the result is an `Info`."""
+    """Read the store's revision, size and other statistics; the result is an `Info`."""
     return _read(commands.get_info(), lambda answer, attempts: Info(*unwrap(answer, attempts)))
 
 
 def watch_start(start: bytes, end: bytes | None) -> PreparedRequest:
-    """Read the `Info` at whose revision a watch starts; for one key, that of its shard only."""
+    """Read the current revision, at which a watch without `after` starts; the result is an `Info`.
+    For a watch of one key, only that key's shard is asked."""
     return in_shard_of(start if end is None else None, info())
 
 
@@ -462,8 +472,8 @@ def old_lock_keys() -> PreparedRequest:
 
 
 def configure(values: Mapping[str, int] | Sequence[int | None]) -> PreparedRequest:
-    """Change limits of the store: by their names in `engine.kv.state.limits.Limits`, or by position
-    with None for those that stay. Raises UsageError."""
+    """Change limits of the store. `values` is a dict with names of `engine.kv.state.limits.Limits`,
+    or a list in the order of its fields, with None for each limit that stays. Raises UsageError."""
     if isinstance(values, Mapping):
         values = by_position(values)
     return _write(commands.configure(values), _decode_revision)
@@ -475,12 +485,14 @@ def compact(revision: int) -> PreparedRequest:
 
 
 def in_shard_of(key: Text | None, request: PreparedRequest) -> PreparedRequest:
-    """Restrict a request about a lease to the shard of `key`; with None it goes to all shards."""
+    """Return `request` restricted to the shard of `key`. It is meant for requests that name no key,
+    such as those about leases. With `key=None`, the request goes to all shards."""
     return request._replace(key=as_optional_bytes(key))
 
 
 def or_none(request: PreparedRequest) -> PreparedRequest:
-    """Return a request whose result is None if its lease has ended, instead of NotFoundError."""
+    """Wrap a request that uses a lease, so that its result is None if the lease has ended, instead
+    of a NotFoundError."""
 
     def decode(answer: Answer, attempts: int) -> object:
         return None if answer[0] == commands.NOT_FOUND else request.decode(answer, attempts)
@@ -489,7 +501,7 @@ def or_none(request: PreparedRequest) -> PreparedRequest:
 
 
 def _ttl_ms(ttl: float) -> int:
-    """Return the milliseconds of a ttl in seconds. Raises UsageError."""
+    """Validate a ttl in seconds, and convert it to milliseconds. Raises UsageError."""
     if type(ttl) is int and 0 < ttl <= LEASE_SECONDS_MAX:
         return ttl * 1000
     ttl = ttl if type(ttl) is float else as_seconds(ttl, "ttl")

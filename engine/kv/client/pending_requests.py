@@ -19,8 +19,12 @@ SHARED_FRAME_OPS = {
     READ: _SHARED_READS,
     LOCAL: _SHARED_READS,
 }
-"""Operations that may share a frame, by mode. The others have large responses, or a replica may not
-know them, and then drops the whole frame. A client checks the level before a put with a ttl."""
+"""Op codes of the requests that may be batched with others in one frame, by mode.
+
+Any other request is sent alone, because its response may be large, or because an older replica may
+not know it and would drop the whole frame. PUT_TTL may be batched, since the client checks the
+format level first.
+"""
 NOTHING_DONE = ": nothing was done."
 
 
@@ -44,7 +48,8 @@ class PendingRequest:
         "timeouts",
     )  # fmt: skip
     idle_sessions: list[list[Any]]
-    """List to which its session returns; set with the session."""
+    """The core's list of idle sessions, to which this request's session is returned if it is
+    abandoned. It is set when the request gets a session."""
 
     def __init__(
         self,
@@ -59,22 +64,26 @@ class PendingRequest:
         self.session_key: list[Any] | None = [b"", 0] if deduplicate else None
         """[session, sequence] of a write that the store carries out only once."""
         self.send_count = 0
-        """Number of times that it was sent, without the rejected attempts."""
+        """Number of times that the request was sent, not counting attempts that were certainly not
+        carried out."""
         self.timeouts = 0
         """Number of times that a server did not respond in time."""
         self.rejection = ""
         """Reason of the most recent rejection."""
         self.routing_key: bytes | None = None
-        """Key that selects the shard of a command without a key, if the store is sharded."""
+        """In a sharded store, the key that selects the shard for a command that names no key
+        itself."""
         self.own_frame = command[0] not in SHARED_FRAME_OPS[mode]
-        """Send it in its own frame, so that it cannot make other requests fail."""
+        """True if the request must be sent alone, not batched with others, so that it cannot make
+        them fail."""
         self.done = False
         self.answer: Answer = ()
         self.error: EngineError | None = None
 
     def abandon(self) -> None:
-        """End a request whose caller no longer waits: it is not sent, or not again. The next write
-        takes its session, after which the store refuses a delayed copy of this one."""
+        """End a request whose caller no longer waits, so that it is never sent from now on. Its
+        session goes to the next write, after which the store refuses any delayed copy of this
+        request."""
         if not self.done:
             self.done = True
             if self.session_key is not None and self.session_key[0]:
@@ -82,7 +91,7 @@ class PendingRequest:
                 self.session_key = None
 
     def needs_session(self) -> bool:
-        """Return whether it is a write that has to be given a session before it is sent."""
+        """Return whether this is a deduplicated write that has no session yet."""
         return self.session_key is not None and not self.session_key[0]
 
     def timeout_error(self, reachable: str, now: Nanos) -> EngineError:
@@ -100,8 +109,8 @@ class PendingRequest:
 
 
 def error_of_all(requests: list[PendingRequest], error: EngineError) -> EngineError:
-    """Return the error of requests that were sent together, given that of one: another one may be
-    a write that was carried out."""
+    """Return the error to raise for several requests that were sent together, after one has failed
+    with `error`. It becomes OutcomeUnknown if any write among them may have been carried out."""
     is_sent = any(request.mode == WRITE and request.send_count for request in requests)
     if isinstance(error, OutcomeUnknown) or len(requests) == 1 or not is_sent:
         return error
@@ -126,9 +135,10 @@ def earliest_deadline(requests: list[PendingRequest], latest: Nanos) -> Nanos:
 
 
 class InFlightFrame:
-    """Requests that were sent together to the server at `address`, and the time of their retry.
+    """Batch of requests that was sent to the server at `address` and is not answered yet. It is
+    retried at `retry_at`.
 
-    `stale` marks a frame that timed out, whose requests are sent again. A late response still
+    `stale` is set once it has timed out and its requests were queued again. A late response still
     counts; otherwise a server that always needs longer than the timeout could never answer.
     """
 

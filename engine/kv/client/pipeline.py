@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 BATCH_REQUESTS = 512
 BATCH_BYTES = 1 << 20
-"""Limits of the requests in flight. Each write among them takes a session of the store."""
+"""Maximum number and total size of the requests that a pipeline has in flight. Each write among
+them occupies one session of the store."""
 
 Pairs = Mapping[Any, Any] | Iterable[tuple[Text, Text]]
 """Keys with their values."""
@@ -40,10 +41,11 @@ def _answer_and_attempts(answer: tuple[Any, ...], attempts: int) -> tuple[tuple[
 
 
 class Batches:
-    """Requests about single keys, in batches. The store carries out a batch in any order, so a
-    batch ends before a key appears in it again, unless both requests only read it.
+    """Splits requests about single keys into batches. The store carries out a batch in any order,
+    so a new batch starts when a key repeats, unless both requests only read it.
 
-    Inside `reporting_progress`, run each batch of the iterator and pass its results to `decode`.
+    Inside `reporting_progress`, iterate over this object, run each batch, and pass its results to
+    `decode`.
     """
 
     def __init__(self, requests: Iterable[PreparedRequest]) -> None:
@@ -78,7 +80,8 @@ class Batches:
         ]
 
     def decode(self, answers: Sequence[Any]) -> None:
-        """Set `results`, and then raise the first error among them."""
+        """Decode the `answers` to the last batch into `results`. If any of them is an error, raise
+        the first one afterwards."""
         self.results, first = [], None
         for request, (answer, attempts) in zip(self._batch, answers, strict=True):
             try:
@@ -94,8 +97,9 @@ class Batches:
 
     @contextmanager
     def reporting_progress(self) -> Iterator[None]:
-        """Turn an error after the first write into OutcomeUnknown, with the number of writes. An
-        exception of the caller's iterator keeps its type, and gets the number as a note."""
+        """Add the number of completed writes to an exception in the block, if there were any. An
+        EngineError becomes OutcomeUnknown. Any other exception, such as one from the caller's
+        iterator, keeps its type and gets the number as a note."""
         try:
             yield
         except Exception as error:
@@ -110,40 +114,43 @@ class Batches:
 
 
 class _Requests:
-    """The requests that a pipeline has collected. Each method returns the pipeline."""
+    """Base class of `Pipeline` and `AsyncPipeline`, which collects the requests. Each method that
+    adds one returns the pipeline."""
 
     def __init__(self) -> None:
         self._requests: list[PreparedRequest] = []
         self.results: list[Any] = []
-        """Results of the last `execute`, in the order of the requests. After an error it has those
-        that the store has answered, with the error in the place of a refused one."""
+        """Results of the last `execute`, in the order of the requests. After an error, it covers
+        only the requests that the store has answered, and a refused request has its exception as
+        the result."""
 
     def __len__(self) -> int:
         return len(self._requests)
 
     def get(self, key: Text, *, local: bool = False) -> Self:
-        """Add a `Store.get`."""
+        """Queue a read of a key, like `Store.get`, and return the pipeline."""
         return self._add(operations.get(key, local=local))
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> Self:
-        """Add a `Store.put`."""
+        """Queue a write of a key, like `Store.put`, and return the pipeline."""
         return self._add(operations.put(key, value, lease))
 
     def append(self, key: Text, value: Text) -> Self:
-        """Add a `Store.append`."""
+        """Queue an append to a value, like `Store.append`, and return the pipeline."""
         return self._add(operations.append(key, value))
 
     def delete(self, key: Text) -> Self:
-        """Add a `Store.delete`."""
+        """Queue the deletion of a key, like `Store.delete`, and return the pipeline."""
         request = operations.delete(key)
         return self._add(request._replace(decode=lambda *answer: bool(request.decode(*answer))))
 
     def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> Self:
-        """Add a `Store.cas`."""
+        """Queue a compare-and-set by value, like `Store.cas`, and return the pipeline."""
         return self._add(operations.cas(key, expected, value, lease))
 
     def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> Self:
-        """Add a `Store.cas_revision`."""
+        """Queue a compare-and-set by revision, like `Store.cas_revision`, and return the
+        pipeline."""
         return self._add(operations.cas_revision(key, expected, value, lease))
 
     def _add(self, request: PreparedRequest) -> Self:
@@ -162,7 +169,8 @@ class _Requests:
 
 
 class Pipeline(_Requests):
-    """Requests that `execute` sends together. `Store.pipeline` creates one, for a single thread.
+    """Collects requests, which `execute` sends together. `Store.pipeline` creates one; only one
+    thread may use it.
 
     Each method that adds a request returns the pipeline, so calls can be chained. A `with` block
     executes the remaining requests at its end, unless it raises.
@@ -173,8 +181,8 @@ class Pipeline(_Requests):
 
     After an error, the rest of its batch may still be carried out, and later batches are dropped.
     If the store has accepted a write by then, the error is OutcomeUnknown, with the number of
-    accepted writes and the first error as `__cause__`. `results` then has the batches that were
-    answered, with the error in the place of a refused request.
+    accepted writes and the first error as `__cause__`. `results` then has the results of the
+    batches that were answered, with an exception as the result of each refused request.
     """
 
     def __init__(self, run_all: Callable[[Sequence[PreparedRequest]], list[Any]]) -> None:

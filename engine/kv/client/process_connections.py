@@ -3,7 +3,7 @@
 A request runs in the caller's thread on the *direct* connection, unless that is in use: by another
 thread, or by the call that a signal handler has interrupted. Such requests, and all watches, run on
 the *shared* connection of a `ConnectionThread`, which is opened at its first use. So no caller ever
-waits for another one, and a thread that is alone pays for no change of threads.
+waits for another one, and a single-threaded program pays for no thread switches.
 """
 
 from __future__ import annotations
@@ -37,18 +37,21 @@ class ProcessConnections:
         self._settings, self._process = settings, process_identity()
         self.direct = StoreConnection(settings, configuration)
         self._direct_lock = threading.Lock()
-        """Held by the user of `direct`. No caller waits for it."""
+        """Held by the thread that is using the connection `direct`. Other callers do not wait for
+        it; they use the shared connection instead."""
         self._is_interrupted = False
         """Set if an exception, such as that of Ctrl-C, may have left `direct` in mid-step."""
         self._threads: list[ConnectionThread] = []
-        """The last one is in use; an earlier one has failed, or lost a race with a signal
-        handler."""
+        """Threads of the shared connection. The last one is in use. An earlier one has failed, or
+        was started at the same moment by a signal handler."""
         self._start_lock = threading.RLock()
         self._is_closed = False
         self._poller: IdlePoller | None = None
-        """Started with the first request: until then, a store has neither sockets nor threads."""
+        """Thread that polls `direct` while it is idle. It is started with the first request, so
+        that an unused `Store` has neither sockets nor threads."""
         self._stepped_at: Nanos = 0
-        """Time of the last step of `direct` that the poller has seen."""
+        """Time of the last step of `direct`, as seen at the previous poll. If it has changed since,
+        requests are keeping the connection current."""
         # The threads keep only their connections alive, so a store that is dropped ends them.
         weakref.finalize(self, _close_threads, self._threads, wait=False).atexit = False
 
@@ -94,7 +97,8 @@ class ProcessConnections:
         return outcome
 
     def _poll_direct(self) -> bool:
-        """Step the direct connection unless requests do; return whether anything has happened."""
+        """Poll the direct connection for input, unless a request has used it since the last poll.
+        Return whether any input had arrived."""
         stepped_at, self._stepped_at = self._stepped_at, self.direct.core.now
         if stepped_at != self._stepped_at or not self._direct_lock.acquire(False):
             return False
@@ -150,13 +154,15 @@ class ProcessConnections:
 
 
 class StoreConnections:
-    """Connections to a store by process. A copy by `pickle` or `deepcopy` opens its own."""
+    """Holds a `Store`'s connections, separately for each process after a fork. A copy made by
+    `pickle` or `deepcopy` opens its own."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
         import_transport(settings)
         self._settings = settings
         self._by_process = {process_identity(): ProcessConnections(settings, None)}
-        """Connections of this process, and those of its ancestors, which it never touches."""
+        """Connections by process identity: those of this process, and those inherited through
+        `fork`, which are never touched."""
         self._is_closed = False
 
     def __reduce__(self) -> tuple[object, ...]:

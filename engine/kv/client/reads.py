@@ -18,14 +18,18 @@ from engine.kv.sharding import shard_of
 
 Result = TypeVar("Result")
 Steps = Generator[list[PreparedRequest], list[Any], Result]
-"""Procedure that yields requests to run concurrently, and is sent their results."""
+"""Type of a generator for a read that takes several rounds. It yields a list of requests to run
+concurrently, is sent their results, and finally returns the result of the read."""
 
 GETS_AT_ONCE = 256
-"""Number of gets that are sent together, which is one frame."""
+"""Number of gets that `get_many` sends together. They fit into one message, and so are answered at
+one revision."""
 OLD_GETS_AT_ONCE = 32
-"""The same for gets at a revision, each of which may search the event history."""
+"""Number of gets at an earlier revision that are sent together. It is small, since each may have to
+search the event history."""
 PASSES_MAX = 4
-"""Number of times that `get_many` reads its keys while more of them vanish."""
+"""Maximum number of times that `get_many` reads its keys. It reads them again if one has expired
+during the read."""
 
 
 class RangeOptions(TypedDict, total=False):
@@ -40,16 +44,20 @@ class RangeOptions(TypedDict, total=False):
 
 
 def given_options(**options: Any) -> dict[str, Any]:
-    """Return the options of a range that are not at their defaults. A subclass's `range` may lack
-    those that were added later."""
+    """Drop the keyword arguments of a range that are None or False, their defaults. A user's
+    subclass may override `range` without the options of later releases, so those are passed only
+    when needed."""
     return {
         name: value for name, value in options.items() if value is not None and value is not False
     }
 
 
 def as_range_end(end: Text | None) -> bytes | None:
-    """Return the `end` argument of a client's method. None looks like "no end" but is not, so the
-    caller gets a warning; a DeprecationWarning would be hidden outside `__main__`."""
+    """Convert the `end` argument of a client's method to bytes, or keep None.
+
+    None selects only the key `start`, although it looks like "no end", so it causes a warning. That
+    is a UserWarning, since a DeprecationWarning would be hidden outside `__main__`.
+    """
     if end is not None:
         return as_bytes(end)
     level, frame = 1, sys._getframe()
@@ -63,7 +71,7 @@ def as_range_end(end: Text | None) -> bytes | None:
 
 
 def check_steps(steps: object) -> None:
-    """Raise UsageError unless an argument can be `Steps`."""
+    """Raise UsageError unless `steps` is a generator, as `Store.run_steps` requires."""
     if not isinstance(steps, Generator):
         raise invalid_argument("steps", "a generator of lists of requests", steps)
 
@@ -127,7 +135,8 @@ def _string(row: KeyValue | None) -> KeyValue | None:
 
 
 def row_of(key: Text, revision: int | None, *, local: bool = False) -> PreparedRequest:
-    """Read a key of any kind as a range does; the result is None if it does not exist."""
+    """Build a read of one key, of any kind, as a range with only that key. The result is a
+    `KeyValue`, or None if the key does not exist."""
     request = operations.page(key, None, local=local, revision=revision)
     return request._replace(decode=lambda *answer: next(iter(request.decode(*answer).found), None))
 
@@ -135,15 +144,16 @@ def row_of(key: Text, revision: int | None, *, local: bool = False) -> PreparedR
 def get_many(
     keys: Iterable[Text], revision: int | None, shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
-    """Read the result of `Store.get_many`: see `get_rows`."""
+    """Read keys for `Store.get_many`, with `get_rows`. Raises WrongKind if one of them holds a
+    container."""
     return list(map(_string, (yield from get_rows(keys, revision, shard_count, local=local))))
 
 
 def get_rows(
     keys: Iterable[Text], revision: int | None, shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
-    """Read keys of any kind at one revision of each shard. `shard_count` is valid after the first
-    response."""
+    """Read keys of any kind, all at the same revision; in a sharded store, at one revision for each
+    shard. `shard_count()` is called only after the first response, since it is unknown before."""
     if isinstance(keys, str | bytes):
         raise UsageError("get_many takes a list of keys: use get for one key.")
     names = [as_bytes(key) for key in as_list(keys, "keys", "a list of keys")]
@@ -164,8 +174,12 @@ def get_rows(
 def _get_current(
     names: list[bytes], shard_count: Callable[[], int], *, local: bool
 ) -> Steps[list[KeyValue | None]]:
-    """Read the current keys. A key that has expired is still part of a revision until it is
-    deleted, so a read that may have found one there is repeated, and leaves it out."""
+    """Read keys at one current revision of each shard.
+
+    Some keys are read again at that revision, and such a read still shows a key that has expired
+    but is not deleted yet. If that may have happened, everything is read once more, and the expired
+    key is left out.
+    """
     missing_before: dict[bytes, int] = {}
     for _ in range(PASSES_MAX):
         rows, missing = yield from _get_at_earliest(names, shard_count, local=local)
@@ -178,17 +192,20 @@ def _get_current(
 
 
 def _has_vanished(row: KeyValue | None, missing: dict[bytes, int]) -> bool:
-    """Return whether a row has a lease, and its key was missing after the row was written."""
+    """Return whether a key with a lease must have expired: another read found it missing at a
+    revision not before its last write. `missing` has those revisions by key."""
     return row is not None and row.lease != 0 and row.modified <= missing.get(row.key, -1)
 
 
 def _get_at_earliest(
     names: list[bytes], shard_count: Callable[[], int], *, local: bool
 ) -> Steps[tuple[list[KeyValue | None], dict[bytes, int]]]:
-    """Read keys at the earliest revision that a response has. One frame is answered at one
-    revision; a key of a later frame is read again if it may have changed in between.
+    """Read keys in batches, and make the results consistent. Each batch is answered at one
+    revision, and a key that may have changed since the earliest of them is read again at that
+    revision.
 
-    Also return the keys that were missing in their frame, each with the frame's revision.
+    Return the results, and the keys that were missing at their first read, each with the revision
+    of that read.
     """
     requests = [_get_with_revision(name, local=local) for name in names]
     results = yield from _in_batches(requests, GETS_AT_ONCE)

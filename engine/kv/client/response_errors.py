@@ -18,8 +18,8 @@ from engine.kv.state.event_history import Compacted
 
 
 class CompareFailed(EngineError):
-    """The key is not as expected; nothing was done. `modified` and `version` are those of the
-    key, or 0 if it does not exist."""
+    """A conditional write found that the key is not as expected; nothing was done. `modified` and
+    `version` are the key's current revision and version, or 0 if it does not exist."""
 
     exit_code = 3
 
@@ -46,7 +46,8 @@ _LIMIT_MESSAGES = {
     "lease": "the lease would have too many keys{}",
     "range": "one request deletes at most {rows} keys{}: use the client's method `delete_range`",
 }
-"""Messages for TOO_LARGE and TOO_MANY, with the place of the size and the limit."""
+"""Error messages for the answers TOO_LARGE and TOO_MANY, by the name of the exceeded limit. `{}` is
+replaced by the actual size and the limit."""
 NO_LEASE_FOR_KEY = (
     "The lease does not exist; in a sharded store it must exist in the shard of the key, and a "
     "lease that was granted for a key holds only keys of that key's shard."
@@ -56,8 +57,8 @@ NO_LEASE_FOR_KEY = (
 def unwrap(
     answer: Answer, attempts: int, missing: str = "The key or lease does not exist."
 ) -> Answer:
-    """Return the fields of a successful response, or raise the error that its code stands for.
-    `missing` is the message for NOT_FOUND, unless the merged answer of all shards has its own."""
+    """Return the fields of a successful answer, or raise the error that its result code stands for.
+    `missing` is the message for NOT_FOUND, unless the answer carries a message of its own."""
     code, *rest = answer
     if code == commands.OK:
         return tuple(rest)
@@ -88,8 +89,8 @@ def unwrap(
 
 
 def describe_figures(refusal: Answer) -> str:
-    """Return the size and limit of an answer TOO_LARGE or TOO_MANY in parentheses, or "" if the
-    server has not sent them."""
+    """Format the size and the limit in a TOO_LARGE or TOO_MANY answer, such as " (10 of 10 leases
+    are in use)". Return "" if the server has not sent them."""
     if len(refusal) < 4:
         return ""
     _, what, size, limit, *rest = refusal
@@ -101,7 +102,8 @@ def describe_figures(refusal: Answer) -> str:
 
 
 def _revision_error(code: int, nearest: int) -> EngineError:
-    """Return the error for a revision that cannot be read, which names the nearest one that can."""
+    """Return the error for a read at a compacted or future revision. Its message names `nearest`,
+    the closest revision that can be read."""
     from decimal import Decimal  # `str` refuses the long revision of thousands of shards
 
     text = Decimal(nearest)

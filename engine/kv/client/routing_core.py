@@ -4,11 +4,12 @@ A client does not know at first whether the store is sharded. It sends its reque
 if the store rejects them because it is sharded, the client asks for the shard configuration and
 sends them again to the groups that hold their shards. A request keeps its session and sequence
 number on the way from group to group, so it is carried out once. A write that would span shards
-cannot keep them, so it waits until a response has shown whether the store is sharded.
+cannot keep its session, so it waits until a response has shown whether the store is sharded.
 
 A group that does not hold a shard refuses its requests and names another group. The configuration
-is read again whenever a group follows a newer one, and while requests get no responses. Then all
-other groups are asked for the shard too: its last holder serves it while its owner is down.
+is read again whenever a group follows a newer one, and while requests get no responses. In the
+latter case, all other groups are also asked whether they serve the shard: the group that last held
+it keeps serving it while its new owner is down.
 
 Many tasks that each wait for one request send a *wave* to all groups. If the tasks that the first
 group answers sent their next requests at once, every wave would break into smaller ones, each with
@@ -71,14 +72,17 @@ from engine.sansio import (
 BEFORE_SHARDING = "The write may have been carried out before the store was sharded."
 NOT_SHARDED = "This revision is that of a sharded store, which this one is not."
 WAVE_REQUESTS = 16
-"""Number of requests from which on a wave is kept together."""
+"""Minimum number of requests, sent together to a sharded store, for which the client waits for all
+groups to answer before it sends new ones. That keeps the next batches large."""
 HOLD_MAX: Nanos = SECOND // 125
-"""Longest wait for the rest of a wave, which is otherwise as long as its first responses took."""
+"""Longest time for which new requests wait for the remaining groups to answer a large batch. Below
+this cap, the wait lasts as long as the first group took to answer."""
 
 
 def _combine_requests(sends: list[Send]) -> list[Send]:
-    """Combine the request frames for each server and mode in one message, so that the first does
-    not become a log entry before the others arrive. Frames beyond `FRAME_BYTES` follow singly."""
+    """Merge the request frames for the same server and mode into one message, so that the server
+    puts them all into one log entry. Frames beyond a total of `FRAME_BYTES` are sent separately
+    afterwards."""
     frames: dict[tuple[Link, int], list[bytes]] = {}
     combined, rest, size = [], [], 0
     for send in sends:
@@ -94,7 +98,8 @@ def _combine_requests(sends: list[Send]) -> list[Send]:
 
 
 def _partial_write_error(parts: Sequence[PendingRequest], first: EngineError) -> EngineError:
-    """Return the error of a write to all shards, given that of the first shard that has failed."""
+    """Return the OutcomeUnknown for a write that was sent to all shards and failed in some. `first`
+    is the error of the first shard that failed."""
     done = sum([part.error is None and part.answer[0] == commands.OK for part in parts])
     if isinstance(first, OutcomeUnknown):
         advice = f" It was applied in {done} of {len(parts)} shards: repeat it when all answer."
@@ -107,9 +112,9 @@ def _partial_write_error(parts: Sequence[PendingRequest], first: EngineError) ->
 
 
 class WaitingCore(ClientCore):
-    """Core for a store that is known to be sharded. It sends no request, since a replica that has
-    lost its data would answer as an empty store; it only keeps them until there is a
-    configuration."""
+    """Core that only queues requests until the first shard configuration arrives, for a store that
+    is known to be sharded. It sends none of them, since a replica that has lost its data would
+    answer as an empty, unsharded store."""
 
     def __init__(self, servers: Sequence[str], rng: Random) -> None:
         super().__init__(servers, rng)
@@ -129,7 +134,8 @@ class WaitingCore(ClientCore):
 
 
 class FanOut:
-    """Request to all shards: `parts` are its requests to the shards."""
+    """A `request` that concerns all shards, together with its `parts`: one request for each
+    shard."""
 
     __slots__ = ("parts", "request")
 
@@ -138,26 +144,29 @@ class FanOut:
 
 
 class Wave:
-    """Requests that were sent together, and the shards that have not answered them yet."""
+    """Tracks a large batch of requests that was sent to several shards. While some shards have not
+    answered, new requests are held back briefly, so that they form one large batch again."""
 
     def __init__(self) -> None:
         self.submitted = 0
-        """Number of requests for the next wave."""
+        """Number of requests that were submitted since the last batch was sent."""
         self.held: set[int] = set()
-        """Shards whose requests wait for this one."""
+        """Shards whose new requests are held back until the current batch is answered."""
         self.hold_until: Nanos = 0
         self._awaited: set[int] = set()
         self._sent_at: Nanos = 0
 
     def begin(self, shards: list[int], now: Nanos) -> None:
-        """Record that the submitted requests were sent."""
+        """Record that the submitted requests were sent to `shards`. If there were at least
+        `WAVE_REQUESTS`, start waiting for those shards to answer."""
         if self.submitted >= WAVE_REQUESTS:
             self._awaited, self._sent_at, self.hold_until = set(shards), now, 0
         self.submitted = 0
 
     def holds(self, answered: dict[int, list[Event]], now: Nanos) -> bool:
-        """Return whether new requests wait, in a step with news for these shards. That includes the
-        step with the last responses, whose tasks have not run yet."""
+        """Record that the shards in `answered` have responded, and return whether new requests must
+        still be held back. They are held even in the step with the last responses, since the tasks
+        that these wake have not submitted their next requests yet."""
         if not self._awaited:
             return False
         if not self.hold_until and not self._awaited.isdisjoint(answered):
@@ -169,7 +178,9 @@ class Wave:
 
 
 class RoutingCore:
-    """Client protocol logic with the interface of `ClientCore`."""
+    """Client core that works for sharded and unsharded stores. It has the interface of
+    `ClientCore`, and passes each request to the core of its shard, or to a single core if the store
+    is not sharded."""
 
     def __init__(
         self, servers: Sequence[str], rng: Random, store: KnownStore | None = None
@@ -186,7 +197,8 @@ class RoutingCore:
         connected = (plain if isinstance(plain, WaitingCore) else plain.leader_cache).connected
         self._directory = GroupDirectory(servers, connected, self.contacted, store or KnownStore())
         self._first_groups: dict[Link, Groups] = {}
-        """Responses that precede the first configuration."""
+        """`Groups` responses that arrived before the first shard configuration, by connection. One
+        is used when the configuration arrives on the same connection."""
         self._cores: dict[int, ShardCore] = {}
         self._touched: set[int] = set()
         """Shards with new input or requests."""
@@ -194,11 +206,14 @@ class RoutingCore:
         self._wave = Wave()
         self._fan_outs: list[FanOut] = []
         self._probe: PendingRequest | None = None
-        """Request that shows whether the store is sharded."""
+        """Pending INFO request that was sent only to find out whether the store is sharded, or
+        None."""
         self._undecided: list[PendingRequest] = []
-        """Requests that wait for its response."""
+        """Requests that cannot be sent until it is known whether the store is sharded."""
         self.unrouted_watches: set[Callable[[RoutingCore], None]] = set()
-        """Callbacks of watches for that response, and for the first configuration."""
+        """Callbacks of the watches that began before a shard configuration was known. They are
+        called when the store turns out to be unsharded, and when the first configuration arrives.
+        """
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -218,8 +233,8 @@ class RoutingCore:
         deduplicate: bool,
         key: bytes | None = None,
     ) -> PendingRequest:
-        """Submit a command: see `ClientCore.submit`. In a sharded store, `key` selects the shard of
-        a command that names no key."""
+        """Submit a command: see `ClientCore.submit`. In a sharded store, `key` selects the shard
+        for a command that names no key itself."""
         request = PendingRequest(mode, command, now, timeout, deduplicate)
         request.routing_key = key
         if self.configuration is not None:
@@ -247,15 +262,18 @@ class RoutingCore:
 
     @property
     def knows_store(self) -> bool:
-        """Return whether it is known if the store is sharded."""
+        """Return whether a response has already shown that the store is sharded, or that it is
+        not."""
         return self.configuration is not None or self.plain.responded_at > 0
 
     def shard_count(self) -> int:
-        """Return the number of shards, or 1 unless the store is known to be sharded."""
+        """Return the number of shards. It is 1 if the store is not sharded, or not yet known to
+        be."""
         return 1 if self.configuration is None else len(self.configuration.owners)
 
     def find_out_whether_sharded(self) -> None:
-        """Send a request that the store rejects if it is sharded, unless one is pending."""
+        """Send an INFO request as a probe, unless one is pending. An unsharded store answers it,
+        and a sharded one rejects it."""
         if self._probe is None or self._probe.done:
             info = commands.get_info()
             self._probe = self.plain.submit(READ, info, None, self.now, deduplicate=False)
@@ -303,8 +321,9 @@ class RoutingCore:
                 request.error = OutcomeUnknown(BEFORE_SHARDING)
 
     def _fan_out(self, request: PendingRequest, shard_count: int) -> None:
-        """Send a request to all shards. A range is counted before it is deleted, so that it is
-        usually deleted completely or not at all."""
+        """Send a request to all shards. Before a range is deleted, its keys are counted in every
+        shard. A range that is too large for one shard is then usually refused before any other has
+        deleted its keys."""
         if request.send_count and request.mode == WRITE:
             request.done = True
             request.error = OutcomeUnknown(BEFORE_SHARDING)
@@ -331,7 +350,7 @@ class RoutingCore:
         return requests
 
     def _collect_fan_outs(self) -> None:
-        """Complete the requests whose parts are done."""
+        """Complete each request to all shards once every shard has answered or failed."""
         waiting = []
         for fan_out in self._fan_outs:
             request, parts = fan_out.request, fan_out.parts
@@ -348,7 +367,8 @@ class RoutingCore:
         self._fan_outs = waiting
 
     def _start_deletion(self, fan_out: FanOut) -> bool:
-        """Delete a range that was counted; return False if it is not or must not be deleted."""
+        """Start deleting a range in all shards, after they have counted its keys. Return False if
+        `fan_out` is not such a count, if the count has failed, or if a shard has too many keys."""
         request, parts = fan_out.request, fan_out.parts
         if request.command[0] != commands.DELETE_RANGE or parts[0].command[0] != commands.RANGE:
             return False
@@ -391,7 +411,7 @@ class RoutingCore:
         return core
 
     def touch(self, shard: int) -> None:
-        """Let the next step handle what was added to a shard's core."""
+        """Mark a shard's core as having new work, so that the next step runs it."""
         self._touched.add(shard)
 
     def _route_watches(self) -> None:
@@ -399,8 +419,8 @@ class RoutingCore:
             route(self)
 
     def adopt(self, configuration: ShardConfiguration) -> None:
-        """Use a configuration if it is a newer one, and send requests that get no responses to the
-        owners of their shards."""
+        """Switch to a shard configuration if it is newer than the current one. Shards that are
+        idle, or whose requests get no responses, are pointed at the groups that it names."""
         was_plain = self.configuration is None
         if not self._directory.adopt(configuration):
             return
@@ -426,7 +446,8 @@ class RoutingCore:
     # --- members: see `engine.kv.client.member_follower` ------------------------------------------
 
     def use_servers(self, servers: tuple[str, ...]) -> list[str]:
-        """Use these replicas of a store that is not sharded, and return those that are left out."""
+        """Replace the addresses of an unsharded store's replicas by `servers`, and return the old
+        addresses that are no longer used."""
         unused = [server for server in self.plain.leader_cache.servers if server not in servers]
         for cache in (self.plain.leader_cache, self._directory.seeds):
             cache.current = servers.index(cache.server) if cache.server in servers else 0
@@ -435,12 +456,14 @@ class RoutingCore:
         return unused
 
     def group_servers(self, count: int | None = None) -> list[str]:
-        """Return the replicas of the first groups of a sharded store, by default of all."""
+        """Return the client endpoints of the first `count` groups of a sharded store, by default of
+        all groups."""
         groups = [] if self.configuration is None else [*self.configuration.groups.values()]
         return [server for group in groups[:count] for server in group.clients]
 
     def on_configuration_number(self, server: str, number: int) -> None:
-        """Get the configuration that a server has named, unless it is known."""
+        """Handle the news that `server` has shard configuration `number`: request it if it is newer
+        than the known one. If none is known, check whether the store has just become sharded."""
         if self.configuration is None:
             if self.plain.responded_at and not self.plain.store_is_sharded:
                 self.find_out_whether_sharded()
@@ -480,7 +503,8 @@ class RoutingCore:
             self._collect_fan_outs()
 
     def _learn_configuration(self, events: Sequence[Event]) -> None:
-        """Ask a connected replica for the configuration, once it is known that there is one."""
+        """Request the first shard configuration from the connected replicas, and adopt it if it is
+        among `events`. This runs once the store has turned out to be sharded."""
         for event in events:
             if isinstance(event, LinkChanged) and event.up:
                 self._directory.request_configuration(event.link.principal)
@@ -603,9 +627,11 @@ class RoutingCore:
             self._touched.add(shard)
 
     def _after_directory(self, sends: Sequence[Send]) -> tuple[Send, ...]:
-        """Return the messages of the directory, followed by these."""
+        """Return `sends` with the pending messages of the `GroupDirectory` put in front, since
+        those must be sent first."""
         first, self._directory.sends = self._directory.sends, []
         return (*first, *sends)
 
     def check(self) -> None:
-        """Check invariants, as every `Core` does: here there are none."""
+        """Do nothing: the `Core` interface requires this check of invariants, but this core has
+        none."""

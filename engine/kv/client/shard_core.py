@@ -17,8 +17,8 @@ from engine.sansio import SECOND, Nanos
 STUCK_AFTER: Nanos = SECOND // 4
 """Time without a response after which the configuration is read again."""
 REFUSAL_BACKOFF: Nanos = SECOND // 500
-"""Delay after a second refusal in a row, which doubles with each further one: the shard is
-moving."""
+"""Base delay before a retry when groups repeatedly refuse a shard's requests, which means that the
+shard is moving. The delay doubles with each further refusal."""
 DOUBLINGS_MAX = 4
 NOT_SERVED = "the group does not serve the shard"
 
@@ -35,13 +35,14 @@ class ShardCore(ClientCore):
         self._counter = 0
         self._time_request = GetTime(number_for(0, shard))
         self._refusals = 0
-        """Refusals since the last response."""
+        """Number of "wrong shard" refusals since the last successful response."""
         self._refused_at: Nanos = 0
         self._refusal = ""
         """Reason of the last refusal of the current group."""
         self._watch_failed_until: Nanos = 0
         self.search_at: Nanos = 0
-        """Time from which on the other groups may be asked for the shard again."""
+        """Earliest time at which the client may again ask all other groups whether they serve this
+        shard."""
 
     def new_number(self) -> int:
         self._counter += 1
@@ -68,7 +69,8 @@ class ShardCore(ClientCore):
             self.leader_cache, self._backoff_until, self._refusal = group, 0, ""
 
     def on_refused(self, server: str, numbers: Sequence[int], holder: GroupReplicas | None) -> None:
-        """Send refused requests again, to `holder` if it is another group."""
+        """Retry the requests and watches that `server` has refused because its group does not serve
+        the shard. If the refusal names another group, `holder`, switch to it."""
         frames = [self._in_flight.pop(number) for number in numbers if number in self._in_flight]
         for frame in frames:
             self._retry(frame, maybe_executed=False)

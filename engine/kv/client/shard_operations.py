@@ -1,8 +1,9 @@
 """Requests to a sharded store: which shard a command belongs to, and how a command for all shards
 is divided and its answers merged.
 
-The answer to a command for all shards contains one integer in the place of the revision, which has
-the revision of each shard. A watch can start there, and a compaction end there.
+Each shard counts its own revisions. So the revision in the answer to a command for all shards is
+one large integer that packs the revisions of all of them. It can be passed to a watch or a
+compaction like any other revision.
 """
 
 from __future__ import annotations
@@ -20,18 +21,20 @@ from engine.kv.state.leases import ALL_SHARDS_LEASE
 KEY_OPERATIONS = commands.operations_with("key")
 RANGE_OPERATIONS = commands.operations_with("start")
 ROWS_MIN = 64
-"""Minimum number of rows that each shard returns for a part of a long range."""
+"""Smallest page size that is requested from each shard when a range without a limit is read,
+however many shards there are."""
 
 
 # --- revisions ------------------------------------------------------------------------------------
 
 
 def pack_revisions(revisions: Sequence[int]) -> int:
-    """Return one integer for the revisions of all shards. It is greater than any single revision,
-    unless there is only one shard.
+    """Pack the revisions of all shards into one integer. It is greater than any revision of a
+    single shard, unless there is only one shard.
 
-    From the lowest bit: the width of a difference (8 bits), the number of shards (15), the lowest
-    revision (64), the difference of each shard from it, and a 1.
+    Its fields, from the lowest bit: the width of a difference (8 bits), the number of shards (15
+    bits), the lowest revision (64 bits), each shard's difference from that revision, and a final 1
+    bit.
     """
     if len(revisions) == 1:
         return revisions[0]
@@ -43,8 +46,8 @@ def pack_revisions(revisions: Sequence[int]) -> int:
 
 
 def unpack_revisions(packed: int, shard_count: int) -> list[int]:
-    """Return the revisions of all shards; 0 is the beginning of all. Raises UsageError for the
-    revision of a single key."""
+    """Unpack the result of `pack_revisions` into the revision of each shard; 0 stands for revision
+    0 in all shards. Raises UsageError for a plain revision, such as that of a single key."""
     if packed == 0 or (shard_count == 1 and packed <= commands.INTEGER_MAX):
         return [packed] * shard_count
     width, count, lowest = packed & 255, packed >> 8 & 0x7FFF, packed >> 23 & (1 << 64) - 1
@@ -61,7 +64,8 @@ def unpack_revisions(packed: int, shard_count: int) -> list[int]:
 
 
 def earlier_revision(first: int, second: int) -> int:
-    """Return the earlier of two revisions of a store; of a sharded one, for each shard."""
+    """Return the earlier of two revisions. If both pack the revisions of all shards, take the
+    minimum for each shard."""
     if min(first, second) <= commands.INTEGER_MAX:
         return min(first, second)
     shard_count = first >> 8 & 0x7FFF
@@ -77,7 +81,8 @@ def has_packed_revision(command: Command) -> bool:
 
 
 def at_shard_revisions(command: Command, shard_count: int) -> list[Command]:
-    """Return a RANGE for each shard, at that shard's part of the revision. Raises UsageError."""
+    """Return a copy of a RANGE command for each shard. If the command reads at a packed revision of
+    all shards, each copy reads at its own shard's revision. Raises UsageError."""
     revision = commands.revision_to_read(command)
     if revision is None:
         return [command] * shard_count
@@ -131,7 +136,8 @@ def _find_txn_shard(command: Command, shard_count: int) -> int:
 
 
 def divide(command: Command, shard_count: int, rng: Random) -> list[Command]:
-    """Return the commands for the shards. Raises UsageError."""
+    """Split a command that concerns all shards into one command for each shard. Raises
+    UsageError."""
     op, *arguments = command
     if op == commands.RANGE:
         start, end, limit, flags = arguments
@@ -147,8 +153,8 @@ def divide(command: Command, shard_count: int, rng: Random) -> list[Command]:
 
 
 def merge(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Return the answer to a command from those of all shards. Raises OutcomeUnknown if some shards
-    have rejected a write that others have carried out."""
+    """Merge the `answers` of all shards into one answer to `command`. Raises OutcomeUnknown if some
+    shards have deleted their part of a range and others have refused."""
     op = command[0]
     if op in (commands.LEASE_GET, commands.LEASE_KEEP_ALIVE, commands.LEASE_REVOKE):
         return _merge_lease(command, answers)
@@ -177,8 +183,11 @@ def _merge_unavailable(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge answers about a lease. One that was granted in all shards, or before the store was
-    sharded, must still exist in all; otherwise the answer is NOT_FOUND with a message."""
+    """Merge the shards' answers to the lookup, renewal or revocation of a lease.
+
+    A lease that was granted in all shards, or before the store was sharded, must still exist in
+    every shard to be looked up or renewed. Otherwise the answer is NOT_FOUND with an explanation.
+    """
     found = [answer for answer in answers if answer[0] == commands.OK]
     rejected = [a for a in answers if a[0] not in (commands.OK, commands.NOT_FOUND)]
     if rejected:
@@ -204,7 +213,8 @@ def _merge_lease(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_range(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge the rows of all shards, up to the first key at which one of them was cut off."""
+    """Merge the shards' answers to a RANGE into one sorted page. If a shard has more keys than it
+    returned, the page ends at that shard's last key, so that no key is skipped."""
     _, _, _, limit, flags = command
     total = sum([answer[3] for answer in answers])
     reverse = bool(flags & commands.REVERSE)
@@ -222,8 +232,9 @@ def _merge_range(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_leases(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge lists of leases, some of which are in several shards. A list in the order of ids
-    ends at the first id at which a shard was cut off."""
+    """Merge the shards' lists of leases; a lease that exists in several shards is listed once. If
+    the lists are ordered by id and a shard has more, the result ends at that shard's last id, so
+    that no lease is skipped."""
     merged: dict[int, Answer] = {}
     for lease, ttl, remaining, keys in [row for answer in answers for row in answer[3]]:
         _, _, least, others = merged.get(lease, (lease, ttl, remaining, 0))
@@ -258,4 +269,5 @@ MERGES: Mapping[int, Callable[[Command, Sequence[Answer]], Answer]] = {
     commands.DELETE_RANGE: _merge_sum,
     commands.COMPACT: _merge_compacted,
 }
-"""Functions that merge the fields after the revision; of other commands they are all equal."""
+"""Functions that merge the shards' answers, by op code. Each returns the fields that follow the
+revision. For other commands all shards give the same fields, so those of the first are used."""

@@ -66,7 +66,8 @@ class Store(Closeable):
     """Client of a store. As a context manager, it closes its connections at the end of the block.
 
     * `cluster` is the folder of `engine kv up`, a list of the replicas' client endpoints, or a
-      cluster file of `engine kv init` or its folder, whose keys are then used.
+      cluster file of `engine kv init` or its folder. The keys beside that file then authenticate
+      the client.
     * `timeout` limits each request, in seconds; None waits without limit.
     * `token` is the path of a token file or of a key folder (see `engine keys`), for TCP.
     * `via` maps the address of a replica to that of a proxy or tunnel that leads to it.
@@ -77,8 +78,8 @@ class Store(Closeable):
 
     Every method raises OutcomeUnknown if its request may have been carried out, and another
     EngineError if it was not. An invalid argument raises UsageError at the call, and affects no
-    other request. Ctrl-C ends only the interrupted call: its write is not sent from then on, but
-    may have been sent before.
+    other request. Ctrl-C ends only the interrupted call. Its write is never sent afterwards, but
+    may already have been sent.
 
     Threads and signal handlers may share one client. Their requests are in flight together, over at
     most two connections to each replica, and a thread that waits delays no other.
@@ -103,12 +104,13 @@ class Store(Closeable):
 
     @settable_property
     def is_sharded(self) -> bool:
-        """Return whether the store is known to be sharded, which the first response shows."""
+        """Return whether the store is known to be sharded. The client learns that from its first
+        response."""
         return self._engine_connections.configuration is not None
 
     def close(self) -> None:
-        """Close the connections of this process. Pending requests and watches of other threads
-        fail with ConnectionFailed, or a write that was sent with OutcomeUnknown."""
+        """Close the connections of this process. Pending requests and watches of other threads fail
+        with ConnectionFailed; a write that was already sent fails with OutcomeUnknown."""
         self._engine_connections.close()
 
     # --- keys -------------------------------------------------------------------------------------
@@ -116,15 +118,16 @@ class Store(Closeable):
     def get(
         self, key: Text, *, local: bool = False, revision: int | None = None
     ) -> KeyValue | None:
-        """Return a key and its value, or None if the key does not exist. Raises `WrongKind` for a
-        container: see `members`.
+        """Return a key and its value, or None if the key does not exist. Raises `WrongKind` if the
+        key holds a Redis hash, list, set, sorted set or stream: read those with `members`.
 
         With `revision`, return the key as it was then. Raises `Compacted` if the history no longer
         has that revision, and RefusedError if it does not exist yet.
 
-        The changes since that revision, at most 65,536, must still be in the event history. So must
-        the values that they replaced, which are kept separately, up to the same number of bytes. A
-        replica that has loaded a snapshot, at a restart or when a shard moves, lacks some of them.
+        An earlier revision can be read only while the changes since then, at most 65,536, are in
+        the event history. The old values that they replaced must be available too; these are kept
+        separately, with the same limit in bytes. A replica that has loaded a snapshot, at a restart
+        or when a shard moves, lacks some old values.
         """
         if revision is None:
             request = operations.get(key, local=local)
@@ -136,15 +139,15 @@ class Store(Closeable):
     def get_many(
         self, keys: Iterable[Text], *, local: bool = False, revision: int | None = None
     ) -> list[KeyValue | None]:
-        """Return the result of `get` for each key, all of one moment; in a sharded store, of one
-        moment for each shard."""
+        """Return the result of `get` for each key, with all keys read at the same moment. In a
+        sharded store, that holds for the keys of each shard, but not across shards."""
         steps = reads.get_many(keys, revision, partial(Store.shard_count, self), local=local)
         found: list[KeyValue | None] = method_of(self, Store, "run_steps")(steps)
         return found
 
     def members(self, key: Text, *, local: bool = False, consistent: bool = True) -> Any:
-        """Return the members of a container that a Redis client wrote, or None if there is no such
-        key. Raises `WrongKind` for a string.
+        """Return the members of a hash, list, set, sorted set or stream that a Redis client wrote,
+        or None if there is no such key. Raises `WrongKind` for a string.
 
         A hash is returned as a dict, a list as a list, a set as a set, a sorted set as a dict of
         scores with the lowest first, and a stream as a list of (ID, dict).
@@ -164,9 +167,9 @@ class Store(Closeable):
         """Write a key and return the new revision. With the `id` of a `lease`, the key is deleted
         when that lease ends.
 
-        With `ttl`, the key is deleted after that many seconds unless it is written again. It gets a
-        lease of its own, which goes when the key is replaced or deleted, and which does not count
-        towards the limit of leases.
+        With `ttl`, the key is deleted after that many seconds unless it is written again. For that
+        it gets a lease of its own, which is removed when the key is replaced or deleted, and does
+        not count towards the store's limit of leases.
         """
         if ttl is None:
             return int(self.run(operations.put(key, value, lease)))
@@ -240,12 +243,13 @@ class Store(Closeable):
         return self.delete_range(name, commands.prefix_end(name))
 
     def cas(self, key: Text, expected: Text | None, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if its value equals `expected` (None: no such key); return whether it did."""
+        """Write a key if its value equals `expected`, or with `expected=None` if the key does not
+        exist. Return whether it was written."""
         return bool(self.run(operations.cas(key, expected, value, lease)))
 
     def cas_revision(self, key: Text, expected: int, value: Text, *, lease: int = 0) -> bool:
-        """Write a key if it was last modified at the revision `expected` (0: no such key), and
-        return whether it was written."""
+        """Write a key if it was last modified at the revision `expected`, or with `expected=0` if
+        the key does not exist. Return whether it was written."""
         return bool(self.run(operations.cas_revision(key, expected, value, lease)))
 
     def put_version(self, key: Text, value: Text, version: int) -> int:
@@ -253,8 +257,8 @@ class Store(Closeable):
         return the new version.
 
         Raises NotFoundError, CompareFailed, or `VersionUnknown` if the request was retried and the
-        version no longer matches. Only the version identifies a retry: where keys are deleted and
-        start again at version 1, use `cas_revision`.
+        version no longer matches. The store recognizes a retry only by the version, and a deleted
+        key starts again at version 1. So use `cas_revision` for keys that may be deleted.
         """
         return int(self.run(operations.put_version(key, value, version)))
 
@@ -264,8 +268,8 @@ class Store(Closeable):
         then: Sequence[commands.Command],
         otherwise: Sequence[commands.Command] = (),
     ) -> Txn:
-        """Run the operations `then` if all compares hold, else `otherwise`. `engine.kv.commands`
-        builds compares and operations.
+        """Run a transaction: the operations in `then` if all `compares` hold, else those in
+        `otherwise`. `engine.kv.commands` builds compares and operations.
 
         All of it happens at one revision. Each list has at most 128 items, and may write a key only
         once. In a sharded store, all keys need the same hash tag, and ranges are refused.
@@ -287,10 +291,12 @@ class Store(Closeable):
     def pages(
         self, start: Text = b"", end: Text = b"", **options: Unpack[RangeOptions]
     ) -> Iterator[Page]:
-        """Yield the pages that `range` reads, at least one. `more` of the last page is set if
-        `limit` has left keys out.
+        """Yield the keys from `start` to before `end` as `Page` objects, one for each request, and
+        at least one. The options are those of `range`. `more` is set on the last page if `limit`
+        has left keys out.
 
-        A watch after the revision of the first page misses no change, though it may repeat one.
+        A watch that starts after the revision of the first page misses no change, though it may
+        report one that a later page already shows.
         """
         return _read_pages(self, reads.RangeCursor(start, end, **options))
 
@@ -364,8 +370,9 @@ class Store(Closeable):
     def lease(self, ttl: float, *, key: Text | None = None) -> Lease:
         """Grant a lease, which ends after `ttl` seconds unless it is kept alive.
 
-        In a sharded store a lease for any keys costs a write in every shard. If all its keys have
-        the same {hash tag}, name one of them as `key`: then it is granted in their shard only.
+        In a sharded store, a lease that can hold arbitrary keys costs a write in every shard. If
+        all its keys have the same {hash tag}, name one of them as `key`: then it is granted in
+        their shard only.
         """
         granted_at = monotonic()
         request = operations.in_shard_of(key, operations.lease_grant(ttl))
@@ -399,14 +406,14 @@ class Store(Closeable):
         `after=watch.after` continues.
 
         A watch that falls behind the event history raises `Compacted`, unless the replica can prove
-        that the watched keys have not changed in the gap. It cannot if keys with a similar prefix
-        were deleted, if the range has more than 10,000 keys, or if the gap began before a `compact`
-        or before the snapshot that the replica has loaded.
+        that the watched keys have not changed in the gap. That proof fails if keys with a similar
+        prefix were deleted, if the range has more than 10,000 keys, or if the gap began before a
+        `compact` or before the snapshot that the replica has loaded.
 
         Idle watches cost other requests nothing. One that is not read buffers 16 messages of
-        events, and delays no other. The watches of a client share 3,072 messages in flight, with at
-        least one for each. So thousands of watches get fewer, larger messages, and fall behind
-        sooner while their event loop is blocked.
+        events, and delays no other. All watches of a client together may have 3,072 messages in
+        flight, and each at least one. So thousands of watches get fewer, larger messages, and fall
+        behind sooner while their event loop is blocked.
         """
         begin, last = operations.watched_range(start, end, prefix)
         if after is None:
@@ -418,18 +425,18 @@ class Store(Closeable):
     # --- store ------------------------------------------------------------------------------------
 
     def info(self) -> Info:
-        """Return the revision, the size and other figures of the store."""
+        """Return the revision, the size and other statistics of the store."""
         info: Info = self.run(operations.info())
         return info
 
     def compact(self, revision: int) -> int:
-        """Discard the event history up to a revision; return the revision up to which it is
-        discarded."""
+        """Discard the event history up to `revision`, and return the revision up to which the
+        history is now discarded."""
         return int(self.run(operations.compact(revision)))
 
     def run(self, plan: PreparedRequest, timeout: float | None = None) -> Any:
-        """Run a request that `engine.kv.client.operations` built, with its own timeout if one is
-        given."""
+        """Run a request that was built by `engine.kv.client.operations`, and return its result.
+        `timeout`, in seconds, overrides the client's timeout."""
         if type(plan) is not CheckedRequest:
             plan = operations.checked(plan)
         timeout_ns = self._engine_timeout_ns if timeout is None else to_nanos(timeout)
@@ -440,8 +447,8 @@ class Store(Closeable):
         """Send several requests of `engine.kv.client.operations` at once, and return their results
         in the same order. Raises the first error.
 
-        The store carries them out in any order, and each write with `deduplicate` takes one of its
-        sessions. For many requests, or several about one key, use `pipeline`.
+        The store carries them out in any order, and each write with `deduplicate` occupies one of
+        the store's limited sessions. For many requests, or several about one key, use `pipeline`.
         """
         plans = operations.all_checked(plans)
         requests = self._engine_connections.current().exchange(plans, self._engine_timeout_ns)
@@ -451,8 +458,8 @@ class Store(Closeable):
         ]
 
     def run_steps(self, steps: reads.Steps[reads.Result]) -> reads.Result:
-        """Run a generator that yields lists of requests and is sent their results, as from
-        `run_all`. Return the generator's return value."""
+        """Drive a generator that yields lists of requests. Each list is run with `run_all`, and its
+        results are sent back into the generator. Return the generator's return value."""
         reads.check_steps(steps)
         try:
             requests = next(steps)
@@ -468,7 +475,8 @@ class Store(Closeable):
         return self._engine_connections.configuration
 
     def shard_count(self) -> int:
-        """Return the number of shards, or 1 unless the store is known to be sharded."""
+        """Return the number of shards. It is 1 if the store is not sharded, or not yet known to
+        be."""
         configuration = self._engine_connections.configuration
         return 1 if configuration is None else len(configuration.owners)
 
@@ -498,7 +506,8 @@ class Lease:
         self.key = key
         """Key in whose shard the lease is renewed and revoked; None for all shards."""
         self.expires_at = until
-        """Earliest end of the lease by the local clock; the store counts from a later moment."""
+        """Time, by `time.monotonic`, until which the lease lasts at least. It may last a little
+        longer, since the store starts counting when the request arrives."""
         self._engine_process = process_identity()
 
     def keep_alive(self, timeout: float | None = None) -> float:
@@ -511,8 +520,9 @@ class Lease:
         return left
 
     def revoke(self, timeout: float | None = None) -> None:
-        """End the lease, and return when its keys are deleted, 250 in each revision. Raises
-        NotFoundError if it has ended before."""
+        """End the lease, and return once all its keys are deleted. They are deleted in steps of
+        250, each step at a revision of its own. Raises NotFoundError if the lease has ended before.
+        """
         request = operations.in_shard_of(self.key, operations.lease_revoke(self.id))
         self.store.run(request, timeout)
 
@@ -528,14 +538,16 @@ class Lease:
 def connection_settings(
     cluster: Cluster, token: Path | None, via: Mapping[str, str] | None
 ) -> ConnectionSettings:
-    """Return the settings for the arguments of `Store`. Raises EngineError."""
+    """Resolve the arguments of `Store` into the endpoints and credentials for its connections.
+    Raises EngineError."""
     endpoints, keys = resolve_store(cluster, token)
     return ConnectionSettings(endpoints, keys, as_routes(via), KnownStore())
 
 
 def resolve_store(cluster: Cluster, token: Path | None) -> tuple[list[str], str | None]:
-    """Return the client endpoints that `cluster` lists, or those of the cluster in that folder or
-    cluster file, and the token file or keys to connect with. Raises EngineError."""
+    """Return the client endpoints of `cluster`, and the path of the token file or keys to connect
+    with. `cluster` is a list of endpoints, the folder of a cluster, or a cluster file. Raises
+    EngineError."""
     token = None if token is None else as_path(token, "token")
     if isinstance(cluster, ShardedEndpoints):
         return cluster, token

@@ -33,7 +33,8 @@ _OPERATIONS = {
     if row.in_txn and row.code != commands.DELETE_RANGE
 }
 _LEFT_OUT = ("lease", "limit", "flags")
-"""Arguments that JSON does not have; they are the last ones of their operations, and 0."""
+"""Arguments of operations that the JSON form of a transaction omits. They always come last, and are
+filled in with 0."""
 
 
 def parse_txn(text: str) -> tuple[list[Command], list[Command], list[Command]]:
@@ -101,7 +102,8 @@ _PARSERS: dict[str, Callable[..., Command]] = {
     "then": _parse_operation,
     "else": _parse_operation,
 }
-"""Parser of the rows in each field of a transaction."""
+"""Function that parses one item of the lists "if", "then" and "else" in the JSON of a
+transaction."""
 
 
 def format_answers(operations: Sequence[Command], answers: Sequence[Answer]) -> list[object]:
@@ -132,5 +134,6 @@ def _format_answer(op: int, answer: Answer) -> dict[str, object] | None:
 
 
 def _decode_text(data: bytes) -> str:
-    """Return data as text for people; different data may give the same text."""
+    """Decode bytes for display, with invalid UTF-8 escaped. Different bytes may give the same
+    text."""
     return data.decode("utf-8", "backslashreplace")

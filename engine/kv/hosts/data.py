@@ -1,11 +1,12 @@
 """The data directory of a host's replica, which is created at its first start.
 
-A replica that has a log and no file `first-start` has run before, and starts at once. The file is
-written when the replica has passed the check of `engine.kv.hosts.first_start`, and removed before
-it runs. Its content has no meaning.
+A replica that has a log and no file `first-start` has run before, and starts at once. That file is
+written when the replica has passed the check of `engine.kv.hosts.first_start`, and removed just
+before it runs. Its content has no meaning.
 
-All founders of a sharded store take part in one check, so that the other groups notice when all
-replicas of one have lost their data. Those of a later group or controller have a `Witness`.
+All founding members of a sharded store take part in one common check, so that the other groups
+notice when all replicas of one group have lost their data. The founders of a group or controller
+that was added later ask the rest of the store instead, through a `Witness`.
 """
 
 from __future__ import annotations
@@ -53,20 +54,25 @@ FIRST_REPORT, REPORT_INTERVAL = 2 * SECOND, 30 * SECOND
 
 
 class Witness(Protocol):
-    """Other parts of a sharded store, which know whether the founders of a later one have run. Both
-    methods raise ConnectionFailed or OutcomeUnknown if they do not answer, and RefusedError until
-    they have loaded a cluster file with the key of this replica."""
+    """Interface to the rest of a sharded store, which records whether the founders of a group or
+    controller that was added later have ever run.
+
+    Both methods raise ConnectionFailed or OutcomeUnknown if the store does not answer. They raise
+    RefusedError until its replicas have loaded a cluster file with this replica's key.
+    """
 
     def has_run(self) -> bool:
-        """Return whether one of the founders has run."""
+        """Return whether any founding member of this replica's group has run before."""
 
     def record_start(self) -> None:
-        """Record that a founder is about to run."""
+        """Record in the rest of the store that a founding member of this replica's group is about
+        to run."""
 
 
 def check_data(cluster: ClusterFile, replica: HostReplica) -> None:
-    """Raise RefusedError if a replica of a sharded store has the data directory of another one, or
-    has run and lost its own. Nothing is created, since a disk may only be unmounted."""
+    """Raise RefusedError if the data directory of a sharded store's replica belongs to another
+    replica, or if the replica has run before and its data is gone. This creates no files, since a
+    disk may merely be unmounted."""
     path = data_folder(cluster.folder, replica)
     has_id = os.path.lexists(os.path.join(path, "member"))
     if has_id and (member := read_member_id(path)) != replica.member:
@@ -98,8 +104,8 @@ def lost_data_error(replica: HostReplica, path: str) -> RefusedError:
 
 
 def needs_first_start(config: ReplicaConfig, replica: HostReplica) -> bool:
-    """Create the data directory if it is missing, and return whether its replica has never run.
-    Raises RefusedError if it belongs to another one, or UsageError."""
+    """Create the data directory if it is missing, and return whether the replica has never run.
+    Raises RefusedError if the directory belongs to another replica, or UsageError."""
     if (member := create_member_dir(config.folder, replica.member)) != replica.member:
         if os.path.exists(os.path.join(config.folder, FORCED)):
             raise RefusedError(
@@ -124,8 +130,9 @@ def run_first_start(
 ) -> None:
     """Wait until the other replicas confirm that this one has never run, and create its log.
 
-    The check begins again when the replicas in `current_file` change. `report` gets a line about
-    what it waits for. Raises RefusedError if it has run before, or another EngineError.
+    The check begins again when the replicas in `current_file()` change. `report` is called with a
+    line that says what is being waited for. Raises RefusedError if the replica has run before, or
+    another EngineError.
     """
     try:
         with closing(MemberDirectory(config.folder)) as member_dir:
@@ -147,7 +154,8 @@ def run_first_start(
 
 
 def write_first_log(directory: Directory, config: WalConfig, marker: SnapshotMarker) -> None:
-    """Begin a log after the entries of a snapshot, unless it exists. Raises DiskFull, OSError."""
+    """Create a replica's write-ahead log, starting after the snapshot that `marker` describes. Do
+    nothing if the log exists. Raises DiskFull or OSError."""
     with closing(WriteAheadLog.open(directory, config, lambda: secrets.randbits(64))) as log:
         if GROUP not in log.recovered:
             log.append((marker, HardState(GROUP, marker.term, 0)))
@@ -155,12 +163,13 @@ def write_first_log(directory: Directory, config: WalConfig, marker: SnapshotMar
 
 
 def founding_configuration(replicas: Iterable[HostReplica]) -> bytes:
-    """Return the first configuration of a group of these replicas."""
+    """Return the encoded Raft membership with which a new group of these replicas starts."""
     return encode_configuration(initial_configuration({one.member: one.peers for one in replicas}))
 
 
 def _move(source: str, target: str) -> None:
-    """Move a file, also to a data directory on a disk of its own. Raises OSError."""
+    """Move a file. If the target is on another disk, copy the file and delete the source. Raises
+    OSError."""
     try:
         os.rename(source, target)
     except OSError as error:
@@ -201,7 +210,9 @@ class _Starter:
         self._witness_problem = ""
 
     def _find_base(self) -> SnapshotMarker:
-        """Return the beginning of the log: a restored backup, the founders, or nothing."""
+        """Return the marker with which the replica's new log begins. It describes a restored backup
+        if there is one; otherwise it has only the founding members, or for an added replica no
+        members."""
         for path in filter(os.path.isdir, (self._restored, f"{self._member_dir.path}/log")):
             with closing(LocalDirectory(path)) as directory:
                 store = SnapshotStore(directory, GROUP)
@@ -218,8 +229,9 @@ class _Starter:
         return SnapshotMarker(GROUP, 0, 0, config)
 
     def _file_shows_earlier_run(self) -> bool:
-        """Return whether the cluster file has a change that needs this founder to have run. Members
-        are only changed in a group that has run, and with it all of its founders."""
+        """Return whether the cluster file proves that this founding member has run before.
+        Membership can change only in a group that has run, and a group runs only after all its
+        founders have started."""
         cluster, own = self._cluster, self._replica
         if not own.later:
             founders = [one for one in cluster.replicas if one.founder and not one.later]
@@ -230,7 +242,9 @@ class _Starter:
         return is_younger or not all(one.founder for one in self._own_group)
 
     def _is_witnessed(self, witness: Witness, stage: str) -> bool:
-        """Return whether the witness allows the step to this stage. Raises RefusedError."""
+        """Consult the rest of the sharded store before this replica advances to `stage`. Return
+        False if it cannot be reached yet. Raises RefusedError if it shows that this group has run
+        before, so that the replica has lost its data."""
         try:
             if stage == RUNNING:
                 witness.record_start()
@@ -248,7 +262,8 @@ class _Starter:
         report: Callable[[str], None],
         witness: Witness | None,
     ) -> bool:
-        """Return True when the replica may run, or False when the cluster file has changed."""
+        """Exchange start states with the other replicas until this one may run, and return True.
+        Return False if the cluster file changes first."""
         environment, check = self._environment, self._check
         if self._replica.founder and check.stage == NEW:
             check.has_lost_data = self._file_shows_earlier_run()

@@ -30,18 +30,19 @@ NEW, CHECKED, RUNNING = "new", "checked", "running"
 
 @register_message(216)
 class GetStartState(Record):
-    """Request of a replica that has not run yet. The reply is `StartState`."""
+    """Request from a replica that has not run yet, which asks another replica whether it has
+    started. The reply is `StartState`."""
 
     sender: int
 
 
 @register_message(217)
 class StartState(Record):
-    """Stage of a replica. `origin` is a checksum of the founders and the data with which it will
-    start; 0 if it runs already.
+    """Reply to `GetStartState`: how far `sender` is in its first start (NEW, CHECKED or RUNNING).
 
-    `has_joined` is set if the requesting replica has a vote or entries. `voters` is empty unless
-    the sender is the leader and waits for that replica to join.
+    `origin` is a checksum of the founders and the data with which the sender will start; 0 if it
+    runs already. `has_joined` is set if the requesting replica already has a vote or log entries.
+    `voters` is empty unless the sender is the leader and is waiting for that replica to join.
     """
 
     sender: int
@@ -53,7 +54,7 @@ class StartState(Record):
 
 
 def running_state(raft: "Raft", request: GetStartState) -> StartState:
-    """Return the reply of a running replica."""
+    """Return the `StartState` with which a replica that is already running answers `request`."""
     current, role = raft.membership.current, raft.role
     member = current.member(request.sender)
     has_joined = member is not None and member.role != JOINING
@@ -64,12 +65,14 @@ def running_state(raft: "Raft", request: GetStartState) -> StartState:
 
 
 class FirstStart:
-    """Stage of a replica that has not run yet, from the replies of the `others`, by member ID."""
+    """Decides from the replies of the other replicas when one that has no data yet may start, or
+    whether it has lost its data. `others` are their member IDs."""
 
     def __init__(self, others: Collection[int], stage: str, *, is_founder: bool) -> None:
         self.stage = stage
         self.has_lost_data = False
-        """Set if this replica has run before, and so must not start."""
+        """True if this replica has run before although it has no data, so that it must not
+        start."""
         self._others, self._is_founder = others, is_founder
         self._replies: dict[int, StartState] = {}
 
@@ -85,7 +88,8 @@ class FirstStart:
         return [member for member in self._others if member not in self._replies]
 
     def next_stage(self) -> str:
-        """Return the stage that the replies allow. The caller records it, then sets `stage`."""
+        """Return the stage (NEW, CHECKED or RUNNING) that the replies so far allow. The caller
+        records it on disk, and then sets `stage`."""
         if self.has_lost_data:
             return self.stage
         replies = self._replies.values()

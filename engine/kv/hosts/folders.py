@@ -56,7 +56,8 @@ from engine.wire import keyring
 
 DATA, RESTORED, INITIAL = "data", "restored", "initial"
 DEFAULT_REPLICAS = 3
-"""Replicas of each group of a sharded store by default, and of its controller at most."""
+"""Default number of replicas in each group of a sharded store, and the maximum for its
+controller."""
 ALLOWED_HEAD = """\
 # Allowed keys. The lines of replica-1, replica-2, … follow cluster.toml; change others with
 # `engine keys allow` and `engine keys revoke`.
@@ -71,9 +72,13 @@ KeyPair = tuple[str, str]
 def create_cluster(
     folder: str, addresses: Sequence[HostAddress], group_count: int = 0, replica_count: int = 0
 ) -> ClusterFile:
-    """Create the operator's folder, with those of the hosts and the clients in it. With groups the
-    store is sharded, and each of its parts needs an `InitialSnapshot`. Raises RefusedError if the
-    folder is not empty, or UsageError."""
+    """Create the operator's folder for a new store on several hosts, with a folder for each host
+    and for the clients inside it.
+
+    With `group_count`, the store is sharded; the caller must then write an `InitialSnapshot` for
+    each group and for the controller. Raises RefusedError if the folder is not empty, or
+    UsageError.
+    """
     replicas: list[HostReplica] = []
     hosts: dict[HostAddress, dict[HostReplica, KeyPair]] = {address: {} for address in addresses}
     for part, address in _place_replicas(addresses, group_count, replica_count):
@@ -97,8 +102,9 @@ def create_cluster(
 def _place_replicas(
     addresses: Sequence[HostAddress], group_count: int, replica_count: int
 ) -> list[tuple[int | None, HostAddress]]:
-    """Return the part and the host of each replica of a new store. The parts of a sharded one take
-    the hosts in turn. Raises UsageError."""
+    """Assign the replicas of a new store to hosts, and return (group, host) for each. The group is
+    None in an unsharded store, which has one replica on each host. In a sharded store, the hosts
+    are assigned round-robin. Raises UsageError."""
     if not group_count:
         return [(None, address) for address in addresses]
     replica_count = replica_count or min(len(addresses), DEFAULT_REPLICAS)
@@ -120,11 +126,12 @@ def _place_replicas(
 def new_group(
     cluster: ClusterFile, part: int, addresses: Sequence[HostAddress] | None = None
 ) -> Iterator[ClusterFile]:
-    """Provide a cluster file in which a part of a sharded store has new founders, by default at the
-    addresses of the replicas that they replace. Raises EngineError.
+    """Create new founding replicas for a group or the controller of a sharded store, and yield the
+    changed cluster file. By default they get the addresses of the replicas that they replace.
 
-    The block has their folders, and may write an `InitialSnapshot`. At its end the cluster file is
-    written; after an error the folders are removed.
+    Their folders exist during the block, which may write an `InitialSnapshot` into them. The
+    cluster file is written at the end of the block; after an error the folders are removed instead.
+    Raises EngineError.
     """
     addresses = addresses or [replica.address for replica in cluster.replicas_of(part)]
     replicas = [replica for replica in cluster.replicas if replica.group != part]
@@ -141,8 +148,9 @@ def new_group(
 
 @contextmanager
 def adding_replicas(cluster: ClusterFile, added: Mapping[HostReplica, KeyPair]) -> Iterator[None]:
-    """Create a folder for each added replica of a changed cluster file, and write that file at the
-    end of the block. After an error the folders are removed. Raises EngineError."""
+    """Create a host folder for each of the `added` replicas, and write the changed cluster file
+    `cluster` at the end of the block. If the block fails, remove the folders instead. Raises
+    EngineError."""
     check_replicas(cluster.replicas)
     folders = []
     try:
@@ -157,21 +165,22 @@ def adding_replicas(cluster: ClusterFile, added: Mapping[HostReplica, KeyPair]) 
 
 
 def check_new_folder(folder: str) -> None:
-    """Raise RefusedError if there is something in a folder."""
+    """Raise RefusedError if `folder` exists and is not empty; `lost+found` is ignored."""
     if os.path.isdir(folder) and set(os.listdir(folder)) - {LOST_AND_FOUND}:
         raise RefusedError(f"{folder} is not empty: name a new folder.")
 
 
 def create_private_folder(folder: str) -> None:
-    """Create a folder, or take an empty one, and close it to other users. Raises RefusedError,
-    UsageError or OSError."""
+    """Create a folder, or use an existing empty one, and make it inaccessible to other users.
+    Raises RefusedError, UsageError or OSError."""
     check_new_folder(folder)
     create_directory(folder)
     make_private(folder)
 
 
 def _remove_new_folder(folder: str) -> None:
-    """Remove a folder; of a volume, only what was written to it."""
+    """Remove a folder. If it is the root of a mounted volume, remove only its content and keep
+    `lost+found`."""
     if not os.path.isdir(os.path.join(folder, LOST_AND_FOUND)):
         remove_tree(folder)
         return
@@ -182,8 +191,8 @@ def _remove_new_folder(folder: str) -> None:
 
 @contextmanager
 def new_folder(folder: str) -> Iterator[None]:
-    """Create a private folder, and remove it again if it cannot be filled. Raises RefusedError or
-    UsageError."""
+    """Create a private folder for the block to fill, and remove it again if the block fails. Raises
+    RefusedError or UsageError."""
     try:
         create_private_folder(folder)
         try:
@@ -204,8 +213,9 @@ def new_replica(number: int, address: HostAddress) -> tuple[HostReplica, KeyPair
 
 
 def create_host_folder(cluster: ClusterFile, replica: HostReplica, pair: KeyPair) -> str:
-    """Create the folder for the host of one replica in the operator's folder, and return its path.
-    It allows the same keys as the operator's folder. Raises EngineError."""
+    """Create, inside the operator's folder, the folder that is to be copied to the host of one
+    replica, and return its path. It gets the operator's list of allowed keys. Raises EngineError.
+    """
     name = _folder_name(replica.address)
     if replica.group is not None:
         name = f"{_folder_name(HostAddress(replica.address.host))}-{key_name(replica)}"
@@ -255,8 +265,8 @@ def _write_copy(cluster: ClusterFile, path: str) -> None:
 
 
 def update_cluster(cluster: ClusterFile) -> None:
-    """Write a changed cluster file into the operator's folder and the folders in it. Raises
-    EngineError."""
+    """Write a changed cluster file into the operator's folder, and into the folders of the hosts
+    and clients inside it. Raises EngineError."""
     try:
         _write_copy(cluster, cluster.path)
         applications = [os.path.join(cluster.folder, role) for role in APPLICATION_ROLES]
@@ -286,14 +296,16 @@ def data_folder(folder: str, replica: HostReplica) -> str:
 
 
 def initial_folder(folder: str, replica: HostReplica) -> str:
-    """Return the directory with the first snapshot of a replica in the folder of its host."""
+    """Return the path, inside a host's `folder`, of the directory that holds a replica's first
+    snapshot until its first start."""
     if replica.group is None:
         return os.path.join(folder, RESTORED)
     return os.path.join(folder, INITIAL, str(replica.id))
 
 
 def replica_key(folder: str, name: str = REPLICA) -> str:
-    """Return a public key in the folder of a host. Raises NotFoundError or RefusedError."""
+    """Read the public key called `name` from the key folder inside a host's `folder`. Raises
+    NotFoundError or RefusedError."""
     path = os.path.join(folder, KEYS, name + keyring.PUBLIC)
     try:
         return keyring.parse_key(keyring.read_public(path), "public")[1]

@@ -1,4 +1,5 @@
-"""`--force-new-cluster` in the folder of a host, whose cluster file names the member IDs."""
+"""`--force-new-cluster` for a store on several hosts. It also updates the cluster file, since the
+surviving replica gets a new member ID."""
 
 from __future__ import annotations
 
@@ -13,9 +14,9 @@ from engine.runtime.stderr_log import log_warning
 
 
 def force_new_host(given: ReplicaConfig) -> None:
-    """Make the replica in the folder of a host the only voter of a new group, and the only replica
-    in its cluster file. After a crash between the two, a second call completes the file. Raises
-    EngineError."""
+    """Make the replica in a host's folder the only voter of a new group, and then the only replica
+    in its cluster file. After a crash between these two steps, calling this again updates the file.
+    Raises EngineError."""
     cluster = read_host_folder(given.folder)
     if cluster.is_sharded:
         raise sharded_store_error()

@@ -16,9 +16,13 @@ from engine.storage.snapshots import SnapshotStore, SnapshotWriter
 
 
 class InitialSnapshot(Closeable):
-    """Snapshot up to entry `last` of this term for a part of a sharded store, or with None for
-    another store. Write its chunks, then call `finish`. It is a context manager, and all methods
-    may raise DiskFull or OSError."""
+    """Writes the snapshot with which a new group starts into the host folder of each of its
+    replicas. The snapshot ends with entry `last` of `term`. `part` selects a group or the
+    controller of a sharded store, and is None otherwise.
+
+    Call `write` for each chunk, then `finish`. It is a context manager, and all methods may raise
+    DiskFull or OSError.
+    """
 
     def __init__(self, cluster: ClusterFile, part: int | None, last: int, term: int) -> None:
         self.replicas = cluster.replicas_of(part)

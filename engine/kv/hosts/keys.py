@@ -21,7 +21,8 @@ from engine.wire.keyring import Allowed
 KEYS = "keys"
 REPLICA, ADMIN, CLIENT = "replica", "admin", "client"
 APPLICATION_ROLES = (CLIENT, READER)
-"""Roles are also the names of the key files, and of the folders for applications."""
+"""Roles of the keys that applications use. Each role is also the name of its key files, and of the
+folder that is given to such applications."""
 LOCK_SECONDS = 10.0
 
 _REPLICA_LINE = re.compile(r"replica \S+ replica-[0-9]+( .*)?")
@@ -34,8 +35,9 @@ def key_folder(cluster: ClusterFile) -> str:
 
 
 def client_keys(cluster: ClusterFile, given: str | None) -> str:
-    """Return the keys with which to connect: those that the caller has given, otherwise those
-    beside the cluster file, which take precedence over `$ENGINE_KEYS`. Raises EngineError."""
+    """Return the path of the keys with which a client connects to the store of a cluster file. Keys
+    that the caller has `given` come first, then those beside the cluster file, and last
+    `$ENGINE_KEYS`. Raises EngineError."""
     folder = key_folder(cluster)
     is_default = given is None or given == os.environ.get("ENGINE_KEYS")
     if is_default and os.path.isdir(folder) and not host_keys(cluster.folder):
@@ -53,12 +55,14 @@ def client_keys(cluster: ClusterFile, given: str | None) -> str:
 
 
 def key_name(replica: HostReplica) -> str:
-    """Return the name of a replica's key files. A host of a sharded store has several replicas."""
+    """Return the name of a replica's key files: "replica", or "replica-ID" in a sharded store,
+    where a host has several replicas."""
     return REPLICA if replica.group is None else f"{REPLICA}-{replica.id}"
 
 
 def host_keys(folder: str) -> list[str]:
-    """Return the names of the replicas' secret keys in a folder; it is a host's if there is one."""
+    """Return the names of the replicas' secret keys in `folder`. Only the folder of a host has
+    any."""
     try:
         names = sorted(os.listdir(os.path.join(folder, KEYS)))
     except OSError:
@@ -72,8 +76,9 @@ def has_key(cluster: ClusterFile, role: str) -> bool:
 
 
 def update_allowed(cluster: ClusterFile) -> bool:
-    """Allow exactly the replicas of the cluster file in the key folder beside it, and return
-    whether that was a change. Raises NotFoundError or RefusedError."""
+    """Update the list of allowed keys beside a cluster file, so that its replica entries match the
+    replicas in that file. Return whether the list has changed. Raises NotFoundError or
+    RefusedError."""
     keyring.check_key_folder(key_folder(cluster))
     path = os.path.join(key_folder(cluster), keyring.ALLOWED)
     if not _updated_text(cluster, path):

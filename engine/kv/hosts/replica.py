@@ -27,8 +27,8 @@ RELOAD_SECONDS = 0.25
 
 
 def read_host_folder(folder: str) -> ClusterFile:
-    """Return the cluster file in the folder of a host, and allow the keys in it. Raises
-    EngineError."""
+    """Read the cluster file in a host's folder, and update the list of allowed keys to match it.
+    Raises EngineError."""
     cluster = read_cluster_file(folder)
     if not host_keys(cluster.folder):
         raise UsageError(
@@ -41,15 +41,16 @@ def read_host_folder(folder: str) -> ClusterFile:
 
 
 def host_replica(cluster: ClusterFile, number: int = 0) -> HostReplica:
-    """Return the replica of the host beside a cluster file; in a sharded store that with this id.
-    Raises EngineError."""
+    """Return the replica that runs in the host folder of this cluster file. A host of a sharded
+    store has several, so `number` selects one by id. Raises EngineError."""
     if number and not cluster.is_sharded:
         raise UsageError(f"{cluster.folder} has a single replica: start it without --replica.")
     return replica_of_key(cluster, f"{REPLICA}-{number}" if number else REPLICA)
 
 
 def replica_of_key(cluster: ClusterFile, name: str) -> HostReplica:
-    """Return the replica whose key has this name beside the cluster file. Raises EngineError."""
+    """Return the replica in the cluster file whose public key matches the key file `name` in the
+    host's folder. Raises EngineError."""
     if name in host_keys(cluster.folder):
         key = replica_key(cluster.folder, name)
         for replica in cluster.replicas:
@@ -63,8 +64,8 @@ def replica_of_key(cluster: ClusterFile, name: str) -> HostReplica:
 
 
 def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig) -> ReplicaConfig:
-    """Return the start parameters of a replica; endpoints that are `given` take precedence over
-    those for which it listens by default."""
+    """Complete the start parameters `given` with the data folder, addresses and keys that the
+    cluster file defines for `replica`. Listening addresses that are set in `given` are kept."""
     peers, clients, admin = listen_address(replica).endpoints
     return given._replace(
         folder=data_folder(cluster.folder, replica),
@@ -79,7 +80,8 @@ def host_config(cluster: ClusterFile, replica: HostReplica, given: ReplicaConfig
 
 
 def follow_cluster_file(cluster: ClusterFile) -> Callable[[], ClusterFile]:
-    """Follow changes of the cluster file from now on, and return a function for its content."""
+    """Start a thread that reloads the cluster file whenever it changes. Return a function that
+    returns its latest content."""
     versions = deque([cluster], maxlen=1)
     path = os.path.abspath(cluster.path)
     start_thread("cluster file", partial(_follow_cluster_file, path, versions.append))
@@ -109,10 +111,11 @@ def prepare_start(
 
 
 def listen_address(replica: HostReplica) -> HostAddress:
-    """Return where a replica listens.
+    """Return the address on which a replica listens.
 
-    With a host name that is every interface: the name may not resolve yet, its address may change,
-    and many systems resolve their own name to a loopback address.
+    If the cluster file gives a host name, the replica listens on every interface. The name may not
+    resolve yet, its address may change, and many systems resolve their own name to a loopback
+    address.
     """
     address = replica.address
     if replica.listen is not None or address.host == "localhost":

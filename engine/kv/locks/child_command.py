@@ -23,10 +23,10 @@ _IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
 
 class ChildCommand(Closeable):
-    """A command that is forked at once and waits for `start`.
+    """Child process for a command. It is forked at once, but runs the command only after `start`.
 
-    Later there are threads, and the code between fork and exec must not need a lock that one of
-    them held. The command is killed if this process is killed.
+    The fork comes early because this process starts threads later, and a child forked then could
+    need a lock that one of them held. The command is killed if this process is killed.
     """
 
     def __init__(self, arguments: Sequence[str], signals: SignalQueue, terminal: Terminal) -> None:
@@ -76,17 +76,16 @@ class ChildCommand(Closeable):
             os._exit(127)
 
     def start(self, token: int, *, foreground: bool) -> None:
-        """Let it run, in the foreground of the terminal if `foreground`."""
+        """Let the child run the command, with the fencing `token` in ENGINE_LOCK_TOKEN. With
+        `foreground`, the command becomes the terminal's foreground process group."""
         try:
             os.write(self._start_pipe, f"{int(foreground)} {token}".encode())
         except BrokenPipeError:
             pass  # it was killed, which `poll` detects
 
     def poll(self) -> int:
-        """Update `code` and `stopped_by`.
-
-        Return the signal if it was stopped since the last call and still is; otherwise 0.
-        """
+        """Update `code` and `stopped_by` without blocking. If the process was stopped since the
+        last call and still is, return the signal that stopped it; otherwise 0."""
         new_stop = 0
         while self.code is None:
             pid, status = os.waitpid(self.pid, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
@@ -102,19 +101,20 @@ class ChildCommand(Closeable):
         return new_stop
 
     def check_started(self) -> None:
-        """Raise UsageError if it has ended because there is no such program."""
+        """Raise UsageError if the process has ended because the program could not be executed."""
         number = os.read(self._failure_pipe, 16)
         if number:
             why = os.strerror(int(number))
             raise UsageError(f"{self.arguments[0]!a} cannot be run: {why}.")
 
     def send_signal(self, number: int) -> bool:
-        """Send a signal to the process group. False: the group is empty, or belongs to another
-        user."""
+        """Send a signal to the command's process group. Return False if the group is empty, or
+        belongs to another user."""
         return signal_group(self.pid, number)
 
     def close(self) -> None:
-        """Kill it if it was not started, or has not ended."""
+        """Kill the child's process group unless the child has already ended, and close the
+        pipes."""
         os.close(self._start_pipe)
         os.close(self._failure_pipe)
         if self.code is None and self.send_signal(signal.SIGKILL):
@@ -156,7 +156,8 @@ class Terminal(OpenFile):
 
 
 def is_piped(fd: int) -> bool:
-    """Return whether a descriptor leads to another process, such as a pager."""
+    """Return whether a descriptor is a pipe or a socket, and so leads to another process, such as a
+    pager."""
     try:
         mode = os.fstat(fd).st_mode
     except OSError:

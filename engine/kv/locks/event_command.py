@@ -40,7 +40,8 @@ class EventCommand:
         return UsageError(f"{self.arguments[0]!a} cannot be run: {why}.")
 
     def run(self, event: Event, after: int, signals: SignalQueue) -> int:
-        """Run the command and return its exit code; `after` is where a later watch continues.
+        """Run the command for one event, and return its exit code. `after` is the revision from
+        which a later watch would continue, and is passed in ENGINE_WATCH_AFTER.
 
         Signals are passed on, and raise `StoppedBySignal` once the command has ended. The command
         is killed if this process is killed. Raises UsageError.

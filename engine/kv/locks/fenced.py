@@ -54,14 +54,15 @@ class FencedLock(LockProtocol[Store]):
     * `value` describes the holder to others, which read it with `holder`.
     * `auto_renew` lets a thread renew the lease during a `with` block. Set it to False, and call
       `keep_alive` yourself, if a holder that hangs should lose the lock.
-    * `on_lost` is a function that this thread calls with the error if the lock is lost.
+    * `on_lost` is a function that the renewing thread calls with the error if the lock is lost.
 
     The thread renews after each third of `ttl`, but not while a C function holds the GIL. It
     reports a loss when a renewal finds one, or when renewals have failed until a sixth of the lease
     is left; `check_held` then raises LockLost.
 
     Any thread may renew or release the lock, but each contender needs an object of its own. A
-    forked child does not hold the lock of its parent, and leaves it alone at the end of a block.
+    forked child does not hold the lock of its parent, and does not release it at the end of a
+    `with` block.
 
     Each client that holds or awaits the lock has one key: `NAME/` and the id of its lease in 16 hex
     digits. No other key counts, so `users/1` does not block the lock `users`, nor does the lock
@@ -70,7 +71,8 @@ class FencedLock(LockProtocol[Store]):
     """
 
     __renewal: tuple[int, threading.Event] | None = None
-    """Process whose thread renews the lease, and the event that stops it."""
+    """Identity of the process whose thread renews the lease, and the event that stops that thread;
+    None if there is no such thread."""
 
     def acquire(self, timeout: float | None = None) -> int:
         """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds.
@@ -119,13 +121,14 @@ class FencedLock(LockProtocol[Store]):
         self._run(self._release())
 
     def abandon(self) -> None:
-        """Release the lock, or leave the queue, if the store responds soon; otherwise the lease
-        expires."""
+        """Release the lock, or stop waiting for it, on a best-effort basis. If the store does not
+        respond soon, give up without an error; the lease then expires by itself."""
         self._run(self._abandon())
 
     def holder(self, timeout: float | None = None) -> KeyValue | None:
-        """Return the holder's key with its value, and the token as `created`; None if the lock is
-        free. `timeout` replaces that of the store."""
+        """Return the key of the current holder, or None if the lock is free. Its `value` describes
+        the holder, and its `created` is the fencing token. `timeout` overrides the store's timeout.
+        """
         return self._run(self._holder(timeout))
 
     def __enter__(self) -> int:
@@ -153,7 +156,8 @@ class FencedLock(LockProtocol[Store]):
         return True
 
     def __stop_renewal(self) -> None:
-        """Let the thread end, without waiting: it may be in a request, or in `on_lost`."""
+        """Tell the renewing thread to stop, but do not wait for it: it may be blocked in a request,
+        or be running `on_lost`."""
         renewal, self.__renewal = self.__renewal, None
         if renewal is not None and renewal[0] == process_identity():
             renewal[1].set()

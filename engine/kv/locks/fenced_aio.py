@@ -1,5 +1,5 @@
-"""Locks and leader elections for asyncio. They exclude those of `engine.kv.locks.fenced` and of
-`engine kv lock` with the same name.
+"""Locks and leader elections for asyncio. A lock here is the same lock as one of the same name in
+`engine.kv.locks.fenced` or `engine kv lock`.
 
     lock = AsyncFencedLock(store, "backup")
     async with lock as token, lock.renewing():
@@ -32,7 +32,8 @@ from engine.runtime.forks import process_identity
 __all__ = ["AsyncElection", "AsyncFencedLock", "LockLost", "NotAcquired"]
 
 CANCEL_SECONDS = 1.0
-"""Maximum time that a cancelled `acquire` waits until it has left the queue."""
+"""Maximum time that a cancelled `acquire` waits for the store to remove it from the lock's
+queue."""
 
 
 class AsyncFencedLock(LockProtocol[AsyncStore]):
@@ -43,7 +44,8 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
     """
 
     __renewal: tuple[int, asyncio.Future[None], asyncio.Task[None]] | None = None
-    """Process whose task renews the lease, the future that stops the task, and the task."""
+    """Identity of the process whose task renews the lease, the future that stops that task, and the
+    task itself; None if there is no such task."""
 
     async def acquire(self, timeout: float | None = None) -> int:
         """Wait for the lock and return the token. Raises NotAcquired after `timeout` seconds. A
@@ -135,7 +137,9 @@ class AsyncFencedLock(LockProtocol[AsyncStore]):
             await asyncio.wait([stopped], timeout=await self._run(self._renew_in_block()))
 
     async def _run(self, steps: Steps[T], *, shielded: bool = False) -> T:
-        """Run the steps. With `shielded`, a request is sent even if the task is cancelled."""
+        """Drive one operation of `LockProtocol`: perform each request or watch that the generator
+        yields, and return its result. With `shielded`, a request is sent even if the task is
+        cancelled."""
         try:
             step = next(steps)
             while True:

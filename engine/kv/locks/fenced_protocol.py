@@ -34,17 +34,20 @@ from engine.runtime.forks import process_identity
 from engine.sansio import SECOND, to_nanos
 
 RENEW_BELOW_SHARE = 2 / 3
-"""A lease is renewed when less than this share of it is left."""
+"""A lock's lease is renewed when less than this fraction of its ttl is left."""
 LOST_BELOW_SHARE = 1 / 6
-"""The loss of a lock is reported when renewals have failed until only this share is left."""
+"""A lock is reported as lost if renewals keep failing until only this fraction of its ttl is
+left."""
 RETRY_SECONDS = 0.05
 """Pause after a renewal that has failed."""
 PAGE_KEYS = 1000
-"""Number of keys that one request reads in search of the lock's own."""
+"""Number of keys that one request reads while the keys of a lock's queue are collected. Other keys
+may share their prefix."""
 ABANDON_SECONDS = 10.0
 """Maximum time that `abandon` waits for the store."""
 HOLDER_SECONDS = 5.0
-"""Maximum time that the error of a timeout waits for the holder's value."""
+"""Maximum time spent on looking up who holds the lock, for the message of NotAcquired after a
+timeout."""
 
 
 class LockLost(EngineError):
@@ -59,15 +62,17 @@ class NotAcquired(RefusedError):
 
 
 class Run(Record):
-    """Step that runs a request, within `seconds` or the timeout of the store."""
+    """Instruction from the lock protocol to its driver: run `request`, with `seconds` as its
+    timeout, or with None the store's timeout."""
 
     request: PreparedRequest
     seconds: float | None = None
 
 
 class AwaitDeletion(Record):
-    """Step that watches a key after a revision for at most `seconds`. Its result is None if the key
-    has changed, and otherwise the revision after which to go on."""
+    """Instruction from the lock protocol to its driver: watch `key` after the revision `after`, for
+    at most `seconds`. The result is None if the key has changed, and otherwise the revision from
+    which to keep watching."""
 
     key: bytes
     after: int
@@ -84,11 +89,14 @@ class AnyStore(Protocol):
 T = TypeVar("T")
 S = TypeVar("S", bound=AnyStore)
 Steps = Generator[Run | AwaitDeletion, Any, T]
-"""Operation of a lock. It is sent the result of each step, or thrown its EngineError."""
+"""Type of a generator that implements an operation of a lock without I/O. It yields `Run` and
+`AwaitDeletion` instructions. The driver sends back each result, or throws the EngineError into it.
+"""
 
 
 class Claim:
-    """Place of one process in the queue of a lock; it holds the lock once it has a `token`."""
+    """One process's attempt to get a lock: its lease, and its key in the lock's queue. The process
+    holds the lock once `token` is set."""
 
     def __init__(self) -> None:
         self.process = process_identity()
@@ -97,14 +105,16 @@ class Claim:
         self.expires_at = 0.0
         """Earliest end of the lease by the local clock."""
         self.loss: LockLost | None = None
-        """Why a renewal has found that the lock is lost, or may soon be."""
+        """Error to raise after a renewal has found that the lock is lost, or may soon be; otherwise
+        None."""
         self.has_ended = False
-        """Set once the store has confirmed the loss."""
+        """True once the store has confirmed that the lock is lost, so that renewals stop."""
         self.on_loss: list[Callable[[], object]] = []
 
 
 class Queue(Record):
-    """Keys of a lock without their values, oldest first, and the revision of the first read."""
+    """Keys of the clients that hold or await a lock, oldest first and without their values.
+    `revision` is that of the first page that was read."""
 
     keys: list[KeyValue]
     revision: int
@@ -119,8 +129,12 @@ def _name_text(name: object) -> str:
 
 
 class LockProtocol(Generic[S]):
-    """State of a lock, and its operations as steps. Threads or tasks may share it, but only one of
-    them can hold or await it. A forked child does not inherit the hold of its parent."""
+    """State and logic of a lock, shared by `FencedLock` and `AsyncFencedLock`. Its operations are
+    generators that leave the I/O to those subclasses.
+
+    Threads or tasks may share the object, but only one of them at a time can hold or await the
+    lock. A forked child does not hold the lock of its parent.
+    """
 
     __unreleased: Claim | None = None
 
@@ -146,7 +160,8 @@ class LockProtocol(Generic[S]):
         """Prefix of the lock's keys in a store that is not sharded."""
         self._tagged_prefix = tagged_prefix(name if isinstance(name, str) else _name_text(name))
         self._claims: dict[int, Claim] = {}
-        """Claims of this process and of its ancestors."""
+        """Current attempt to get or hold the lock, by process identity. After a fork it also has
+        the parent's, which the child must not use."""
 
     @property
     def token(self) -> int:
@@ -211,7 +226,8 @@ class LockProtocol(Generic[S]):
             )
 
     def _take_claim(self, only: Claim | None = None) -> Claim | None:
-        """Remove and return the claim of this process, unless it is another one than `only`."""
+        """Remove and return this process's `Claim` on the lock, if any. If `only` is given and the
+        current claim is a different one, change nothing and return None."""
         if only is not None and self._own_claim() is not only:
             return None
         self.__set_token(0)
@@ -220,7 +236,8 @@ class LockProtocol(Generic[S]):
     # --- acquiring --------------------------------------------------------------------------------
 
     def _acquire(self, claim: Claim, timeout: float | None) -> Steps[int]:
-        """Wait for the lock. After any exception the caller runs `_abandon`."""
+        """Join the lock's queue, wait until this client is first, and return the fencing token.
+        After any exception, the caller must run `_abandon`."""
         deadline = None if timeout is None else monotonic() + to_nanos(timeout) / SECOND
         yield from self.__repeat_release()
         while True:
@@ -262,9 +279,10 @@ class LockProtocol(Generic[S]):
     def _read_queue(
         self, prefix: bytes, shard: bytes | None, seconds: float | None
     ) -> Steps[Queue]:
-        """Read the lock's keys with a prefix, in the shard of a key or in all.
+        """Read the keys of all clients that hold or await the lock, under `prefix`. Only the shard
+        of the key `shard` is read, or with None all shards.
 
-        The pages are of different moments, but miss no key that exists all the time.
+        The pages are read at different moments, but no key that exists throughout is missed.
         """
         start: bytes | None = lock_key(prefix, 1)
         end, found, revisions = lock_key(prefix, commands.INTEGER_MAX + 1), [], []
@@ -281,7 +299,9 @@ class LockProtocol(Generic[S]):
     def _next_possible_key(
         self, prefix: bytes, last: bytes, shard: bytes | None, seconds: float | None
     ) -> Steps[bytes | None]:
-        """Skip the keys after `last` that belong to no lease: the program may have millions."""
+        """Return the next key after `last` that could be in the lock's queue, or None. Lock keys
+        are named after leases, so the list of leases lets the search skip the program's own keys
+        with the same prefix, of which there may be millions."""
         lowest = min(lowest_lease_after(prefix, last), commands.INTEGER_MAX - commands.AFTER_ID)
         request = operations.leases_after(max(0, lowest - 1))
         try:
@@ -305,8 +325,9 @@ class LockProtocol(Generic[S]):
             yield from self._wait_for_deletion(predecessor, queue.revision, claim, deadline)
 
     def _find_old_key(self, seconds: float | None) -> Steps[tuple[KeyValue, int] | None]:
-        """Return the first key from before the store was sharded, without its value, and the
-        revision at which it was read; None if none is left."""
+        """Look for clients that took or awaited this lock before the store was sharded. Return the
+        oldest such key, without its value, and the revision at which it was read; None if none is
+        left."""
         prefix = self._plain_prefix
         if prefix == self._tagged_prefix:
             return None
@@ -324,7 +345,9 @@ class LockProtocol(Generic[S]):
     def _wait_for_deletion(
         self, key: bytes, revision: int | None, claim: Claim, deadline: float | None
     ) -> Steps[None]:
-        """Wait until a key may have been deleted, and keep this client's lease alive."""
+        """Wait until `key` changes after `revision`, or until its events are compacted, so that the
+        caller must check the queue again. Keep this client's lease alive meanwhile. Raises
+        NotAcquired at `deadline`."""
         while revision is not None:
             seconds = self.ttl * (1 - RENEW_BELOW_SHARE)
             if deadline is not None:
@@ -339,7 +362,8 @@ class LockProtocol(Generic[S]):
             yield from self._renew_if_needed(claim)
 
     def _describe_holder(self, own: Claim) -> Steps[str]:
-        """Return the value and the token of the holder for a message, if they are known."""
+        """Describe the current holder by its value and token, for an error message. Return "others"
+        if they are unknown."""
         with suppress(EngineError):
             found = yield from self._holder(HOLDER_SECONDS)
             if found is not None and found.value and found.key != own.key:
@@ -405,7 +429,8 @@ class LockProtocol(Generic[S]):
         return self.__auto_renew
 
     def _renew_in_block(self) -> Steps[float]:
-        """Renew the lease if that is due, and return the seconds until the next call.
+        """Renew the lease if that is due, and return the seconds until the next call. This is one
+        round of the automatic renewal during a `with` block.
 
         Renewals continue after a failure, since a lease does not expire while there is no leader.
         """
@@ -455,7 +480,8 @@ class LockProtocol(Generic[S]):
                 raise self._key_removed_error(claim)
 
     def __repeat_release(self) -> Steps[None]:
-        """Revoke the lease of the last release that has failed, which may still block others."""
+        """If the last release failed because the store did not respond, revoke its lease now, since
+        it may still block others."""
         claim = self.__unreleased
         if claim is not None and claim.process == process_identity():
             with suppress(NotFoundError):
@@ -463,7 +489,8 @@ class LockProtocol(Generic[S]):
             self.__unreleased = None
 
     def _leave_block(self, has_failed: bool) -> Steps[None]:
-        """Release the lock at the end of a `with` block, whose own exception takes precedence."""
+        """Release the lock at the end of a `with` block. If the block has raised an exception
+        (`has_failed`), suppress LockLost so that it does not hide that exception."""
         try:
             if self._own_claim() is not None:
                 yield from self._release()

@@ -1,4 +1,5 @@
-"""Renews leases: that of a lock in a separate thread, and any other in the calling one."""
+"""Keeps leases alive. `LeaseRenewer` renews the lease of a lock in a background thread, and
+`renewals` renews any lease in the calling thread."""
 
 from __future__ import annotations
 
@@ -21,12 +22,14 @@ REQUEST_SECONDS = 1.0
 """Timeout of one renewal request; it limits how long `LeaseRenewer` takes to stop."""
 
 INTERVAL_SECONDS_MAX = 5.0
-"""Longest pause of `renewals`; it limits how long the end of a lease goes unnoticed."""
+"""Longest pause between two attempts of `renewals`; it limits how long the end of a lease goes
+unnoticed."""
 
 
 def renewals(store: Store, lease: int, signals: SignalQueue) -> Iterator[float | EngineError]:
-    """Renew a lease until it has ended, and yield the outcome of each attempt: the remaining
-    seconds, or an error. Raises NotFoundError then, and any error of the first attempt.
+    """Renew a lease again and again, and yield the outcome of each attempt: the remaining seconds,
+    or an error. Raises NotFoundError once the lease has ended. An error of the first attempt is
+    raised, not yielded.
 
     Attempts continue beyond the ttl, because a lease does not expire while there is no leader.
     """
@@ -63,11 +66,12 @@ class LeaseRenewer:
     def __init__(self, lock: FencedLock) -> None:
         self._lock, self._process = lock, process_identity()
         self.failure: Exception | None = None
-        """Why the lock was lost; there are no further renewals."""
+        """Error that shows why the lock was lost, or None. Once it is set, there are no further
+        renewals."""
         self.last_error = "its lease was not renewed in time."
         """Error message of the last failed renewal."""
         self.last_completed = 0
-        """Number of the last `request_renewal` after which the lease was renewed."""
+        """Number of the latest `request_renewal` call that a successful renewal has fulfilled."""
         self._requested = 0
         self._closed = False
         self._changed = threading.Condition()
@@ -99,7 +103,8 @@ class LeaseRenewer:
         return LockLost(f"The lock {self._lock.name} could not be kept: {self.last_error}")
 
     def request_renewal(self) -> int:
-        """Renew the lease now, with a new request, and return its number for `last_completed`."""
+        """Make the thread renew the lease at once. Return a number, which `last_completed` reaches
+        when a renewal that began after this call has succeeded."""
         with self._changed:
             self._requested += 1
             self._changed.notify()
@@ -123,7 +128,8 @@ class LeaseRenewer:
                 return
 
     def _wait_until_due(self) -> bool:
-        """Wait until a renewal is due; False once closed."""
+        """Wait until a renewal is due or requested. Return False if the renewer was closed
+        instead."""
         lock = self._lock
         seconds = lock.until - lock.ttl * RENEW_BELOW_SHARE - monotonic()
         with self._changed:
@@ -134,8 +140,8 @@ class LeaseRenewer:
             return not self._closed
 
     def _renew(self) -> bool:
-        """Retry until the lease is renewed. False if closed; raises LockLost when the lease
-        ends."""
+        """Retry until the lease is renewed, and return True; return False if the renewer was closed
+        first. Raises LockLost when the lease ends."""
         lock = self._lock
         give_up = max(lock.until, monotonic() + lock.ttl * (1 - RENEW_BELOW_SHARE))
         while not self._closed:

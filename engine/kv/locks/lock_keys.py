@@ -23,7 +23,8 @@ def tagged_prefix(name: str) -> bytes:
 
 
 def lock_key(prefix: bytes, lease: int) -> bytes:
-    """Return the key of the client with this lease."""
+    """Return the key with which the client that has this lease joins the queue of the lock with
+    this prefix."""
     return prefix + b"%016x" % lease
 
 
@@ -33,8 +34,8 @@ def is_lock_key(prefix: bytes, row: KeyValue) -> bool:
 
 
 def lowest_lease_after(prefix: bytes, key: bytes) -> int:
-    """Return a lower bound for the leases of the lock's keys that follow any key with its
-    prefix."""
+    """Return the smallest lease id whose lock key could sort after `key`, or a lower number. `key`
+    is any key that starts with the lock's `prefix`."""
     digits = _DIGITS.match(key, len(prefix))
     assert digits is not None
     return int(digits[0].ljust(16, b"0"), 16)

@@ -16,9 +16,11 @@ from engine.kv.locks.lease_renewal import LeaseRenewer
 from engine.kv.locks.signals import FORWARDED_SIGNALS, SignalQueue, StoppedBySignal
 
 TERM_SHARE = 1 / 3
-"""SIGTERM is sent when only this share of the lease is left because renewals have failed."""
+"""If renewals keep failing, the command gets SIGTERM when only this fraction of the lease's ttl is
+left."""
 KILL_SHARE = 1 / 6
-"""SIGKILL is sent when only this share is left, so that the command ends before the lease."""
+"""If renewals keep failing, the command gets SIGKILL when only this fraction of the lease's ttl is
+left, so that it ends before the lease."""
 POLL_SECONDS = 0.02
 """Interval for checking whether the rest of a process group has ended, which no signal reports."""
 
@@ -49,7 +51,7 @@ class LockHolder:
     def run_locked(self, lock: FencedLock) -> int:
         """Hold the lock until the command or stdin ends, release it, and return the exit code.
 
-        Raises LockLost if the lock was lost before; then the command has been killed. Raises
+        Raises LockLost if the lock was lost meanwhile; the command has then been killed. Raises
         `StoppedBySignal` if a signal arrived before the end of stdin.
         """
         self._signals.collect(stops=bool(self._arguments))
@@ -63,7 +65,8 @@ class LockHolder:
 
 
 def _until_stdin_ends(lock: FencedLock, signals: SignalQueue) -> int:
-    """Return the signal that arrived before the end of stdin, or 0."""
+    """Keep renewing the lock until stdin ends, and return 0. If a signal arrives first, return its
+    number."""
     if sys.stdin is None:  # it was closed when the program started
         return 0
     stdin = sys.stdin.fileno()
@@ -82,8 +85,8 @@ def _until_stdin_ends(lock: FencedLock, signals: SignalQueue) -> int:
 
 
 def signal_due(left: float, ttl: float) -> int:
-    """Return the signal that a command must have received when `left` seconds of the lease are
-    left."""
+    """Return the signal to send to a command when only `left` seconds of its lock's lease remain:
+    SIGKILL, SIGTERM, or 0 for none yet."""
     if left <= ttl * KILL_SHARE:
         return signal.SIGKILL
     return signal.SIGTERM if left <= ttl * TERM_SHARE else 0
@@ -105,8 +108,8 @@ class LockedCommand:
         self._lease_signal = 0
         """SIGTERM or SIGKILL, once it was sent because the lease was not renewed."""
         self._continue_after = 0
-        """Number of the renewal after which a stopped command may continue; 0 if none is pending.
-        """
+        """Number of the requested lease renewal that must succeed before the stopped command is
+        continued; 0 if none is awaited."""
         self._lends_terminal = not is_piped(STDOUT)
         """True if the command gets the terminal.
 
@@ -170,7 +173,8 @@ class LockedCommand:
         return bool(self._continue_after and self._command.stopped_by)
 
     def _wait_seconds(self) -> float | None:
-        """Return the timeout for signals and renewals; None for no limit."""
+        """Return how long to wait for an event before the next signal is due because the lease was
+        not renewed; None for no limit."""
         if self._paused or self._lease_signal == signal.SIGKILL:
             return None
         share = KILL_SHARE if self._lease_signal else TERM_SHARE
@@ -194,9 +198,10 @@ class LockedCommand:
             )
 
     def _end_remaining(self) -> None:
-        """Wait for processes that outlive the command, if the lease was not renewed.
+        """If the command was signalled because its lease was not renewed, wait for the other
+        processes of its group, and kill them before the lease ends.
 
-        They are killed before the lease ends. Otherwise they continue without the lock.
+        After a normal end of the command, such processes are left running, without the lock.
         """
         while (
             self._lease_signal and self._command.send_signal(0) and (number := self._signal_due())
@@ -210,7 +215,9 @@ class LockedCommand:
     # --- the terminal ----------------------------------------------------------------------------
 
     def _on_command_stopped(self, stop_signal: int) -> None:
-        """Stop as well, if the command is a job of a terminal, so that the shell takes over."""
+        """Handle the command being stopped, as by Ctrl-Z. If it runs as a job of a terminal, stop
+        this process too, so that the shell takes over. If it only tried to use the terminal, hand
+        the terminal over and continue it."""
         foreground, group = self._terminal.foreground, os.getpgrp()
         wants_terminal = stop_signal in (signal.SIGTTIN, signal.SIGTTOU)
         if wants_terminal and foreground == group:
@@ -227,13 +234,15 @@ class LockedCommand:
             self._command.send_signal(signal.SIGCONT)
 
     def _on_continued(self) -> None:
-        """Renew the lease, which may have ended meanwhile, and only then continue the command."""
+        """Handle this process being continued after a stop. Renew the lease first, since it may
+        have ended meanwhile; the command is continued only after that succeeds."""
         number = self._renewer.request_renewal()
         if self._command.stopped_by:
             self._continue_after = number
 
     def _continue_command(self) -> None:
-        """Continue the command, in the foreground if this process is there."""
+        """Send SIGCONT to the command. If this process is in the terminal's foreground, hand the
+        terminal to the command first."""
         self._continue_after = 0
         if self._lends_terminal and self._terminal.foreground == os.getpgrp():
             self._terminal_lent = self._terminal.give(self._command.pid)

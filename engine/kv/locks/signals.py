@@ -24,7 +24,8 @@ _WAIT_SECONDS_MAX = 3600.0
 
 
 class StoppedBySignal(KeyboardInterrupt):
-    """A signal ended the verb that was running."""
+    """Raised when a signal interrupts a command such as `engine kv lock`. `exit_code` is 128 plus
+    the signal's number."""
 
     __reduce__ = reduce_exception
 
@@ -36,10 +37,10 @@ class StoppedBySignal(KeyboardInterrupt):
 class SignalQueue:
     """Queues signals. A context manager, for the main thread; ignored signals stay ignored.
 
-    At first the signals of `FORWARDED_SIGNALS` raise `StoppedBySignal`, once. After `collect` they
-    do not: `wait` returns as soon as one has arrived, and `take_arrived` returns it. The C handler
-    writes them to a pipe, so none is missed between a check and a wait, whichever thread the system
-    interrupts.
+    Until `collect` is called, the first of the `FORWARDED_SIGNALS` raises `StoppedBySignal`. After
+    that they are queued: `wait` returns as soon as one has arrived, and `take_arrived` returns it.
+    The C handler writes them to a pipe, so none is missed between a check and a wait, whichever
+    thread the system interrupts.
     """
 
     def __init__(self) -> None:
@@ -112,10 +113,8 @@ class SignalQueue:
             return b""
 
     def stop_process_group(self) -> bool:
-        """Stop this process group as Ctrl-Z does, and return when it is continued.
-
-        False: the system did not stop it, because no shell could continue it.
-        """
+        """Stop this process group as Ctrl-Z does, and return True when it is continued. Return
+        False at once if the system ignored the stop, because no shell could continue the group."""
         signal.signal(signal.SIGTSTP, self._original_handlers.get(signal.SIGTSTP, signal.SIG_IGN))
         os.killpg(os.getpgrp(), signal.SIGTSTP)
         if signal.SIGTSTP in self._original_handlers:

@@ -1,11 +1,12 @@
-"""Admission of writes: the leader keeps the data of a replica, with all its shards, within the
-quota, and within the memory and the disk of the smallest member.
+"""Admission of writes: the leader keeps the data of its group, with all shards, within the quota,
+and within the memory and the disk of the smallest member.
 
-The leader refuses nothing by itself, since a request may be the retry of one that was carried out.
-Near the quota it *guards* an entry instead: before the requests of the clients it sets
-`Limits.state_bytes` of each shard to what is left for it, and after them it restores the limit.
-All replicas, of any release, then refuse the same requests, and only those that need more space.
-If memory or disk space is short, the entry also compacts the event history.
+The leader never refuses a write itself, since the request may be a retry of one that was already
+carried out. Near the quota it *guards* the log entry instead. Before the clients' requests, it
+inserts commands that lower `Limits.state_bytes` of each shard to the space left for that shard;
+after them, it inserts commands that restore the limit. All replicas, of any release, then refuse
+the same requests, and only those that need more space. If memory or disk space is short, the entry
+also compacts the event history.
 """
 
 from __future__ import annotations
@@ -32,24 +33,29 @@ from engine.runtime.stderr_log import ThrottledLog, log_info, log_warning
 from engine.sansio import SECOND, Link, Nanos
 
 DEFAULT_QUOTA = Limits().state_bytes
-"""Value of `Limits.state_bytes` that gives way to `--quota`."""
+"""Default of `Limits.state_bytes`. While the limit has this value, it counts as not set, and the
+flag `--quota` applies instead."""
 HISTORY_SHARE = 1 / 20
-"""Share of the memory for the event history, which also has what the data does not use."""
+"""Fraction of a replica's memory that the event history may always use. It may also use the memory
+that is meant for data but still free."""
 HISTORY_DISK_SHARE = 1 / 8
-"""Size of the event history relative to the capacity of the disk. It also has half of the capacity
-that the data does not use."""
+"""Size that the event history may always have, as a fraction of the amount of data that the disk
+can hold. It may also use half of the part of that amount that is still free."""
 HISTORY_DISK_MIN = 2 << 20
 GROWTH_MAX = 64
-"""Bound of the memory that a byte of a request adds to the data."""
+"""Upper bound on the bytes of memory that one byte of a write request can add to the data."""
 CREDIT_BYTES = 1 << 14
-"""Size of the requests that are admitted between two computations of the usage, for every
-`CREDIT_SHARDS` shards. It grows with each further computation until the next check."""
+"""Bytes of requests that the leader admits before it computes the memory usage again, for every
+`CREDIT_SHARDS` shards. The amount grows with each computation, and is reset by the periodic check.
+"""
 CREDIT_SHARDS = 16
 CHECK_INTERVAL: Nanos = SECOND // 10
 CHECK_SHARDS = 256
-"""Number of shards for which the interval of the checks grows by `CHECK_INTERVAL`."""
+"""For every this many shards, the periodic check of the quota waits one more `CHECK_INTERVAL`,
+since its cost grows with the shards."""
 RELIEF_PERCENT = 75
-"""Use of the quota below which a warning ends."""
+"""After a warning about the quota, the log reports it as fine again only when its use falls below
+this percentage."""
 _NO_SPACE = msgpack.packb((commands.TOO_LARGE, "space"))
 
 Frames = list[tuple[Link, bytes]]
@@ -70,9 +76,10 @@ class Budget(Record):
 
     usage: Usage
     stored: int
-    """Quota in the replicated state."""
+    """Quota as stored in the replicated state (`Limits.state_bytes`)."""
     wanted: int | None
-    """Quota that was set, in the state or with `--quota`; None if there is none."""
+    """Quota that the operator has set, with `engine kv quota` or with `--quota`; None if none was
+    set."""
     smallest: MemoryReport
     capacity: int
     """Memory that the data may take."""
@@ -104,8 +111,12 @@ class Budget(Record):
 
 
 class Admission:
-    """Quota of a replica. Every replica calls `check` from `check_at` on. The leader subtracts the
-    size of each batch from `credit`, and calls `needs_guard` when that is negative."""
+    """Enforces the quota on a replica.
+
+    Every replica calls `check` once the time `check_at` is reached. The leader also subtracts the
+    size of each batch of writes from `credit`. When that becomes negative, it calls `needs_guard`,
+    and if necessary builds the entry with `guard`.
+    """
 
     def __init__(self, handler: MachineHolder) -> None:
         self._handler = handler
@@ -113,13 +124,16 @@ class Admission:
         self.credit = self._renewals = 0
         self.check_at: Nanos = 0
         self._leading_frames = 0
-        """Number of frames before those of the clients in the last guarded entry."""
+        """Number of frames that `guard` inserted before the clients' frames in its last entry.
+        Their answers are not sent to clients."""
         self._refused_room: int | None = None
-        """Room that was left when a write was refused, until there is clearly more."""
+        """Free bytes of the quota at the time when a write was last refused, or None. While it is
+        set, the store is reported as full; it is reset once there is clearly more room."""
         self._logged_state = "ok"
         self._has_logged_flag = False
         self._warned_quota = 0
-        """Quota that was set when the log last warned that the disk is too small for it."""
+        """The operator's quota at the time of the last warning that the disk is too small for the
+        data, so that each setting causes only one warning."""
         self._move_log = ThrottledLog()
 
     def budget(self) -> Budget:
@@ -139,7 +153,8 @@ class Admission:
     # --- writes -----------------------------------------------------------------------------------
 
     def needs_guard(self, size: int) -> bool:
-        """Return whether requests of this size could exceed a limit; if not, renew `credit`."""
+        """Return whether writes of `size` bytes could exceed the quota or the limit of the history,
+        so that their entry must be built with `guard`. If not, renew `credit`."""
         budget = self.budget()
         usage, self.credit = budget.usage, 0
         safe_size = min(budget.room, budget.stored - usage.size) // GROWTH_MAX
@@ -153,8 +168,12 @@ class Admission:
         return False
 
     def guard(self, batch: Frames) -> tuple[Frames, int]:
-        """Return the frames of a guarded entry, and how many frames of the batch are among them.
-        No earlier entry that changes limits may be waiting to be applied."""
+        """Build the frames of a log entry that enforces the quota: commands that lower the shards'
+        limits, then client frames from `batch`, then commands that restore the limits. Return the
+        frames, and how many were taken from `batch`.
+
+        No earlier entry that changes limits may be waiting to be applied.
+        """
         budget, served = self.budget(), self._handler.served_machines()
         size_max = min(ENTRY_BYTES_MAX, budget.capacity // 16, budget.disk_quota // 16)
         sizes: Counter[int] = Counter()
@@ -178,7 +197,8 @@ class Admission:
         return frames + [(link, frame) for frame in after], count
 
     def _compactions(self, budget: Budget) -> list[bytes]:
-        """Return frames that halve the larger event histories, if they take too much space."""
+        """If the event histories take too much space, return frames with COMPACT commands that
+        discard the older half of each large history."""
         served, total = self._handler.served_machines(), budget.usage.history
         if total <= budget.history_limit:
             return []
@@ -192,14 +212,16 @@ class Admission:
         return frames
 
     def client_answers(self, answers: list[bytes], count: int) -> list[bytes]:
-        """Return the answers to the `count` frames of clients in the last guarded entry."""
+        """Select the answers to the `count` client frames from all `answers` of the last entry that
+        `guard` built. Also note whether a write was refused for lack of space."""
         answers = answers[self._leading_frames : self._leading_frames + count]
         if any(_NO_SPACE in answer for answer in answers):
             self._refused_room, self.check_at = self.budget().room, 0
         return answers
 
     def admits_shard_part(self, shard: int) -> bool:
-        """Return whether there is room for another part of a shard that arrives."""
+        """Return whether the quota leaves room to receive the next chunk of an incoming shard. If
+        not, log a warning."""
         figures = self.figures()
         if figures.percent >= MOVE_PERCENT:
             self._move_log.log(
@@ -245,7 +267,8 @@ class Admission:
             self._log_changes(budget)
 
     def _check_disk(self, now: Nanos) -> None:
-        """Measure the disk, and provide the figures by which the log and the snapshots use it."""
+        """Measure the disk, and pass on what the log and the snapshots need for managing space: the
+        number of replicas on the disk, and the expected size of a snapshot."""
         handler, replica = self._handler, self._handler.replica
         self.disk.voters = len(replica.raft.membership.voters)
         if self.disk.check(replica.log.free_disk_bytes(), now):
@@ -284,8 +307,11 @@ class Admission:
 
 
 def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[str, int]:
-    """Return the limits of a shard that gets a share of the room. Leases are limited somewhat later
-    than keys, so that a put with a ttl fails because the store is full."""
+    """Return temporary limits for a shard that may use the fraction `share` of the free quota.
+
+    The limit on leases is a little more generous than that on bytes. A put with a ttl then fails
+    with the error for a full store, not with the one for too many leases.
+    """
     size = machine.size + int(share * budget.room)
     lease_room = max(0, budget.capacity + budget.capacity // 16 - budget.usage.data)
     leases = machine.limited_leases + int(share * lease_room) // LEASE_OVERHEAD
@@ -296,7 +322,8 @@ def _limits_for(machine: KvStateMachine, budget: Budget, share: float) -> dict[s
 
 
 def leader_frame(shard: int, command: commands.Command) -> bytes:
-    """Return the frame of a write that the leader itself makes."""
+    """Return a request frame with one command for `shard`, which the leader issues itself, without
+    a client session."""
     number = 0 if shard == UNSHARDED else number_for(0, shard)
     return commands.pack_frame(number, commands.request(b"", 1, command))
 

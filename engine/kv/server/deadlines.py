@@ -1,15 +1,17 @@
-"""Entries that a leader appends so that keys expire on time.
+"""Log entries that a leader appends so that keys expire on time.
 
-A key that expires at a Unix time, as EXPIREAT of Redis sets it, has a lease that normally ends at
-that time. But the replicated time stands still without a leader, so the leader also records the
-Unix time that has passed by its own clock. Below format level 5 it revokes these leases instead. A
-new leader answers no read before it has ended those whose time has passed during the outage.
+A key that expires at a Unix time, as set by Redis's EXPIREAT, has a lease whose ttl normally ends
+at that time. But the store's replicated time stands still while there is no leader. So the leader
+also records in the log which Unix time has passed by its own clock. Below format level 5 it revokes
+the overdue leases instead. A new leader answers no read until it has ended the leases that became
+due during the outage.
 
-A read that meets a key whose time has come since the last entry requests the next one, and waits
-for it: see `engine.kv.state.store_state.ReadClock`.
+If a read meets a key that became due after the last entry, it requests a new entry and waits for
+it: see `engine.kv.state.store_state.ReadClock`.
 
-The leader also keeps the replicated time of an idle store from falling far behind. Gateways begin
-their sessions at that time, and cannot repeat a plain command whose session is born expired.
+The leader also appends an occasional entry to an idle store, so that the replicated time does not
+fall far behind. Redis gateways create their sessions with that time. If it were too old, a new
+session would be expired from the start, and its commands could not be retried.
 """
 
 from __future__ import annotations
@@ -29,12 +31,15 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND // 2
 PAUSE: Nanos = SECOND // 20
-"""Shortest time between two checks, unless leases are overdue or a request needs an entry."""
+"""Shortest time between two checks for due leases, unless leases are overdue or a read is waiting
+for an entry."""
 IDLE_INTERVAL: Nanos = 600 * SECOND
-"""Time between the entries of an idle store."""
+"""Interval at which the leader of an idle store appends an entry, to keep the replicated time
+current."""
 OVERDUE_MS = 100
 REVOCATIONS_MAX = 500
-"""Number of leases that one entry revokes below format level 5."""
+"""Maximum number of overdue leases that one log entry revokes. This applies below format level 5,
+which has no EXPIRE operation."""
 
 
 def wall_clock_ms() -> int:
@@ -53,34 +58,43 @@ class LeadingHandler(Protocol):
 
 
 class Deadlines:
-    """A leader calls `step` from `check_at` on, and while `caught_up_term` is not its term. From
-    `passes_at` on, it also calls `step` before it appends the writes of clients."""
+    """Appends the log entries that make keys expire at their Unix deadlines.
+
+    The leader calls `step` once the time `check_at` is reached, and in every iteration until
+    `caught_up_term` equals its term. Once `passes_at` is reached, it also calls `step` before it
+    appends the writes of clients.
+    """
 
     def __init__(self, handler: LeadingHandler) -> None:
         self._handler = handler
         self.wall_clock_ms: Callable[[], int] = wall_clock_ms
         self.check_at: Nanos = 0
         self.wake_at: Nanos = NEVER
-        """Time of the next check that has something to do."""
+        """Time at which the event loop must wake up for `step`, because a deadline is near; `NEVER`
+        if none is."""
         self.passes_at: Nanos = NEVER
-        """Time at which the earliest Unix time of the last check passes."""
+        """Time on the local monotonic clock at which the earliest Unix deadline, as of the last
+        check, is reached."""
         self.caught_up_term, self.idle_interval = 0, IDLE_INTERVAL
         self.is_entry_wanted = False
         """Set while a read waits for an entry that is not proposed yet."""
         self._idle = (-1, 0)
-        """Last applied index that was seen, and since when."""
+        """The applied index at the last check, and the time when it was first seen. They show for
+        how long the store has been idle."""
         self._entry_count = 0
-        """Number of entries that were proposed, one at a time."""
+        """Number of entries that `step` has proposed so far. Only one is in flight at a time."""
         self._proposed = (0, 0)
-        """Term and index of the last of them."""
+        """Term and index of the last entry that `step` has proposed."""
 
     def request_entry(self) -> int:
-        """Request an entry with the current times, and return a ticket for `is_served`."""
+        """Request a log entry that advances the store's clocks to now, so that overdue keys expire.
+        Return a ticket with which `is_served` checks whether it was applied."""
         self.is_entry_wanted, self.check_at = True, 0
         return self._entry_count + 1
 
     def is_served(self, ticket: int) -> bool:
-        """Return whether a requested entry is applied, or whether this replica cannot append it."""
+        """Return whether a read can stop waiting for the entry that `request_entry` gave this
+        ticket for: the entry is applied, or this replica cannot append it."""
         if ticket < self._entry_count or not self._can_append():
             return True
         return ticket == self._entry_count and not self._is_in_flight()
@@ -94,8 +108,9 @@ class Deadlines:
         return term == replica.raft.term and index > replica.applied_index
 
     def are_overdue(self) -> bool:
-        """Return whether this leader still has to make up for an outage, and can do so: reads must
-        not wait for entries that are refused."""
+        """Return whether reads must wait because this new leader has not yet expired the keys that
+        became due before its election. Return False if it cannot append entries, since the reads
+        would then wait for ever."""
         raft = self._handler.replica.raft
         if self.caught_up_term == raft.term or not self._can_append():
             return False
@@ -107,7 +122,8 @@ class Deadlines:
         return False
 
     def _first_deadlines(self, count: int) -> list[tuple[int, int, int]]:
-        """Return Unix time, lease and shard of the earliest deadlines."""
+        """Return the `count` earliest Unix deadlines of all served shards, each as (Unix time,
+        lease id, shard)."""
         found = []
         for shard, machine in self._handler.served_machines().items():
             if machine.row_table.records:
@@ -115,7 +131,8 @@ class Deadlines:
         return sorted(found)[:count]
 
     def step(self, now: Nanos) -> list[Propose]:
-        """Return the entry that ends the leases whose time has passed, if one is due."""
+        """Propose a log entry that ends the leases whose Unix deadline has passed, if one is
+        needed, and schedule the next check. Return a list with that proposal, or []."""
         replica = self._handler.replica
         if self._is_in_flight():
             self.check_at = self.wake_at = now + MILLISECOND

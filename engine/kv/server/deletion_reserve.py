@@ -1,9 +1,9 @@
-"""Deletions on full disks: a store that has filled its disks can be emptied.
+"""Lets clients delete keys even when the disks are full, so that a full store can be emptied.
 
-A member whose disk is full keeps a reserve in its log for terms and votes. When a deletion is
+A member whose disk is full keeps a reserve of log space for terms and votes. When a deletion is
 refused for lack of space, the leader asks all members to open most of that reserve for a few
-seconds, and the client repeats its request. Meanwhile only deletions are admitted. The leader then
-drops the event history if need be, so that a small snapshot replaces the large files.
+seconds, and the client repeats its request. Meanwhile only deletions are admitted. If necessary,
+the leader then drops the event history, so that a small snapshot can replace the large files.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
@@ -24,17 +24,21 @@ from engine.wire.codec import register_message
 
 OPENING = "the disks are full, and their reserve is being opened for deletions"
 DATA_MIN = 1 << 18
-"""Size of the data from which deletions may use the reserve; the smallest quota allows more."""
+"""Deletions may use the log's reserve only if the store has held more than this many bytes of data.
+Even the smallest quota is above this size."""
 OPENING_TIMEOUT: Nanos = 2 * SECOND
-"""Time after which a deletion is refused because too few members have a reserve left."""
+"""Time for which clients are told to retry a deletion while the members open their reserves. After
+it, the deletion is refused, since too few members have reserve space left."""
 OPEN_DURATION: Nanos = 3 * SECOND
 CLOSING_DURATION: Nanos = SECOND // 2
-"""Further time without other writes, in which all members close their reserve."""
+"""Time after the reserve closes during which the leader still admits only deletions, so that all
+members have closed theirs before other writes arrive."""
 
 
 @register_message(219)
 class OpenReserve(Record):
-    """Request to accept entries into the reserve of the log."""
+    """Request from the leader to a member with a full disk: let log entries use the reserved log
+    space for a few seconds."""
 
 
 class ReserveHolder(Protocol):
@@ -55,20 +59,22 @@ class ReserveHolder(Protocol):
 
 
 class DeletionReserve:
-    """Reserve of a replica, which calls `step` from time to time. While it `is_open`, the leader
-    passes each batch through `admit`."""
+    """Opens a replica's reserved log space for deletions when the disks are full. The request
+    handler calls `step` periodically. While `is_open` is set, the leader filters each batch of
+    writes with `admit`."""
 
     def __init__(self, handler: ReserveHolder) -> None:
         self._handler = handler
         self.is_open = False
         self._opened_at: Nanos = 0
         self._has_had_data = False
-        """Set once the data was large enough to matter. Before that, only other files can have
-        filled the disk, and no deletion would free it."""
+        """True once the store has held more than `DATA_MIN` bytes. Before that, only other files
+        can have filled the disk, and deleting keys would not help."""
 
     def on_refused(self, requests: Frames, now: Nanos) -> Frames:
-        """Let the clients repeat the deletions among writes that found no space, if the reserve may
-        take them. Return the other writes."""
+        """Handle writes that were refused because the disks are full. If there are deletions among
+        them, open the reserve and tell their clients to retry. Return the requests that the caller
+        still has to refuse."""
         if not self._has_had_data:
             return requests
         deletions, others = _split(requests)
@@ -94,8 +100,8 @@ class DeletionReserve:
         self._handler.replica.space.open_reserve()
 
     def step(self, now: Nanos) -> list[Propose]:
-        """Close the reserve when its time is over. Return an entry that drops the event history if
-        only that keeps a snapshot from fitting."""
+        """Close the reserve when its time is over. If a snapshot would fit on the disk only without
+        the event history, return a proposal that drops the history."""
         handler, replica = self._handler, self._handler.replica
         if self.is_open and now >= self._opened_at + OPEN_DURATION:
             replica.space.close_reserve()

@@ -1,8 +1,9 @@
 """Disk space of the replicas of a group: each measures its own and reports it to the others.
 
-The *space* of a replica is its equal share of what is free and of what the store's replicas on that
-disk hold. So it changes when other programs fill or free the disk, but not when the store writes.
-The leader admits writes by the smallest report (`engine.kv.server.admission`).
+The *space* of a replica is the free space of its disk plus what the store's replicas on that disk
+already use, divided equally among those replicas. So it changes when other programs fill or free
+the disk, but not when the store writes. The leader admits writes by the smallest report
+(`engine.kv.server.admission`).
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
@@ -18,18 +19,23 @@ from engine.storage.filesystem import UNLIMITED, LocalDirectory
 from engine.wire.codec import register_message
 
 RESERVED_BYTES = 8 << 20
-"""Space for the smallest segments of the log, its spare ones, and its reserve."""
+"""Disk space that a replica needs even without data: for the log's smallest segments, its spare
+segments, and its reserve."""
 DATA_COPIES = 5
-"""Size of the other space, relative to the data. Three snapshots exist while one is written. The
-rest is for the event history in them, for the log since the oldest, and for spare segments."""
+"""Disk space that a replica needs beyond `RESERVED_BYTES`, as a multiple of the size of its data.
+Three snapshots exist while a new one is written. The other two parts are for the event history in
+the snapshots, the log since the oldest snapshot, and spare segments."""
 MEASURE_INTERVAL: Nanos = 2 * SECOND
-"""Interval between two measurements, for each replica on the disk."""
+"""Interval between two measurements of the disk. It is multiplied by the number of replicas on the
+disk."""
 TOLERANCE = 32
-"""A change of the space by less than this fraction is ignored, so that the quota is steady."""
+"""A change of a replica's disk space by less than 1/32 is ignored, so that the quota stays
+steady."""
 
 
 class DiskShare(Record):
-    """Space of a replica in bytes, and the number of replicas that share its disk."""
+    """Disk space in bytes that one replica may count on, and the number of replicas that share its
+    disk."""
 
     space: int
     replicas: int
@@ -37,15 +43,17 @@ class DiskShare(Record):
 
 @register_message(218)
 class DiskReport(Record):
-    """Size of the data that the disk of `sender` has space for."""
+    """Message with which member `sender` reports to the others how many bytes of data its disk can
+    hold."""
 
     sender: int
     capacity: int
 
 
 def measure_share(folder: str, neighbours: Iterable[str]) -> DiskShare:
-    """Return the share of the replica in `folder`. `neighbours` are the folders of other replicas,
-    which count if they are on its disk. Raises OSError."""
+    """Measure the disk space that the replica in `folder` may count on. The disk is divided equally
+    between it and those of the replica folders `neighbours` that are on the same disk. Raises
+    OSError."""
     own = LocalDirectory(os.path.join(folder, "log"))
     status = os.stat(own.path)
     logs = {status.st_ino: own}
@@ -63,7 +71,9 @@ def measure_share(folder: str, neighbours: Iterable[str]) -> DiskShare:
 
 
 class DiskWatch:
-    """Space of this replica and the reports of the others. Without `measure` it is unlimited."""
+    """Tracks how much data the disks of a group can hold: it measures this replica's disk, and
+    keeps the reports of the other members. Without `measure`, this replica's disk counts as
+    unlimited."""
 
     def __init__(self, measure: Callable[[], DiskShare] | None = None) -> None:
         self._measure = measure
@@ -101,10 +111,12 @@ class DiskWatch:
         self._reports[report.sender] = report, now + REPORT_LIFETIME
 
     def smallest(self, data: int, now: Nanos) -> DiskReport:
-        """Return the smallest capacity in the group, with its member (0: this one).
+        """Return the report with the smallest disk capacity in the group; its `sender` is 0 for
+        this member.
 
-        A group outlives full disks at a minority. So members that have space for at most half of
-        the `data`, which only other files can cause, count only if the rest is no majority.
+        Members whose disks can hold at most half of the current `data` are ignored as long as they
+        are a minority, since the group works without them. Only other programs' files can shrink a
+        capacity that far.
         """
         known = self._reports.values()
         reports = [self.own, *[report for report, expires_at in known if now < expires_at]]

@@ -1,4 +1,5 @@
-"""Check of request frames against `engine.replica.rights`, and the answers that refuse them."""
+"""Checks the requests in a client's frame against the table of rights (`engine.replica.rights`),
+and builds the answers that refuse them."""
 
 from __future__ import annotations
 
@@ -27,21 +28,24 @@ def _mask(role: str) -> int:
 
 
 CLIENT_OPERATIONS = _mask(CLIENT)
-"""Bits of the op codes that need no check if a client or an admin sends them."""
+"""Bit mask of the op codes that every client and admin may send, so that frames with only these
+skip the check of rights."""
 CONTROLLER_OPERATIONS = _mask(READER) & ~(1 << commands.TXN)
-"""The same at the shard controller. A transaction that only reads must lose its session."""
+"""Bit mask of the op codes that skip the check of rights at the shard controller: only reads. TXN
+is left out, because even a read-only transaction must be stripped of its session."""
 
 
 class Verdict(Record):
-    """Frame to carry out, or else the answer that refuses it; neither if it is malformed."""
+    """Result of checking the rights for a request frame: either the `frame` to carry out, or the
+    `answer` that refuses it. Both are None if the frame is malformed."""
 
     frame: bytes | None
     answer: bytes | None = None
 
 
 def check_frame(role: str, mode: object, frame: bytes, *, is_controller: bool) -> Verdict:
-    """Check all operations of a frame. If one is refused, none is carried out, and the client is
-    made to repeat the others."""
+    """Check whether `role` may send every operation in a request frame. If one is refused, none is
+    carried out, and the answer makes the client resend the allowed ones."""
     if is_controller and role == CLIENT:
         return _check_frame(READER, mode, frame, CONTROLLER_NEEDS_ADMIN)
     return _check_frame(role, mode, frame, READ_ONLY_KEY if role == READER else "")
@@ -103,9 +107,12 @@ def refusal_frame(frame: bytes, reason: str) -> bytes | None:
 
 
 def newer_operation_refusal(frame: bytes) -> bytes | None:
-    """Return the answer to a frame of writes that the state machine has dropped, if the reason is
-    an operation above the first format level, known to this release or not. The client is
-    made to repeat the other requests: an earlier attempt may have carried them out."""
+    """Build the answer to a frame of writes that the state machine has dropped because of an
+    operation too new for the group. Return None if the frame has no operation above format level 1.
+
+    The new operations are refused, even if this release does not know them. The client is made to
+    resend the other requests, since an earlier attempt may have carried them out.
+    """
     message = unpack_frame(frame)
     if not _is_frame(message):
         return None
@@ -124,7 +131,8 @@ def _newer_operation_answer(request: object) -> commands.Answer:
 
 
 def _op_codes(command: object, *, is_in_txn: bool = False) -> Iterator[int]:
-    """Yield the op code of a command that may be malformed, and those in its branches."""
+    """Yield the op code of a command and, for a transaction, the op codes in both branches.
+    Malformed parts are skipped."""
     if type(command) is tuple and command and type(command[0]) is int:
         yield command[0]
         for branch in command[2:4] if command[0] == commands.TXN and not is_in_txn else ():

@@ -27,19 +27,22 @@ PAUSE_MIN: Nanos = SECOND // 20
 PAUSE_MAX: Nanos = SECOND
 """Pauses between the queries to a member that does not answer."""
 UNANSWERED_MAX = 10
-"""Number of queries after which a member that is held back is logged."""
+"""Number of unanswered queries after which the leader logs a warning about a new member that gets
+no data, because it has not confirmed the format level."""
 
 
 @register_message(180)
 class ReserveLevel(Record):
-    """Request of a leader to reserve a level, answered with `LevelSupport`."""
+    """Request of the leader that a member marks its data directory with this format level, which
+    older releases then refuse to open. It is answered with `LevelSupport`."""
 
     level: int
 
 
 @register_message(159)
 class LevelSupport(Record):
-    """Highest level that `sender` knows, and the level that it has reserved."""
+    """Reply to `ReserveLevel`: the highest format level that the release of `sender` supports, and
+    the level with which its data directory is marked."""
 
     sender: int
     supported: int
@@ -57,7 +60,8 @@ class NegotiatingHandler(Protocol):
 
 
 class LevelNegotiation:
-    """Both sides of the negotiation. A leader calls `step` from `due_at` on."""
+    """Raises a group's format level once all members support it. Every member answers queries in
+    `on_message`, and the leader also calls `step` once the time `due_at` is reached."""
 
     def __init__(self, handler: NegotiatingHandler) -> None:
         self._handler = handler
@@ -66,17 +70,20 @@ class LevelNegotiation:
         self.due_at: Nanos = 0
         self._reports: dict[int, LevelSupport] = {}
         self._rounds = 0
-        """Number of times that members were asked since the last change."""
+        """Number of rounds of queries since a member last sent a new answer or reconnected. The
+        pause between rounds grows with it."""
         self._proposed = (0, 0)
-        """Term and level of the last entry that this member has appended."""
+        """Term and format level of the last entry that this member has proposed to raise the
+        level."""
 
     def ask_again(self) -> None:
-        """Ask at once, because a member may have become reachable."""
+        """Make the next round of queries due at once, because a member may have become
+        reachable."""
         self.due_at = self._rounds = 0
 
     def on_message(self, link: Link, message: ReserveLevel | LevelSupport) -> None:
-        """Handle a request or its answer. Raises RefusedError if this member is added to a group of
-        a level that it does not know."""
+        """Handle the leader's `ReserveLevel` or a member's `LevelSupport`. Raises RefusedError if
+        this member is being added to a group whose format level its release does not know."""
         replica = self._handler.replica
         if isinstance(message, ReserveLevel):
             check_level(message.level)
@@ -88,8 +95,8 @@ class LevelNegotiation:
             self.ask_again()
 
     def step(self, now: Nanos) -> list[Propose]:
-        """Ask the members whose answer is missing, and return the entry that raises the level if it
-        is due."""
+        """Send `ReserveLevel` to the members that have not confirmed the wanted format level. Once
+        all have confirmed a higher level than the group's, return the proposal that raises it."""
         replica, raft = self._handler.replica, self._handler.replica.raft
         unknown = LevelSupport(0, FIRST_LEVEL, FIRST_LEVEL)
         reports = {member: self._reports.get(member, unknown) for member in raft.membership.peers}
@@ -116,7 +123,8 @@ class LevelNegotiation:
             self._proposed = (0, 0)
 
     def _held_back(self) -> list[int]:
-        """Return the members without a vote that have not reserved the level of this one."""
+        """Return the non-voting members that must not receive the log yet, because they have not
+        marked their data directory with the leader's format level."""
         replica = self._handler.replica
         membership, reports = replica.raft.membership, self._reports
         return [
@@ -128,7 +136,8 @@ class LevelNegotiation:
         ]
 
     def hold_back(self, sends: Iterable[Send]) -> Iterable[Send]:
-        """Return the messages of Raft without those to members that must not get the log yet."""
+        """Filter Raft's outgoing messages: drop those to new members that have not confirmed the
+        group's format level yet."""
         links = self._handler.replica.raft.membership.links
         held = [links[member] for member in self._held_back()]
         return [send for send in sends if send.link not in held] if held else sends

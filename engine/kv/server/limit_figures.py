@@ -1,8 +1,9 @@
-"""Adds the size and the limit to answers that refuse a write: `[code, what, size, limit]`.
-If the disk has lowered the quota, `BY_DISK` follows.
+"""Adds the actual size and the limit to answers that refuse a write: `[code, what, size, limit]`.
+If a small disk has lowered the quota, the marker `BY_DISK` is appended too.
 
-The leader does this after the entry was applied. The answers of the state machine cannot have the
-figures, because replicas of all releases compare them, and a guarded entry has lowered limits.
+The leader does this after the entry was applied. The state machine cannot add the numbers itself:
+its answers must be identical in all releases, and near the quota it sees only temporarily lowered
+limits (`engine.kv.server.admission`).
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from engine.kv.state.writes import value_bytes_after
 from engine.kv.validation import write_requests
 
 _TOO_LARGE, _TOO_MANY = bytes((0x92, commands.TOO_LARGE)), bytes((0x92, commands.TOO_MANY))
-"""First bytes of a refusal in MessagePack; other data may contain them too."""
+"""First bytes of the msgpack of an answer that refuses a write because of a limit. They serve as a
+quick filter; other data may contain them too."""
 
 
 class Leader(Protocol):
@@ -33,7 +35,8 @@ class Leader(Protocol):
 
 
 def add_limit_figures(handler: Leader, frames: Frames, answers: list[bytes]) -> None:
-    """Replace the answer frames that refuse a write because of a limit."""
+    """Append the size and the limit to each answer that refuses a write because of a limit.
+    `answers` has the encoded answers to `frames`, and is changed in place."""
     if not _may_refuse(b"".join(answers)):
         return
     machines, quota = handler.served_machines(), None
@@ -61,7 +64,8 @@ def _may_refuse(answer: bytes) -> bool:
 def _figures(
     machine: KvStateMachine, what: str, command: commands.Command, frame_bytes: int
 ) -> tuple[int | None, int]:
-    """Return size and limit. The size is None if it is only known to be above the limit."""
+    """Return (actual size, limit) for a command that exceeded the limit named `what`. The size is
+    None if it is only known to be above the limit."""
     limits, size = machine.limits, 0
     if what == "sessions":
         return len(machine.sessions.rows), limits.sessions

@@ -1,6 +1,6 @@
-"""Figures of the status that show how near the leases and the sessions are to their limits.
+"""Status values that show how near the numbers of leases and sessions are to their limits.
 
-Each shard has limits of its own, so the figures are those of the fullest one.
+Each shard has limits of its own, so the values are those of the fullest shard.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from engine.record import Record
 from engine.sansio import Nanos
 
 SESSION_SAMPLES = 256
-"""Least number of rows from which the share of expired sessions is estimated."""
+"""Minimum number of sessions that are sampled to estimate how many have expired."""
 
 
 class ShardHolder(Protocol):
-    """Part of the request handler that has the shards."""
+    """Part of the request handler that `limit_use_figures` uses to reach the served shards."""
 
     store: ReplicatedStore
 
@@ -39,7 +39,8 @@ class LimitUse(Record):
 
 
 def limit_use_figures(handler: ShardHolder) -> dict[str, int]:
-    """Return the figures of leases and sessions; none while no shard is served."""
+    """Return the status values for leases and sessions: the number used, the limit, and the fullest
+    shard. Return {} while no shard is served."""
     leases, sessions = [], []
     for shard in handler.served_machines():
         served = handler.served_shard(shard)
@@ -58,8 +59,8 @@ def _fullest(name: str, uses: list[LimitUse]) -> dict[str, int]:
 
 
 def _session_count(machine: KvStateMachine, time: Nanos) -> int:
-    """Return the number of sessions. Near the limit, the expired ones are estimated and left out:
-    an idle store keeps their rows, but they give way to new sessions."""
+    """Return the number of sessions. Near the limit, leave out an estimate of the expired ones: an
+    idle store still holds them, but removes them when new sessions need the room."""
     rows, limits = machine.sessions.rows, machine.limits
     if not is_near(len(rows), limits.sessions):
         return len(rows)

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES = 1 << 18
 STREAM_TIMEOUT: Nanos = 30 * SECOND
-"""Time without a request after which a streamed snapshot ends, so that others can be taken."""
+"""Time without a fetch request after which a snapshot that is streamed to a client is abandoned, so
+that other snapshots can be taken."""
 NOT_RESTARTABLE = "it was not started by `engine kv serve`"
 
 
@@ -29,8 +30,8 @@ class Owner(Protocol):
 
 
 class SnapshotStream:
-    """Snapshot for which the disk has no space. One client fetches it in order, while it is
-    encoded."""
+    """Snapshot that is encoded while one client fetches it, because the disk has no space for a
+    file. The client must fetch it in order."""
 
     def __init__(self, link: Link, last: int, parts: Iterator[bytes], now: Nanos) -> None:
         self.link, self.last, self.used_at = link, last, now
@@ -38,7 +39,9 @@ class SnapshotStream:
         self.has_ended = False
 
     def read(self, offset: int) -> bytes:
-        """Return the bytes at an offset in the current part or at its end; none at any other."""
+        """Return up to `CHUNK_BYTES` of the snapshot at `offset`. The offset must lie in the part
+        that was encoded last, or at its end, which encodes the next part. Any other offset returns
+        b""."""
         if offset == self._offset + len(self._part):
             self._part, self._offset = next(self._parts, b""), offset
             self.has_ended = not self._part
@@ -47,7 +50,8 @@ class SnapshotStream:
 
 
 class Maintenance:
-    """Handles maintenance requests; call `pop_answers` once in each loop iteration.
+    """Handles operators' requests for snapshots, hashes and restarts; call `pop_answers` once in
+    each loop iteration.
 
     Long work is done in steps, and once for all requests that were waiting when it began. Clients
     repeat a request under the same number while they wait.
@@ -60,10 +64,11 @@ class Maintenance:
         self._current_requests: dict[Link, int] = {}
         """Request numbers of the clients that wait for the snapshot in progress."""
         self._snapshot_in_progress: tuple[int, int, int] | None = None
-        """Last entry and revision of that snapshot, and the number of aborted snapshots before
-        it."""
+        """The requested snapshot that is being written, or None: the index of its last entry, its
+        revision, and the count of failed snapshots at its start, which reveals a later failure."""
         self._space_failures = 0
-        """Number of snapshots without space before the first of `_snapshot_requests`."""
+        """Count of snapshots that had failed for lack of disk space when the oldest waiting request
+        arrived. If the count rises, the snapshot is streamed instead."""
         self._stream: SnapshotStream | None = None
         self._hash_requests: dict[Link, int] = {}
         self._hash_steps: Iterator[int] | None = None
@@ -131,7 +136,8 @@ class Maintenance:
             self.restarts.on_disconnect(link)
 
     def figures(self) -> dict[str, int]:
-        """Return the figures of the status that an upgrade needs."""
+        """Return the status values that `engine kv upgrade` reads: the release, and the state of a
+        restart."""
         restarts = {} if self.restarts is None else self.restarts.figures()
         return {messages.VERSION_PREFIX + __version__: 1, **restarts}
 

@@ -1,8 +1,9 @@
 """Memory of the replicas of a group: each measures its own and reports it to the others.
 
-Memory differs between replicas, so it never affects how an entry is applied. The leader admits
-writes by the smallest report (`engine.kv.server.admission`). A replica that has to take more data
-than it can hold nevertheless, from its disk or from the leader, stops before the kernel kills it.
+Memory differs between replicas, so it never affects how an entry is applied. The leader limits
+writes to what the member with the least memory can hold (`engine.kv.server.admission`). If a
+replica still has to load more data than fits, from its disk or from the leader, it stops itself
+before the kernel kills it.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
@@ -16,13 +17,15 @@ from engine.sansio import SECOND, Nanos
 from engine.wire.codec import register_message
 
 RESERVED_BYTES = 56 << 20
-"""Memory for the program itself, and for requests and entries on their way. A replica with
-less than that still gets an eighth of its memory, so that it can hold a little data."""
+"""Memory that is set aside for the program itself, and for requests and entries in transit. On a
+very small machine less is set aside, so that an eighth of the memory is always left for data."""
 DATA_SHARE = 2 / 5
-"""Share of the other memory that data may take. There are two copies while a replica installs a
-snapshot or becomes sharded, and up to two while it writes a snapshot."""
+"""Fraction of the memory beyond `RESERVED_BYTES` that the data may take. It is below a half,
+because there are two copies of the data while a replica installs a snapshot or becomes sharded, and
+up to two while it writes a snapshot."""
 AVAILABLE_MIN = 6 << 20
-"""Available memory below which a replica takes no more data."""
+"""If less memory than this is available, a replica that has to load more data stops with
+MemoryError."""
 STEP_BYTES = 1 << 20
 """Smallest growth of the data after which the memory is measured again."""
 MEASURE_INTERVAL: Nanos = SECOND
@@ -34,7 +37,8 @@ lack of memory does not block writes."""
 
 @register_message(181)
 class MemoryReport(Record):
-    """Memory of `sender` beyond `RESERVED_BYTES`, and its `--quota`, or 0."""
+    """Message with which member `sender` reports its usable memory (beyond `RESERVED_BYTES`) and
+    the value of its `--quota` flag, 0 if it has none."""
 
     sender: int
     memory: int
@@ -42,7 +46,8 @@ class MemoryReport(Record):
 
 
 class MemoryWatch:
-    """Memory of this replica and the reports of the others. Without `measure` it is unlimited."""
+    """Tracks the memory of a group's members: it measures this replica's, and keeps the reports of
+    the others. Without `measure`, this replica's memory counts as unlimited."""
 
     def __init__(self, measure: Callable[[], ProcessMemory] | None = None, quota: int = 0) -> None:
         self._measure = measure
@@ -52,9 +57,11 @@ class MemoryWatch:
         self._report_at: Nanos = 0
         self._reported_memory = 0
         self.data = self._greatest_data = 0
-        """Memory of the data at the last measurement, and the most that it ever had."""
+        """Memory used by the data: `data` at the last measurement, and `_greatest_data` the highest
+        value so far."""
         self.is_reading_snapshot = False
-        """Set from the start of `guard_snapshot` until its state has replaced the current one."""
+        """True from the start of loading a snapshot until the loaded state has replaced the current
+        one."""
 
     @property
     def has_room(self) -> bool:
@@ -62,8 +69,8 @@ class MemoryWatch:
         return 2 * self.data <= self.own.memory and self._measure_at > 0
 
     def check(self, usage: Usage, now: Nanos) -> None:
-        """Measure the memory if that is due. Raises MemoryError if the data grows although hardly
-        any is left."""
+        """Measure the memory if a measurement is due. Raises MemoryError if the data keeps growing
+        although almost no memory is left."""
         change = abs(usage.data - self.data)
         is_due = now >= self._measure_at or change > max(STEP_BYTES, self.own.memory >> 7)
         if self._measure is None or not is_due:
@@ -77,7 +84,8 @@ class MemoryWatch:
             raise MemoryError
 
     def guard_snapshot(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of a snapshot, on any thread. Raises MemoryError."""
+        """Pass on the chunks of a snapshot that is being loaded, and raise MemoryError if the
+        available memory runs low meanwhile. It may run on any thread."""
         left, self.is_reading_snapshot = STEP_BYTES, True
         for chunk in chunks:
             left -= len(chunk)
@@ -107,8 +115,8 @@ class MemoryWatch:
         self._reports[report.sender] = report, now + REPORT_LIFETIME
 
     def smallest(self, now: Nanos) -> MemoryReport:
-        """Return the smallest memory in the group, with its member (0: this one), and the smallest
-        `--quota`."""
+        """Return the report of the member with the least memory; its `sender` is 0 for this member.
+        Its `quota` is replaced by the smallest `--quota` in the group."""
         known = self._reports.values()
         reports = [self.own, *[report for report, expires_at in known if now < expires_at]]
         quota = min([report.quota for report in reports if report.quota], default=0)

@@ -19,13 +19,16 @@ from engine.storage.files import write_atomically
 from engine.storage.member_dir import relative_to_cwd
 
 QUARANTINE = "quarantine"
-"""File in the folder of a corrupt replica that contains the reason."""
+"""Name of the file that marks a replica's folder as corrupt, and keeps the replica from starting.
+It contains the reason."""
 START_BYTES = 24 << 20
-"""Memory that a replica without data needs beside its code, half of it for stacks."""
+"""Memory that an empty replica needs in addition to its code. Half of it is for the stacks of
+threads."""
 STABLE_SECONDS = 60
-"""Time after which a replica that runs out of memory is worth restarting."""
+"""A replica that runs out of memory after running at least this long is worth restarting. An
+earlier failure suggests that its data does not fit."""
 Quarantine = Callable[[str], None]
-"""Stops a replica for good, with a reason."""
+"""Type of a function that permanently stops a corrupt replica. Its argument is the reason."""
 
 
 def serve(
@@ -35,10 +38,13 @@ def serve(
     quota: int = 0,
     measure_disk: Callable[[], DiskShare] | None = None,
 ) -> None:
-    """Run a replica until a signal stops it, with the gateway that `gateway_factory` creates, if
-    any, and the request handler that `make_handler` creates. `quota` is in bytes, 0 for the
-    default, which `measure_disk` lowers. Raises NotFoundError, RefusedError, UsageError or another
-    EngineError."""
+    """Run a store replica until a signal stops it.
+
+    `make_handler` creates its request handler, and `gateway_factory` its Redis gateway, if it has
+    one. `quota` is in bytes, or 0 for the default. `measure_disk` measures the replica's disk
+    space, which may lower that default. Raises NotFoundError, RefusedError, UsageError or another
+    EngineError.
+    """
     check_quarantine(config.folder)
     path = os.path.join(relative_to_cwd(config.folder), QUARANTINE)
 
@@ -69,8 +75,8 @@ def serve(
 
 
 def _fit_into_memory(config: ReplicaConfig, memory: int) -> ReplicaConfig:
-    """Return parameters with which the log takes a small share of the memory: its cache and its
-    index are there, and recovery reads whole segments."""
+    """Return `config` with the log's cache, segment size and length reduced to small shares of the
+    available `memory`. The log's index is held in memory too, and recovery reads whole segments."""
     log = config.log._replace(
         cache_bytes=min(config.log.cache_bytes, memory // 32),
         segment_bytes=min(config.log.segment_bytes, memory >> 22 << 20),
@@ -90,7 +96,8 @@ def _out_of_memory(folder: str, purpose: str) -> RefusedError:
 
 
 def check_quarantine(folder: str) -> None:
-    """Raise RefusedError if the replica of a folder is in quarantine."""
+    """Raise RefusedError if the replica in `folder` was found corrupt, and so must not start
+    again."""
     path = os.path.join(relative_to_cwd(folder), QUARANTINE)
     if os.path.lexists(path):
         with open(path, encoding="utf-8", errors="replace") as file:

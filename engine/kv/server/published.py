@@ -1,7 +1,7 @@
-"""Recent messages that effects have published, by the index of their log entry.
+"""Recent Redis pub/sub messages, by the index of the log entry that published them.
 
-Every replica keeps them for a while, so that a gateway with subscribers can continue at the next
-leader where it has stopped.
+Every replica keeps them for a while. After a change of leader, a gateway with subscribers can then
+fetch the messages from the new leader, starting where it had stopped.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ MESSAGE_OVERHEAD = 150
 PAGE_BYTES = 1 << 20
 
 Messages = list[tuple[bytes, bytes]]
-"""Channel and text of messages."""
+"""Pub/sub messages, each as (channel, text)."""
 
 
 class _Published(Record):
@@ -28,17 +28,20 @@ class _Published(Record):
 
 
 class PublishedMessages:
-    """Buffer with the messages of all entries after `complete_after`."""
+    """Buffer of recent pub/sub messages. It has those of all log entries after the index
+    `complete_after`."""
 
     def __init__(self) -> None:
         self.complete_after = self.last_index = 0
         self.has_gap = False
-        """Set from the installation of a snapshot until the next entry."""
+        """True from the installation of a snapshot until the next entry is applied. The messages of
+        the entries in the snapshot are missing."""
         self._entries: deque[_Published] = deque()
         self._size = 0
 
     def add(self, index: int, outbox: Messages | None, now: Nanos) -> None:
-        """Take the messages of an entry out of the state's outbox."""
+        """Move the messages that the log entry `index` has published from `outbox` into the buffer,
+        and drop old ones."""
         if self.has_gap:
             self.has_gap, self.complete_after = False, index - 1
         if outbox:
@@ -53,7 +56,8 @@ class PublishedMessages:
             self.complete_after = max(self.complete_after, oldest.entry_index)
 
     def after(self, index: int) -> tuple[int, Messages]:
-        """Return the next messages after an entry, and the index of the last entry among them."""
+        """Return a page of the messages published after the log entry `index`, as (index of the
+        last entry included, messages)."""
         newer = []
         for entry in reversed(self._entries):
             if entry.entry_index <= index:

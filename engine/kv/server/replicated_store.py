@@ -1,6 +1,9 @@
-"""Interfaces between the request handler of a replica and what it replicates: a whole store
-(`KvStateMachine`, `Watchers`), or the shards of a group (`engine.shards`); and the executor of
-Redis commands."""
+"""Interfaces through which a replica's request handler uses its state, its watches and the executor
+of Redis commands.
+
+The first two have an implementation for an unsharded store (`KvStateMachine`, `Watchers`), and one
+for the shards of a group (`engine.shards`).
+"""
 
 from __future__ import annotations
 
@@ -50,8 +53,9 @@ class WatchServer(Protocol):
 
 
 class CommandExecutor(Protocol):
-    """Runs frames of mode `EXECUTE` at the leader; see `engine.redis.executor.executor` for the
-    methods. It proposes their effects as writes of links with the role `EXECUTOR`."""
+    """Runs Redis commands (frames of mode `EXECUTE`) on the leader. It submits their changes as
+    ordinary writes, from pseudo-connections with the role `EXECUTOR`.
+    `engine.redis.executor.executor` documents the methods."""
 
     wake_at: Nanos
     has_writes: bool

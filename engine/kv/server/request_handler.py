@@ -96,17 +96,20 @@ from engine.wire.key_roles import ReaderLink
 EXPIRY_INTERVAL: Nanos = SECOND // 20
 """Interval between entries that only expire leases."""
 EXPIRY_BACKLOG_INTERVAL: Nanos = SECOND // 200
-"""The same interval while more leases are due than one entry can end."""
+"""Interval between entries that only expire leases, while more keys have expired than one entry can
+delete."""
 CLOCK_INTERVAL: Nanos = SECOND // 2
-"""Longest time without an entry while there are leases. The next leader continues from the time of
-the last entry, so this is what a change of leader gives back to them."""
+"""Longest time without a log entry while leases exist. A new leader continues the store's clock
+from the last entry, so a change of leader extends leases by up to this much, in addition to the
+outage."""
 NOTIFY_PAUSE: Nanos = SECOND // 1000
 """Pause between batches of watch events while an entry or a read-index round is in flight: other
 replicas may need the processor."""
 
 NO_LEADER_TIMEOUT: Nanos = SECOND
-"""Time without a known leader after which a replica rejects watches. A replica that is not a
-member, or not yet, never learns of events."""
+"""Time without a known leader after which a replica rejects watches, so that clients move them
+elsewhere. Such a replica receives no events, and it never will if it is not a member of the group.
+"""
 NEW_LEADER = "the leader has not applied the entries of earlier terms yet"
 SHARD_MOVED = "the shard has moved"
 NO_LEADER = "this replica has no leader"
@@ -122,7 +125,8 @@ Frames = list[tuple[Link, bytes]]
 
 
 class KvRequestHandler(RequestHandler):
-    """Client requests of the store, and the adapter between its state machine and Raft."""
+    """Handles the client requests of a store replica, and connects the store's state machine to
+    Raft."""
 
     bulk_kinds = (CLIENT_REQUEST, CLIENT_REQUESTS)
     peer_message_classes = frozenset(
@@ -137,7 +141,8 @@ class KvRequestHandler(RequestHandler):
         super().__init__()
         self.state_machine, self.quarantine = state_machine, quarantine
         self.store: ReplicatedStore = state_machine
-        """The state that is replicated: `state_machine`, unless the store is sharded."""
+        """The replicated state: `state_machine` in an unsharded store, or else the object that
+        holds all shards of this group."""
         self.is_sharded = False
         """Set if the store is a group of a sharded one."""
         self.corruption_checker = CorruptionChecker()
@@ -154,7 +159,8 @@ class KvRequestHandler(RequestHandler):
         self.published, state_machine.outbox = PublishedMessages(), []
         self.create_executor: Callable[[KvRequestHandler], CommandExecutor] | None = None
         self.executor: CommandExecutor | None = None
-        """Created at the first Redis command: most stores never need its code."""
+        """Executor of Redis commands. It is created at the first such command, since most stores
+        never need its code."""
         self.slowlog = SlowLog()
         self.read_batching = AdaptiveBatching()
         self.outcomes |= {"reads": 0, "local_reads": 0, "watched_events": 0}
@@ -165,7 +171,8 @@ class KvRequestHandler(RequestHandler):
         self._confirmed_reads: Frames = []
         """Reads of a confirmed round that the next iterations answer."""
         self._read_ticket = 0
-        """Ticket of `Deadlines` for the entry that those reads have needed, or 0."""
+        """Ticket from `Deadlines.request_entry` if the confirmed reads met an overdue key and wait
+        for the entry that expires it; otherwise 0."""
         self._response_header = b""
         self._time_base: tuple[int, Nanos, Nanos] = (0, 0, 0)
         """Current term of this leader, the replicated time at its start, and the local clock at
@@ -225,7 +232,8 @@ class KvRequestHandler(RequestHandler):
         return False
 
     def _allowed_frame(self, link: Link, mode: object, frame: bytes) -> bytes | None:
-        """Return the frame to carry out, or refuse it and return None."""
+        """Check the sender's rights for a request frame, and return the frame to carry out. If it
+        is not allowed, send the refusal and return None."""
         verdict = check_frame(role_of(link), mode, frame, is_controller=self.is_controller())
         if verdict.answer is not None:
             self.outcomes["rejected"] += 1
@@ -235,13 +243,15 @@ class KvRequestHandler(RequestHandler):
         return verdict.frame
 
     def start_executor(self) -> CommandExecutor | None:
-        """Return the executor, or None if this replica cannot have one."""
+        """Return the executor of Redis commands, which is created at the first call; None if this
+        replica does not support them."""
         if self.executor is None and self.create_executor is not None:
             self.executor = self.create_executor(self)
         return self.executor
 
     def queue_writes(self, frames: Frames) -> None:
-        """Queue frames for the next entry, on behalf of the executor."""
+        """Queue frames of writes for the next log entry. The executor of Redis commands submits its
+        changes this way."""
         self._queued_requests += frames
 
     def build_proposals(self, batch: Frames) -> Iterator[Propose]:
@@ -267,7 +277,8 @@ class KvRequestHandler(RequestHandler):
             position = end
 
     def _propose_guarded(self, batch: Frames, time: Nanos) -> Iterator[Propose]:
-        """Propose an entry within the quota, and queue the requests that are not in it again."""
+        """Propose a log entry that enforces the quota (`Admission.guard`), with as many requests of
+        `batch` as fit. Put the others back into the queue."""
         raft = self.replica.raft
         if raft.log.term(self.replica.applied_index) != raft.term:
             self.reply_rejected(batch, NEW_LEADER, raft.node_id, unknown=False)
@@ -318,8 +329,9 @@ class KvRequestHandler(RequestHandler):
             self.executor.on_disconnect(link)
 
     def periodic_events(self, now: Nanos) -> list[RaftEvent]:
-        """Start a read-index round for waiting reads, and append an entry if leases need
-        one."""
+        """Do the work that is due in this iteration, such as checking the quota, starting a
+        read-index round, or proposing an entry that expires leases. Return the resulting events for
+        the Raft node."""
         raft_events: list[RaftEvent] = []
         if now >= self.admission.check_at:
             self.admission.check(now)
@@ -419,8 +431,8 @@ class KvRequestHandler(RequestHandler):
     # --- watches ----------------------------------------------------------------------------------
 
     def _check_watches(self) -> None:
-        """Reject all watches once this replica learns of no new events, so that their clients move
-        them to another one."""
+        """Cancel and reject all watches while this replica receives no new events, because it has
+        no leader or its disk is full. Their clients then move them to another replica."""
         raft, now = self.replica.raft, self.replica.environment.now()
         if raft.leader != NO_NODE or self._leader_seen_at is None:
             self._leader_seen_at = now
@@ -465,8 +477,9 @@ class KvRequestHandler(RequestHandler):
         return time
 
     def _next_deadline(self) -> Nanos | None:
-        """Return the replicated time at which leases need an entry, to end or to keep their time;
-        None if there are none, or if the leader cannot append an entry now."""
+        """Return the replicated time at which the next entry is needed for leases: to end one, or
+        to record the passing time (`CLOCK_INTERVAL`). Return None if there are no leases, or if the
+        leader cannot append an entry now."""
         if self._expiry_pending or self._pending_proposals or self.replica.has_backlog:
             return None
         deadline = self.store.next_deadline()
@@ -498,8 +511,9 @@ class KvRequestHandler(RequestHandler):
         self._answer_reads()
 
     def _answer_reads(self) -> None:
-        """Answer confirmed reads, up to `ITERATION_ANSWER_BYTES`, unless they meet a key that
-        expires with the next entry."""
+        """Answer the reads that a read-index round has confirmed, up to `ITERATION_ANSWER_BYTES`.
+        If one of them meets an overdue key, request an entry that expires it, and answer after that
+        entry."""
         store, clock = self.store, None
         if store.next_deadline() is not None and self._is_leader:
             if self.deadlines.are_overdue():
@@ -524,12 +538,14 @@ class KvRequestHandler(RequestHandler):
         self.read_batching.on_replies_sent(len(batch), len(self._pending_reads), now)
 
     def _read_frames(self, frames: Frames, bytes_max: int) -> list[bytes]:
-        """Return the answers to frames of reads, until they have `bytes_max` bytes."""
+        """Carry out frames of reads in order, and return their answers. Stop once the answers reach
+        `bytes_max` bytes."""
         return answer_frames(self.store.read, frames, bytes_max)
 
     def _answer(self, counter: str, frames: Frames, answers: list[bytes]) -> int:
-        """Send the answers to request frames, all answers for one client in a single message if
-        they fit. `counter` is the metric that counts the requests; their number is returned."""
+        """Send the answers to request frames, with all answers for one client in a single message
+        if they fit. Add the number of requests to the metric named `counter`, and return that
+        number."""
         header = self._response_header or self._encode_response_header()
         messages, requests, malformed = pack_responses(header, frames, answers, ANSWER_BYTES_MAX)
         self.outcomes[counter] += requests
@@ -541,11 +557,13 @@ class KvRequestHandler(RequestHandler):
         return requests
 
     def answer_frames(self, frames: Frames, answers: list[bytes], *, are_writes: bool) -> None:
-        """Send answers on behalf of the executor."""
+        """Send the `answers` to request `frames` that the executor of Redis commands has
+        handled."""
         self._answer("write_requests" if are_writes else "read_requests", frames, answers)
 
     def _on_dropped(self, frames: Frames) -> None:
-        """Refuse the frames that were dropped for an operation of a higher format level."""
+        """Handle frames that the state machine has dropped. Send a refusal if a frame has an
+        operation too new for the group's format level, and count the others as malformed."""
         for link, frame in frames:
             if (refusal := newer_operation_refusal(frame)) is None:
                 self.malformed += 1
@@ -664,12 +682,13 @@ class KvRequestHandler(RequestHandler):
         return {UNSHARDED: self.state_machine}
 
     def served_shard(self, shard: int) -> tuple[KvStateMachine, Nanos] | None:
-        """Return the state machine of a shard and its time minus that of the group, or None if
-        this group does not serve it."""
+        """Return the state machine of a shard, and the offset of its replicated time from that of
+        the group. Return None if this group does not serve the shard."""
         return self.state_machine, 0
 
     def moving_machines(self) -> Sequence[KvStateMachine]:
-        """Return the copies of shards that arrive or have left."""
+        """Return the state machines of shards that this group holds but does not serve: those being
+        received, and those handed over to another group."""
         return ()
 
     def snapshot_chunks(self) -> Iterator[bytes]:
@@ -685,7 +704,8 @@ class KvRequestHandler(RequestHandler):
         self.on_restored()
 
     def on_restored(self) -> None:
-        """Forget what the entries in a snapshot may have changed."""
+        """Update the handler after a snapshot has replaced the state. Pending writes get an unknown
+        outcome, and the buffer of pub/sub messages is marked as having a gap."""
         self.admission.memory.is_reading_snapshot, self.published.has_gap = False, True
         self.fail_pending()
 
@@ -702,7 +722,8 @@ class KvRequestHandler(RequestHandler):
         return self.replica.taker.state_bytes or 0
 
     def figures(self) -> dict[str, int]:
-        """Return the current figures of the store for its status."""
+        """Return the store's current values for `Status.figures`: keys, bytes, sessions, leases,
+        watches, quota and format level."""
         info = self.store.info()
         return {
             FORMAT_LEVEL: self.store.format_level,

@@ -2,8 +2,8 @@
 
 `PrepareRestart` checks that the installed code starts, and reserves the restart for its sender.
 `Restart` is accepted only with that reservation, so a repeated request cannot restart the replica
-twice. The status shows the reservation: an operator who reserves one replica and then finds no
-other one reserved or down knows that no second upgrade interferes.
+twice. The replica's status shows the reservation. So an upgrade can reserve one replica and then
+check that no other is reserved or down, which rules out a second upgrade running at the same time.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from engine.runtime.stderr_log import log_error, log_info
 from engine.sansio import Link
 
 RESERVATION_SECONDS = 60.0
-"""Time after the operator's last request at which a reservation ends, even if the connection seems
-to be open."""
+"""Time after the operator's last request at which the reservation of a restart expires, even if the
+operator's connection still seems open."""
 
 
 class RestartHandler:
@@ -37,14 +37,15 @@ class RestartHandler:
         self._expires_at = 0.0
 
     def figures(self) -> dict[str, int]:
-        """Return the figures for the status of the replica."""
+        """Return the status values about restarts: when this process started, and whether a restart
+        is reserved or under way."""
         self._expire()
         is_pending = self._is_restarting or self._holder is not None
         return {STARTED_MS: self._started_ms, RESTART_PENDING: int(is_pending)}
 
     def handle_request(self, link: Link, request: PrepareRestart | Restart) -> AdminReply | None:
-        """Return the reply, or None while the check or the restart runs: the operator repeats the
-        request."""
+        """Handle `PrepareRestart` or `Restart`, and return the reply. Return None while the check
+        or the restart is still running; the operator's client then repeats the request."""
         if self._is_restarting:
             return None
         self._expire()

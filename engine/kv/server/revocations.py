@@ -1,5 +1,5 @@
-"""Answers to revocations that wait until the keys of their leases are deleted, which takes several
-log entries if there are many."""
+"""Delays the answer to a lease's revocation until all keys of the lease are deleted. That takes
+several log entries if there are many keys."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ Machines = Mapping[int, KvStateMachine]
 
 
 class HeldAnswer(Record):
-    """Answer to a request frame, which revokes `leases` in a shard."""
+    """Answer that is held back until the keys of `leases`, which its `request` has revoked in
+    `shard`, are deleted."""
 
     request: tuple[Link, bytes]
     answer: bytes
@@ -26,8 +27,8 @@ class HeldAnswer(Record):
 
 
 class Revocations:
-    """Answers that are held back. The retry of a revocation is held back in the same way, also by
-    another leader."""
+    """Holds back the answers to lease revocations until the keys of the leases are deleted. The
+    answer to a retried revocation is held back too, even by a new leader."""
 
     def __init__(self) -> None:
         self.held: list[HeldAnswer] = []
@@ -35,7 +36,8 @@ class Revocations:
     def hold(
         self, frames: Frames, answers: list[bytes], served: Machines
     ) -> tuple[Frames, list[bytes]]:
-        """Keep the answers that have to wait, and return the other frames and answers."""
+        """Hold back the answers to frames that revoke a lease whose keys are not all deleted yet.
+        Return the other frames and their answers, which can be sent now."""
         ready = []
         for request, answer in zip(frames, answers, strict=True):
             shard = shard_of_frame(request[1])
@@ -49,8 +51,9 @@ class Revocations:
         return [request for request, _ in ready], [answer for _, answer in ready]
 
     def release(self, served: Machines) -> tuple[Frames, list[bytes], Frames]:
-        """Return the frames whose leases have ended, their answers, and the frames whose shards
-        have left."""
+        """Return the held frames whose leases now have no keys left, and their answers. The third
+        result lists held frames whose shard has moved to another group, so that their outcome is
+        unknown."""
         held, self.held = self.held, []
         frames, answers, moved = [], [], []
         for one in held:

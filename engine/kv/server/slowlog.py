@@ -56,10 +56,11 @@ class Arrivals:
 
 
 class InFlight:
-    """Batch of frames that are in flight together and completed in parts.
+    """Timing of a batch of request frames that share one log entry or one read-index round. The
+    frames may be answered in several parts.
 
-    `arrivals` are their arrival times, and `sent_at` is when the batch was proposed. Writes are on
-    this replica's disk since `synced_at`, which is 0 before that.
+    `arrivals` has their arrival times, and `sent_at` is when the batch was proposed. `synced_at` is
+    when a batch of writes reached this replica's disk, or 0 before that.
     """
 
     def __init__(self, arrivals: Arrivals, sent_at: Nanos) -> None:
@@ -70,7 +71,8 @@ class InFlight:
         """Number of completed frames."""
 
     def arrived_at(self, n: int) -> Nanos:
-        """Return the arrival time of the n-th frame that is not completed, from 0."""
+        """Return the arrival time of a frame that is not answered yet; `n` = 0 is the first such
+        frame."""
         times = self.arrivals.times
         position = bisect_right(self.arrivals.counts, self.done_count + n)
         return times[position] if position < len(times) else self.sent_at
@@ -83,8 +85,9 @@ class InFlight:
     def count_latencies(
         self, histogram: DurationHistogram, answers: Sequence[bytes], requests: int, now: Nanos
     ) -> Nanos:
-        """Count the latencies of the next frames to complete, and return the longest. Their
-        `answers` are for this number of `requests`, or for an unknown number if that is -1."""
+        """Add the latencies of the frames that are now answered to `histogram`, and return the
+        longest. `answers` has one item for each frame. `requests` is the total number of requests
+        in them, or -1 if it is unknown."""
         times, counts = self.arrivals.times, self.arrivals.counts
         if len(times) == 1 and requests >= 0:
             histogram.observe(longest := now - times[0], requests)
@@ -111,11 +114,12 @@ class SlowLog:
         self.threshold = threshold
         self.now: Nanos = 0
         self.writes, self.reads = Arrivals(), Arrivals()
-        """Frames that are waiting."""
+        """Arrival times of the write frames and the read frames that are still queued."""
         self.entry, self.read_round = InFlight(Arrivals(), 0), InFlight(Arrivals(), 0)
-        """Frames in flight."""
+        """Timing of the log entry and of the read-index round that are in flight."""
         self.entries: deque[tuple[Nanos, SlowRequest]] = deque(maxlen=SLOWLOG_MAX)
-        """Completion times and entries; `ago_ms` is filled in when the log is read."""
+        """The logged slow requests, each with the time at which it ended. Their `ago_ms` is filled
+        in when the log is read."""
         self._logged_requests: deque[tuple[bytes, int]] = deque(maxlen=SLOWLOG_MAX)
         """Session and sequence of the logged requests, to recognize retries."""
         self.count = 0
@@ -151,8 +155,9 @@ class SlowLog:
         now: Nanos,
         requests: int = -1,
     ) -> None:
-        """Count these writes, and log them if they were slow. Without answers, their outcome is
-        unknown. `requests` is the number of answered ones, if the caller knows it."""
+        """Record the latencies of writes that have ended, and log them if they were slow. `answers`
+        is None if their outcome is unknown. `requests` is the number of requests in the frames, or
+        -1 if the caller does not know it."""
         if answers is None:
             longest = now - self.entry.arrived_at(0)
         else:
@@ -165,7 +170,9 @@ class SlowLog:
     def on_reads_ended(
         self, frames: Frames, answers: Sequence[bytes] | None, now: Nanos, requests: int = -1
     ) -> None:
-        """Count and log reads like `on_writes_ended`. Without answers, they were rejected."""
+        """Record the latencies of reads that have ended, and log them if they were slow. `answers`
+        is None if they were rejected. `requests` is the number of requests in the frames, or -1 if
+        the caller does not know it."""
         if answers is None:
             longest = now - self.read_round.arrived_at(0)
         else:
@@ -225,7 +232,8 @@ class SlowLog:
 
 
 def format_key(key: bytes, cut: bool) -> str:
-    """Return a key as printable text, with other bytes escaped; a cut key ends with …."""
+    """Format a key as printable text, with unprintable bytes escaped. If `cut` is set, the key was
+    truncated, and "…" is appended."""
     decoder = getincrementaldecoder("utf-8")("backslashreplace")
     text = decoder.decode(key.replace(b"\\", b"\\\\"), final=not cut)
     return "".join(map(_escape, text)) + "…" * cut
@@ -262,7 +270,8 @@ def first_request(frame: bytes) -> tuple[bytes, int, str, bytes]:
 
 
 def _key(arguments: Sequence[object]) -> bytes:
-    """Return the first argument, or the first key in the parts of a transaction."""
+    """Return the key to show in the slow log for a command with these arguments: its first
+    argument, or the first key in a transaction; b"" if it has none."""
     for argument in arguments:
         if type(argument) is bytes:
             return argument

@@ -31,22 +31,26 @@ class ClientWatches:
         self.checksum = 0
         """Sum of `watch_checksum` over all watches."""
         self.report: WatchProgress | None = None
-        """Last progress report, without its watches; None if the client has requested none."""
+        """Last `WatchProgress` sent to this client, without its list of changed watches; None if
+        the client has not requested reports."""
         self.changed: set[int] = set()
-        """Numbers of the watches that the next report has to name."""
+        """Numbers of the watches that have changed since the last progress report, and must be
+        listed in the next one."""
 
     def start_reports(self, number: int) -> None:
         """Begin a new series of progress reports."""
         self.report, self.changed = WatchProgress(0, number, -1, -1, ()), set(self.watches)
 
     def on_changed(self, number: int) -> None:
-        """Record that a watch has got a message, or has entered or left the index."""
+        """Note for the next progress report that a watch was sent a message, or was added to or
+        removed from the index of up-to-date watches."""
         if self.report is not None:
             self.changed.add(number)
 
     def next_report(self, revision: int) -> WatchProgress | None:
-        """Return the report that the watches in the index are complete up to a revision, or None if
-        the client needs none."""
+        """Return the next `WatchProgress`, which says that the client's up-to-date watches have
+        received all events up to `revision`. Return None if the client wants no reports, or nothing
+        has changed."""
         last = self.report
         if last is None or not self.connected or (revision <= last.revision and not self.changed):
             return None
@@ -60,7 +64,8 @@ class ClientWatches:
 
 
 class Watcher:
-    """Watch of a client. `watched_range` is its place in the index, or None."""
+    """One watch of a client, on the server. `watched_range` is its entry in the `WatchIndex`, or
+    None while it is catching up or has no credit."""
 
     __slots__ = ("after", "client", "credit", "end", "notified", "number", "start", "watched_range")
 
@@ -70,7 +75,8 @@ class Watcher:
         self.after = request.after
         """Revision up to which the watch has been handled."""
         self.notified = request.after
-        """Revision of the last message; `after` may be later if newer events did not match."""
+        """Revision up to which the last message to the client reached. `after` may be higher, if
+        later events did not match the watch."""
         self.watched_range: WatchedRange | None = None
 
 
@@ -100,10 +106,11 @@ class WatchIndex:
         """Ranges by the common prefix of their keys."""
         self._prefix_length_counts: Counter[int] = Counter()
         self.prefix_lengths: tuple[int, ...] = ()
-        """Distinct lengths of those prefixes, sorted."""
+        """Distinct lengths of the prefixes under which watched ranges are stored, sorted. A changed
+        key is looked up once for each length."""
         self.abandoned_at = 0
-        """Revision up to which the watches had all events when the index fell behind the
-        history."""
+        """Set when this index is replaced, because events were compacted before they were
+        dispatched: the revision up to which its watches had received all events."""
 
     def __bool__(self) -> bool:
         return bool(self.keys or self._ranges)
@@ -160,7 +167,8 @@ class WatchIndex:
             self.prefix_lengths = tuple(sorted([size for size, count in counts.items() if count]))
 
     def candidate_ranges(self, key: bytes) -> Iterator[tuple[WatchedRange, bool]]:
-        """Yield the ranges that are compared with a key, and whether each one contains it."""
+        """Yield each watched range whose common prefix matches `key`, together with whether it
+        really contains the key. Misses are yielded too, so that the caller can count the work."""
         for length in self.prefix_lengths:
             if length > len(key):
                 return
@@ -183,12 +191,14 @@ def common_prefix(start: bytes, end: bytes) -> bytes:
 # --- recent changes -------------------------------------------------------------------------------
 
 RECENT_KEYS_MIN = 20_000
-"""Minimum number of keys in the table once it has filled up."""
+"""Number of keys at which `RecentChanges` starts a new generation. Once it has filled up, it
+remembers at least this many keys."""
 
 
 class RecentChanges:
-    """Last change of each recently changed key, in two generations: when the newer one is full, the
-    older one is dropped, so no search for old entries is needed."""
+    """Revision of the last change of each recently changed key. The keys are kept in two
+    generations: when the newer one is full, the older one is dropped, so old entries never have to
+    be searched for."""
 
     def __init__(self, since: int, events: Sequence[HistoryEvent]) -> None:
         """Create the table from all events after a revision."""

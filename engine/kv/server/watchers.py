@@ -6,8 +6,8 @@ each of them. New events are read from the history and assigned to the matching 
 history; if events that it may need are compacted, it is cancelled. A client grants credit for a
 number of messages, and a watch without credit is inactive until it is renewed.
 
-The shared position is reported to each client in one message for all its watches: when it checks
-their status, and whenever a part of the history has been written anew.
+Each client is sent the shared position in one progress report for all its watches. That happens
+when it checks their status, and whenever new events have replaced a fixed share of the history.
 
 The work of one loop iteration is limited. It is counted in steps of about 0.1 µs; the remaining
 work is done in the next iterations (`busy`).
@@ -48,35 +48,42 @@ from engine.sansio import Link
 EVENTS_MAX = 1000
 BYTES_MAX = 1 << 18
 REVISION_BYTES_MAX = FRAME_BYTES_MAX
-"""Limit of the events of one revision in a message. A transaction may change more, since appends
-make values long; then its watches are cancelled as if the revision were compacted, and clients read
-the keys."""
+"""Maximum size of the events of one revision, which must fit in one message. A transaction that
+appends to long values can exceed it. The affected watches are then cancelled as if the revision
+were compacted, and their clients read the keys again."""
 PENDING_MAX = 1 << 16
 """Maximum number of undelivered events; while there are more, no further events are dispatched."""
 STEPS_MAX = 8_000
-"""Steps in one loop iteration."""
+"""Budget for the work on watches in one iteration of the event loop, in steps of about 0.1 µs."""
 LAST_ITERATIONS_MAX = 128
-"""Limit of the work before the last reports, in loop iterations."""
+"""Maximum amount of pending work, in budgets of one loop iteration, that `last_reports` finishes
+before it sends the final progress reports."""
 EVENT_STEPS, START_STEPS, NOTIFY_STEPS, REMOVE_STEPS = 2, 20, 100, 5
-"""Cost in steps of an event that is dispatched or examined; of a new watch; of a message; and of a
-watch that is removed."""
+"""Costs that are charged to the budget `STEPS_MAX`: for dispatching or examining an event, starting
+a watch, sending a message, and removing a watch."""
 MANY_WAITING = 64
-"""Number of waiting watches from which on it pays to build the table of recent changes."""
+"""If at least this many watches wait to catch up, it pays to build `RecentChanges` from the history
+once, instead of scanning the history for each."""
 KEY_STEPS = 8
-"""Cost of a key that is examined instead of the history."""
+"""Cost, charged to the budget `STEPS_MAX`, of examining one key when a watch catches up by checking
+its keys instead of the event history."""
 REPORTS_PER_HISTORY = 4
-"""Number of progress reports while the history is written once."""
+"""Number of progress reports that a client is sent in the time in which new events replace the
+whole event history. They keep the position of a quiet watch ahead of compaction."""
 REPORT_REVISIONS_MIN = 64
-"""Minimum number of revisions between these reports, for each client but the first."""
+"""Minimum number of revisions between two rounds of progress reports, for each client beyond the
+first. With many clients, reports thus become rarer."""
 
 WatchMessage: TypeAlias = WatchEvents | WatchProgress
 WireEvent: TypeAlias = tuple[int, bytes, bool, bytes, int, int]
 GAP_KEYS_MAX = 10_000
-"""Maximum number of keys in a range that `unchanged_until` examines."""
+"""Maximum number of keys in a watched range for which a watch may catch up by checking each key
+(`unchanged_until`) instead of reading the event history."""
 
 
 class Notification:
-    """Events for the watches of a range; some of these may have received part of them already."""
+    """Batch of events that is being sent to all watches of one range. A watch that has already
+    received some of the events gets only the later ones."""
 
     def __init__(self, watched_range: WatchedRange, events: list[HistoryEvent], last: int) -> None:
         self.watched_range, self.last_revision, self.position = watched_range, last, 0
@@ -89,8 +96,8 @@ class Notification:
 
 
 class Watchers:
-    """Watches of a replica, with backpressure by credit. Call `notifications` once in each loop
-    iteration."""
+    """All watches on a replica. A watch is sent messages only while it has credit from its client.
+    Call `notifications` once in each loop iteration."""
 
     def __init__(self, state_machine: KvStateMachine) -> None:
         self._state_machine = state_machine
@@ -102,23 +109,26 @@ class Watchers:
         """Revision up to which events were dispatched to the watches in `_index`."""
         self._recent_changes = RecentChanges(0, ())
         self._catching_up: deque[Watcher] = deque()
-        """Watches that have to catch up to that revision."""
+        """Watches that are not in `_index` yet, because they first have to catch up to
+        `_dispatched_revision`."""
         self._ranges_with_events: deque[WatchedRange] = deque()
         """Ranges with pending events."""
         self._pending_events = 0
         self._notification: Notification | None = None
         self._disconnected: list[ClientWatches] = []
         self._missed_events: list[ClientWatches] = []
-        """Clients whose watches, unless they are in `_index`, have missed events."""
+        """Clients with watches that were left behind in a replaced index, because events were
+        compacted before they were dispatched. Those watches have to catch up again."""
         self._reports_due: dict[ClientWatches, None] = {}
         self._reported_revision = 0
-        """Revision at which reports for all clients were last due."""
+        """Revision at which the last round of progress reports to all clients was scheduled."""
         self._steps_left = 0
-        """Remaining steps of this iteration."""
+        """Remaining budget for the work on watches in this loop iteration, in steps of about 0.1
+        µs."""
 
     @property
     def busy(self) -> bool:
-        """Return whether there is work that does not wait for anything."""
+        """Return whether `notifications` has work that it can do right now."""
         if self._catching_up or self._ranges_with_events or self._notification:
             return True
         if self._disconnected or self._missed_events or self._reports_due:
@@ -180,8 +190,9 @@ class Watchers:
     # --- one loop iteration -----------------------------------------------------------------------
 
     def notifications(self) -> Iterator[tuple[Link, WatchMessage]]:
-        """Yield messages for clients, within the limits of one iteration. Each kind of work has its
-        own share of the steps and leaves unused ones to the next kind."""
+        """Do one loop iteration's work on watches, and yield the messages for clients. Each kind of
+        work gets a share of the budget `STEPS_MAX`, and passes what it does not use on to the next
+        kind."""
         self._steps_left = STEPS_MAX // 8
         while self._disconnected and self._steps_left > 0:
             self._forget_disconnected(self._disconnected)
@@ -291,14 +302,16 @@ class Watchers:
             self._steps_left -= EVENT_STEPS * (end - start)
 
     def _mark_missed(self) -> None:
-        """Drop undispatched events that were compacted, and start a new index."""
+        """Start a new, empty index after events were compacted before they could be dispatched.
+        Drop the pending events, and queue all clients so that their watches catch up again."""
         self._index.abandoned_at = self._complete_revision()
         self._index, self._notification = WatchIndex(), None
         self._ranges_with_events, self._pending_events = deque(), 0
         self._missed_events = list(self._clients.values())
 
     def _recover_missed(self, client: ClientWatches) -> None:
-        """Let the watches of a client that are in an abandoned index catch up."""
+        """Move the watches of a client that were left behind in a replaced index to the queue of
+        watches that have to catch up."""
         for watch in client.watches.values() if client.connected else ():
             watched_range = watch.watched_range
             if watched_range is not None and watched_range.index is not self._index:
@@ -338,7 +351,8 @@ class Watchers:
     # --- catching up ------------------------------------------------------------------------------
 
     def _catch_up(self, watch: Watcher) -> Iterator[tuple[Link, WatchEvents]]:
-        """Let a watch catch up with the index, or as far as one history scan reaches."""
+        """Send a new or resumed watch the past events that it lacks, as many as one scan of the
+        history finds. Add it to the index once it is up to date; otherwise queue it again."""
         client = watch.client
         if client.watches.get(watch.number) is not watch or not client.connected:
             return
@@ -370,7 +384,8 @@ class Watchers:
         return watch.after >= self._dispatched_revision
 
     def _is_key_unchanged(self, watch: Watcher) -> bool:
-        """Return whether the table of recent changes lets the watch of a key catch up."""
+        """Return whether `RecentChanges` proves that the single key of a watch has not changed
+        since the watch's position. If so, advance the watch to the current position."""
         is_unknown = watch.after < self._recent_changes.known_after
         if is_unknown and len(self._catching_up) >= MANY_WAITING:
             self._load_recent_changes()
@@ -426,8 +441,8 @@ class Watchers:
             self._notification = None
 
     def _next_notification(self, watched_range: WatchedRange) -> Notification:
-        """Return the pending events of a range, or its first complete revisions if there are
-        many."""
+        """Take the pending events of a watched range, and return them as a `Notification`. If they
+        are too many for one message, take only the first few complete revisions."""
         events, size, cut = watched_range.pending_events, 0, 0
         for position, event in enumerate(events):
             if position and event[0] != events[position - 1][0]:

@@ -1,9 +1,9 @@
-"""Summary of recent deletions, which outlasts the event history.
+"""Summary of recently deleted keys, which reaches further back than the event history.
 
-A key that exists shows when it was last written; a deleted one leaves no trace. With this summary a
-replica can tell that a range has not changed since a revision whose events are compacted. It is not
-replicated, and small: of older deletions only common prefixes are kept, so it may suspect a range
-that had none.
+An existing key records when it was last written, but a deleted key leaves no trace. With this
+summary a replica can prove that a watched range has not changed since a revision whose events are
+compacted. The summary is small, and not replicated. For older deletions it keeps only common
+prefixes, so it may report a deletion in a range that had none.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from collections import deque
 from operator import itemgetter
 
 RUN_KEYS = 1024
-"""Number of compacted deletions that are summarized together."""
+"""Number of old deletions that are summarized together, as one run, by the prefixes of their
+keys."""
 RUN_PREFIXES = 32
-"""Maximum number of prefixes that stand for them."""
+"""Maximum number of key prefixes that summarize one run of `RUN_KEYS` deletions."""
 PREFIX_BYTES_MAX = 128
 RUNS_MAX = 64
 
@@ -23,17 +24,20 @@ _revision = itemgetter(0)
 
 
 class Deletions:
-    """Deleted keys of a store after the revision `known_after`."""
+    """Record of the keys that were deleted after the revision `known_after`: recent ones exactly,
+    older ones by their prefixes."""
 
     def __init__(self) -> None:
         self.known_after = 0
         self._recent: list[tuple[int, bytes]] = []
         """Revision and key of the deletions that are not summarized, in order."""
         self._runs: deque[tuple[int, dict[bytes, int]]] = deque()
-        """Last revision of each summarized run, and that of each of its prefixes."""
+        """Summaries of older deletions. Each is a pair: the last revision that it covers, and for
+        each key prefix the revision of its last deletion."""
 
     def add(self, revision: int, key: bytes, compacted: int) -> None:
-        """Record a deletion. Those up to `compacted` may be summarized."""
+        """Record that `key` was deleted at `revision`. Deletions up to the revision `compacted` may
+        now be reduced to prefixes."""
         recent = self._recent
         recent.append((revision, key))
         if len(recent) > RUN_KEYS and recent[RUN_KEYS][0] <= compacted:
@@ -43,13 +47,15 @@ class Deletions:
                 self.known_after = max(self.known_after, self._runs.popleft()[0])
 
     def count_after(self, revision: int) -> int:
-        """Return the number of keys and prefixes that `may_include` examines at most."""
+        """Return the number of keys and prefixes recorded after `revision`, as an estimate of the
+        cost of `may_include`."""
         recent = len(self._recent) - bisect_right(self._recent, revision, key=_revision)
         return recent + sum([len(run) for last, run in self._runs if last > revision])
 
     def may_include(self, start: bytes, end: bytes | None, after: int, until: int) -> bool:
-        """Return whether a key of a range may have been deleted after one revision and up to
-        another, which is not a compacted one."""
+        """Return whether a key from `start` to before `end` may have been deleted after the
+        revision `after` and up to `until`. False is certain, True is not. `until` must not lie
+        before the compacted revision."""
         if after < self.known_after:
             return True
         end = start + b"\0" if end is None else end

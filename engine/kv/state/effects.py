@@ -1,8 +1,10 @@
-"""EFFECTS: the outcome of commands that the leader has run, applied completely or not at all.
+"""The EFFECTS operation, which atomically applies the changes of Redis commands that the leader has
+run.
 
 The log has no Redis commands, only what they did. So new commands and corrected replies never
 change its format. Even the effects of a deposed leader are safe, because they apply only if
-all that the commands have read is unchanged, and if no session has seen their requests. Grammar::
+everything that the commands have read is unchanged, and if the session table shows that their
+requests are not duplicates. Grammar::
 
     arguments = guards counts writes answers messages growth
     guards    = [[key, …], [mod, …]]          last revision of each key that was read; 0 if absent
@@ -13,10 +15,11 @@ all that the commands have read is unchanged, and if no session has seen their r
     messages  = [[channel, message], …]
 
 In a write, the value nil deletes the key, and the kind `KEEP_VALUE` changes only its expiry. `ttl`
-is 0 for no lease, -1 to keep the lease, or else the milliseconds of a new one that belongs to the
-key; with `at`, that one also ends at this Unix time. Rows are those of `engine.kv.containers`, and
-nil deletes one; a packed container has none here. All writes share one revision. `growth` is the
-number of bytes that they add, for the quota. Messages are published, and not stored.
+is 0 for no lease, -1 to keep the lease, or else the milliseconds of a new lease that belongs to the
+key. If `at` is set, the new lease also ends at that Unix time. Rows are those of
+`engine.kv.containers`, and the value nil deletes a row; the write of a packed container lists no
+rows. All writes share one revision. `growth` is the number of bytes that they add, for the quota.
+Messages are published, and not stored.
 
 The optional fields need format level 4. No key of a listed range may have been created after
 `revision`. The `ranges` of rows are removed before the other rows are written: see
@@ -55,7 +58,8 @@ def apply_effects(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def guards_hold(state: StoreState, guards: Arguments, counts: Arguments) -> bool:
-    """Return whether the keys and ranges are as they were read."""
+    """Return whether everything that the Redis commands have read is unchanged: each key in
+    `guards` still has the same revision, and each range in `counts` the same keys."""
     table = state.key_table
     for start, end, count, *revision in counts:
         if LiveRange(state, start, end).count != count:

@@ -30,8 +30,8 @@ _DROPPED: HistoryEvent = (0, 0, b"", b"")
 
 
 class Compacted(EngineError):
-    """The history is too short for a watch or a read: `revision` is the oldest one after which a
-    watch can start, or at which the keys can be read."""
+    """A watch or a read needs events that the history no longer has. `revision` is the oldest
+    revision at which keys can still be read, or after which a watch can still start."""
 
     def __init__(self, revision: int, message: str = "") -> None:
         super().__init__(
@@ -48,8 +48,8 @@ def matches(key: bytes, start: bytes, end: bytes | None) -> bool:
 
 
 class EventHistory:
-    """Event history. `events` is valid from position `head` on; earlier ones are removed in
-    batches."""
+    """Recent puts and deletions, in the order of their revisions. Only `events[head:]` is valid;
+    the discarded events before `head` are removed from the list in batches."""
 
     def __init__(self) -> None:
         self.events: list[HistoryEvent] = []
@@ -57,13 +57,14 @@ class EventHistory:
         self.bytes = 0
         """Size of the keys and records."""
         self.deletions = Deletions()
-        """Deletions among the events, also among those that were trimmed."""
+        """Summary of the deleted keys, which also covers events that were trimmed from the
+        history."""
         self._compacted = 0
 
     @property
     def compacted(self) -> int:
-        """Return the revision up to which events are missing. Setting it declares that nothing is
-        known of them."""
+        """Return the revision up to which events have been discarded. Setting it also tells
+        `deletions` that nothing is known up to that revision."""
         return self._compacted
 
     @compacted.setter

@@ -1,7 +1,7 @@
 """Index of the keys that have expired and are not deleted yet.
 
-It is not replicated, and is filled only when a long range is read while there are such keys. The
-deadlines are read in their order, each of them once.
+A read of a long range uses it to skip those keys. The index is not replicated, and is filled only
+when such a read needs it. It is built by scanning the lease deadlines in order, each of them once.
 """
 
 from __future__ import annotations
@@ -13,18 +13,24 @@ from engine.sansio import Nanos
 
 
 class ExpiredKeys:
-    """Expired keys in order. The state removes a key from here when it deletes the key, and calls
-    `add_lease` for a lease that ends before the deadlines that were read."""
+    """Ordered set of the keys that have expired but are not deleted yet, which `collect` fills by
+    scanning lease deadlines.
+
+    The state calls `discard` when it deletes a key. It calls `add_lease` when a lease is revoked,
+    since the scan may already have passed the new deadline.
+    """
 
     def __init__(self) -> None:
         self.keys = OrderedHashTable()
         self.is_started = False
         self._last_deadline = self._last_unix_deadline = (0, 0)
-        """Last deadline that was read in replicated time and in Unix time, each with its lease."""
+        """Positions at which `collect` continues its two scans, each as (deadline, lease id): one
+        over the deadlines in the store's replicated time, and one over those in Unix time."""
 
     def collect(self, leases: LeaseTable, rows: RowTable, time: Nanos, count_max: int) -> bool:
-        """Add the keys of up to `count_max` ended leases of each order, and return whether the
-        index is complete."""
+        """Add the keys of further leases that have ended, and return whether the index is now
+        complete. One call handles up to `count_max` leases that ended by their ttl, and as many
+        that ended at a Unix time."""
         self.is_started = True
         relative = leases.deadlines_until(time, self._last_deadline, count_max)
         absolute = rows.deadlines_until(rows.passed_at, self._last_unix_deadline, count_max)

@@ -77,15 +77,16 @@ def unpack_value(record: bytes) -> bytes:
 
 
 def visible_fields(record: bytes) -> tuple[bytes, int, int, int, int]:
-    """Return value, create, mod, version and lease as clients get them: a container has an empty
-    value, and its kind in the version."""
+    """Decode a record into (value, create revision, mod revision, version, lease), as they are sent
+    to clients. For a container, the value is b"" and the top byte of the version holds its kind."""
     create, mod, version, lease, kind = unpack_head(record)
     return b"" if kind else unpack_value(record), create, mod, version | kind << KIND_SHIFT, lease
 
 
 class KeyTable:
-    """Table of keys and records. Read `records` directly, but change it with `write` and `remove`.
-    The kernel behind `KvStateMachine.apply` does the same as `write`."""
+    """Ordered table of keys and their encoded records. Read `records` directly, but change it only
+    with `write` and `remove`, which keep running snapshots consistent. The compiled kernel
+    `execute_puts` duplicates the logic of `write`."""
 
     lease_flag_at = HEAD_BYTES - 1
 
@@ -110,7 +111,8 @@ class KeyTable:
         del self.records[key]
 
     def head(self, key: bytes) -> Head:
-        """Return the head of a key's record, or `ABSENT`."""
+        """Return the metadata of a key (revisions, version, lease and kind), or `ABSENT` if the key
+        does not exist."""
         head = self.records.read_prefix(key, HEAD_BYTES_MAX)
         return ABSENT if head is None else unpack_head(head)
 
@@ -125,7 +127,8 @@ class KeyTable:
         return None if record is None else unpack_value(record)
 
     def container_id(self, key: bytes) -> bytes | None:
-        """Return the ID of a key's container, or None for a packed one and for any other key."""
+        """Return the ID under which the rows of a key's container are stored. Return None if the
+        key is missing, holds a string, or holds a small container packed into its value."""
         record = self.records.read_prefix(key, HEAD_BYTES_MAX + ID_BYTES)
         if record is None or not unpack_head(record).kind:
             return None
@@ -167,8 +170,9 @@ class KeyTable:
         self.records = OrderedHashTable()
 
     def load_packed(self, chunk: bytes, offset: int) -> list[bytes]:
-        """Add the new keys that `SnapshotIterator.read_packed` has encoded, and return those that
-        have a lease. Raises ValueError."""
+        """Add the keys and records in a snapshot chunk, as encoded by
+        `SnapshotIterator.read_packed`. The keys must be new. Return those that have a lease. Raises
+        ValueError."""
         if self.snapshots:
             for key in msgpack.unpackb(chunk[offset:])[0]:
                 self.preserve(key, None)
@@ -183,13 +187,15 @@ class KeyTable:
         return snapshot
 
     def preserve(self, key: bytes, old: bytes | None) -> None:
-        """Preserve the record of a key that is about to change for the active snapshots."""
+        """Save the `old` record of a key that is about to change, for every running snapshot that
+        has not reached the key yet."""
         for snapshot in self.snapshots:
             if key >= snapshot.cursor:
                 snapshot.preserve(key, old)
 
     def overwrite_hook(self, revision: int) -> Callable[[bytes, bytes | None], None]:
-        """Return a faster `preserve` for keys whose new record is modified after this revision."""
+        """Return a faster variant of `preserve`, which the kernel for puts calls. It may be used
+        only if the key stays in the table, with a record modified after `revision`."""
         for snapshot in self.snapshots:
             snapshot.revision = min(snapshot.revision, revision)
         return self._preserve_overwritten
@@ -213,12 +219,15 @@ class SnapshotIterator:
         self.ended = False
         self._key_table, records = key_table, key_table.records
         self._end = b"".join(records.keys(max(0, len(records) - 1))) + b"\0"
-        """Key after the last one. New containers follow it, and could outrun the iterator."""
+        """Key just after the last one that existed at the start. The iteration stops there, because
+        the rows of new containers are added at the end and could keep it going for ever."""
         self._preserved = OrderedHashTable()
-        """Old records with one more byte, since rows may be empty; b"" if the key was missing."""
+        """Old records of the keys that changed since the start; b"" if the key did not exist. Each
+        has an extra byte appended, to distinguish an empty record from a missing key."""
         self.overwritten: dict[bytes, bytes | None] = {}
-        """Old records that need no order, since the scan finds their keys in the table, with
-        records that were modified after `revision`. Those in `_preserved` take precedence."""
+        """Old records of the keys that the kernel for puts has overwritten. A plain dict suffices:
+        these keys are still in the table, where the scan recognizes them by a mod revision after
+        `revision`. A record in `_preserved` takes precedence."""
         self.revision = (1 << 64) - 1
 
     def preserve(self, key: bytes, old: bytes | None) -> None:
@@ -228,9 +237,9 @@ class SnapshotIterator:
             self._preserved[key] = b"" if old is None else old + b"\0"
 
     def read_packed(self, head: bytes, bytes_max: int) -> tuple[bytes, int] | None:
-        """Return `head` followed by the msgpack of the next keys and their records, limited in
-        bytes and in number, and that number. It may be 0; None means that the iteration is
-        complete."""
+        """Encode the next keys and their records, up to `STEP_KEYS` keys and about `bytes_max`
+        bytes. Return `head` followed by their msgpack, and the number of keys, which may be 0.
+        Return None when the iteration is complete."""
         records, step = self._key_table.records, None
         if self.cursor < self._end:
             old = self._preserved, self.overwritten, self.revision
@@ -243,7 +252,8 @@ class SnapshotIterator:
         return packed, count
 
     def read_chunk(self, bytes_max: int) -> tuple[list[bytes], list[bytes]] | None:
-        """Return the keys and records of `read_packed` as lists."""
+        """Return the next keys and their records as two lists, of about `bytes_max` bytes; None
+        when the iteration is complete."""
         step = self.read_packed(b"", bytes_max)
         return None if step is None else tuple(msgpack.unpackb(step[0]))
 

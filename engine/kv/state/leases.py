@@ -4,16 +4,17 @@ A lease whose deadline has passed is *ending*: clients no longer see it, and eac
 a bounded number of its keys. Revoking a lease moves its deadline to the past. Leases end in the
 order of (deadline, id), and the keys of a lease in key order.
 
-A key's own lease is *released* when it loses its last key: it is no longer listed or counted, and
-needs no entry to end. A program may still have its id, for example to move the key or to revoke the
-lease. So the latest released leases are remembered, and one that is used again comes back.
+A key that is written with a ttl gets a lease of its *own*. Such a lease is *released* when it loses
+its last key: it is no longer listed or counted, and needs no log entry to end. A program may still
+have its id, for example to move the key or to revoke the lease. So the latest released leases are
+remembered, and one that is used again comes back.
 
 The lease of a key is also part of its record. So snapshots do not contain the attached keys, and
 the result must not depend on the order in which keys were attached.
 
 A lease is stored as one integer, which combines its deadline and its ttl; a `LeaseEntry` is created
-on demand. A hundred thousand tuples that are replaced with every keep-alive would be young objects,
-which Python's garbage collector would scan again and again, for 30 ms each time.
+on demand. With a tuple for each lease, every keep-alive would create a young object, and Python's
+garbage collector would scan a hundred thousand of them again and again, for 30 ms each time.
 
 The order of the deadlines is kept in a table in C, which that collector does not scan at all. The
 kernel for puts changes these tables directly (`ext/store/own_leases.pxi`).
@@ -50,14 +51,15 @@ REVOKED: Nanos = 0
 """Deadline of a revoked lease: before any other."""
 MILLISECOND: Nanos = 1_000_000
 DATABASE_MARK = b"\xffredis-db-"
-"""Start of the keys of numbered databases (`engine.redis.databases`); two digits follow."""
+"""Prefix of the keys in Redis's numbered databases (`engine.redis.databases`). Two digits with the
+number of the database follow it."""
 
 _TTL_BITS = 40
 _TTL = (1 << _TTL_BITS) - 1
 
 _LeaseKeys: TypeAlias = bytes | set[bytes]
-"""Keys of a lease. Most leases have one key, and a set would take more memory than the rest of the
-lease."""
+"""Keys attached to a lease: a single key as plain bytes, or a set. Most leases have one key, and a
+set would take more memory than the rest of the lease."""
 
 
 class LeaseEntry(Record):
@@ -98,33 +100,40 @@ class _LeasesById(Mapping[int, LeaseEntry]):
 
 _PLACE = struct.Struct(">QQ")
 _place = _PLACE.pack
-"""Returns the key in the order of the deadlines, for a deadline and a lease."""
+"""Function that encodes (deadline, lease id) as a key of `LeaseTable._order`, so that leases sort
+by deadline."""
 _DATABASE_BYTES = len(DATABASE_MARK) + 2
 
 
 class LeaseTable:
-    """Leases of a group by id, in the order in which they were granted, and their lease expiry."""
+    """Leases of a store or shard, with their deadlines and attached keys. They can be listed in the
+    order of granting and in the order of expiry."""
 
     def __init__(self) -> None:
         self.rows: dict[int, int] = {}
         """Deadline by id, with the ttl in the lowest `_TTL_BITS` bits."""
         self.released: dict[int, int] = {}
-        """Rows of the leases that were released last, the oldest first."""
+        """The most recently released leases, the oldest first, encoded as in `rows`. A lease that
+        was created for a key's ttl is released when it loses its last key, but its id stays usable
+        for a while."""
         self.greatest_id = 0
         """Largest id that was ever used, except for those that clients have granted in all shards
         of a sharded store."""
         self.id_step, self.id_residue = 1, 0
-        """The store chooses ids with this remainder, so that no two shards choose the same one."""
+        """New lease ids are chosen so that `id % id_step == id_residue`. Each shard has its own
+        residue, so no two shards choose the same id."""
         self._keys: dict[int, _LeaseKeys] = {}
         self._ending_keys: dict[int, list[bytes]] = {}
-        """Keys of ending leases in reverse order; some may no longer be attached."""
+        """For each expired lease with many keys, the keys still to be deleted, in reverse order.
+        Some of them may have been detached meanwhile."""
         self._order = OrderedHashTable()
         self._first: LeaseEntry | None = None
-        """First lease of that order, if it is known."""
+        """Cached lease with the earliest deadline; None if it has to be looked up."""
         self._all_shards_count = 0
         self._key_count = 0
         self._database_keys: Counter[bytes] = Counter()
-        """Number of all attached keys, and of those in each numbered database."""
+        """Number of keys with a lease in each numbered Redis database, by key prefix. `_key_count`
+        is the total of all keys with a lease."""
 
     @property
     def by_id(self) -> Mapping[int, LeaseEntry]:
@@ -132,7 +141,8 @@ class LeaseTable:
 
     @property
     def own_count(self) -> int:
-        """Return the number of leases. One that was granted in all shards counts in the first."""
+        """Return the number of leases for the store's statistics. A lease that was granted in all
+        shards is counted only by the first shard, so that the counts can be summed."""
         return len(self.rows) - (self._all_shards_count if self.id_residue else 0)
 
     @property
@@ -141,26 +151,28 @@ class LeaseTable:
         return self._key_count
 
     def leased_keys(self, prefix: bytes) -> int:
-        """Return the number of keys with a lease in the database with this prefix."""
+        """Return the number of keys with a lease in the Redis database whose keys have this prefix;
+        b"" selects database 0."""
         if prefix:
             return self._database_keys[prefix[:_DATABASE_BYTES]]
         return self._key_count - self._database_keys.total()
 
     def copy_leases(self, other: LeaseTable) -> None:
-        """Take over the leases of another table, without their keys."""
+        """Replace the leases by copies of those in `other`, without attaching any keys."""
         self.greatest_id, self.rows = other.greatest_id, other.rows.copy()
         (self._order,), self._first = other._order.split(1), None
         self._all_shards_count = other._all_shards_count
 
     def copy_lease(self, other: LeaseTable, lease: int, key: bytes) -> None:
-        """Take over one of the `single_keys` of another table, with its lease."""
+        """Copy one lease from `other`, and attach `key` to it. The pair must come from
+        `other.single_keys()`."""
         row = other.rows[lease]
         self._insert(lease, row & _TTL, row >> _TTL_BITS)
         self.attach(lease, key)
 
     def single_keys(self) -> dict[int, bytes]:
-        """Return the key of each lease that has exactly one and is not one for all shards, in the
-        order of granting."""
+        """Return the leases that have exactly one key, as {lease id: key} in the order of granting.
+        Leases that were granted in all shards are left out."""
         found = {}
         for lease in self.rows:
             keys = self._keys.get(lease, ())
@@ -169,7 +181,8 @@ class LeaseTable:
         return found
 
     def get_active(self, lease: int, time: Nanos) -> LeaseEntry | None:
-        """Return the lease, which may be a released one, or None if it has ended or is ending."""
+        """Return a lease if its deadline is after `time`, otherwise None. This also finds a lease
+        in `released`."""
         row = self.rows.get(lease) or self.released.get(lease)
         return unpack_lease(lease, row) if row is not None and row >> _TTL_BITS > time else None
 
@@ -181,13 +194,14 @@ class LeaseTable:
     def deadlines_until(
         self, time: Nanos, after: tuple[Nanos, int], count_max: int
     ) -> list[tuple[Nanos, int]]:
-        """Return deadline and id of the next leases that end by a time, after such a pair."""
+        """Return (deadline, id) of up to `count_max` leases that end at or before `time`, in order.
+        The list starts behind the pair `after`."""
         start = _place(*after) + b"\0"
         count = min(self._order.count(start, max(start, _place(time + 1, 0))), count_max)
         return list(map(_PLACE.unpack, self._order.keys_from(start, 0, count)))
 
     def has_deadline_between(self, after: Nanos, until: Nanos) -> bool:
-        """Return whether a lease ends after one time and by another."""
+        """Return whether any lease has a deadline later than `after` and not later than `until`."""
         first = self.next_to_expire()
         if first is None or first.deadline > until:
             return False
@@ -204,7 +218,8 @@ class LeaseTable:
         return [keys] if isinstance(keys, bytes) else list(keys)
 
     def grant(self, lease: int, ttl: int, time: Nanos) -> LeaseEntry:
-        """Grant a lease under an unused id; 0 chooses one."""
+        """Create a lease with the id `lease`, which must be unused, and return it. If `lease` is 0,
+        choose a new id."""
         is_chosen = not lease
         lease = lease or self._next_id()
         if is_chosen or lease < ALL_SHARDS_LEASE or self.id_step == 1:
@@ -274,16 +289,17 @@ class LeaseTable:
             self._ending_keys.pop(lease, None)
 
     def release(self, lease: int) -> None:
-        """Remove a lease without keys, and remember it."""
+        """Move a lease that has no keys to `released`, from where `bring_back` can restore it if
+        its id is used again."""
         self.released[lease] = self.rows[lease]
         self.drop_if_empty(lease)
 
     def bring_back(self, lease: int) -> None:
-        """Undo the release of a lease."""
+        """Move a lease from `released` back among the active leases, with its old deadline."""
         self._insert(*unpack_lease(lease, self.released.pop(lease)))
 
     def trim_released(self, count_max: int) -> None:
-        """Forget the older half of the released leases if there are too many."""
+        """If `released` has more than `count_max` leases, keep only the newest `count_max // 2`."""
         count = len(self.released)
         if count > count_max:
             self.released = dict(islice(self.released.items(), count - count_max // 2, None))
@@ -328,7 +344,7 @@ class LeaseTable:
             self._insert(*lease)
 
     def extend_released(self, leases: Iterable[LeaseEntry]) -> None:
-        """Add released leases of a snapshot."""
+        """Add leases that were read from a snapshot to `released`."""
         for lease, ttl, deadline in leases:
             self.released[lease] = deadline << _TTL_BITS | ttl
 

@@ -14,22 +14,26 @@ YEAR: Nanos = 365 * 86_400 * SECOND
 
 
 class Limits(Record):
-    """Limits, which `CONFIGURE` changes by position."""
+    """Configurable limits of the store. The CONFIGURE command lists new values in the order of
+    these fields."""
 
     key_bytes: int = 4096
     value_bytes: int = 1 << 20
     request_bytes: int = 3 << 19
-    """Size of a request frame."""
+    """Maximum size of a request frame, the batch of requests in one message."""
     sessions: int = 200_000
     leases: int = 200_000
-    """Number of leases; from format level 4 on, without those of Redis keys with an expiry."""
+    """Maximum number of leases. From format level 4 on, leases that only implement the expiry of a
+    single key are not counted."""
     lease_keys: int = 16_384
-    """Number of keys of one lease; a long list of keys is sorted when the lease ends."""
+    """Maximum number of keys of one lease. It is limited because the keys are sorted when the lease
+    ends."""
     history_events: int = 16_384
     history_bytes: int = 32 << 20
-    """Size of the keys and records in the event history."""
+    """Maximum total size of the keys and records in the event history."""
     state_bytes: int = 8 << 30
-    """Size of the keys, the records, the rows of containers and the session table."""
+    """Quota: the maximum total size of the keys, their records, the members of containers and the
+    session table."""
     session_timeout: Nanos = 3600 * SECOND
     """Time after which an unused session expires."""
 
@@ -42,7 +46,8 @@ LIMITS_MAX = Limits(
 
 
 def by_position(changes: Mapping[str, int]) -> list[int | None]:
-    """Return the argument of `CONFIGURE` for limits by name. Raises UsageError."""
+    """Convert {limit name: new value} to the argument of CONFIGURE: a list in the order of
+    `Limits`, with None for each unchanged limit. Raises UsageError."""
     values = {}
     for name, value in changes.items():
         if name not in Limits._fields:

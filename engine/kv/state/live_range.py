@@ -1,8 +1,8 @@
 """Ranges of keys without the expired ones.
 
 From format level 5 on, a key is missing as soon as its lease has ended. The log deletes such keys a
-few hundred at a time, so a million of them stay in the key table for a while. A short range finds
-them by looking at each of its keys, and a long one in the `ExpiredKeys` of the state.
+few hundred at a time, so a million of them stay in the key table for a while. To skip them, a short
+range checks each of its keys, and a long range uses the state's `ExpiredKeys` index.
 """
 
 from __future__ import annotations
@@ -16,14 +16,17 @@ from engine.kv.state.store_state import StoreState
 
 SHORT_RANGE_KEYS = 2048
 COLLECT_LEASES_MAX = 10_000
-"""Number of ended leases whose keys one read collects, which takes about ten milliseconds."""
+"""Number of ended leases whose keys one read adds to the index of expired keys. That takes about
+ten milliseconds."""
 _SPAN_KEYS = 256
 
 
 class LiveRange:
-    """Keys of a range that have not expired. The state must not change while it is used.
+    """View of the keys in a range that have not expired. The state must not change while it is
+    used.
 
-    A read that has a `ReadClock` may get a wrong range, and is then marked to be repeated.
+    While the state has a `read_clock`, the view may wrongly include expired keys. It then sets
+    `needs_entry` on that clock, so that the leader discards the answer and repeats the read.
     """
 
     def __init__(self, state: StoreState, start: bytes, end: bytes | None) -> None:
@@ -34,11 +37,11 @@ class LiveRange:
             is_short = self._last - self._first <= SHORT_RANGE_KEYS
             self._expired = self._examine_keys(state) if is_short else _all_expired_keys(state)
         self.count = self._count(self._first, self._last)
-        """Number of keys."""
+        """Number of keys in the range that have not expired."""
 
     def keys(self, count: int, *, reverse: bool = False) -> Iterator[bytes]:
-        """Yield the first `count` keys in order, or with `reverse` the last ones; they must
-        exist."""
+        """Yield the first `count` keys in order, or with `reverse` the last ones. `count` must not
+        exceed `self.count`."""
         first, last = self._first, self._last
         if self._expired:
             return islice(self._keys_except(self._expired, first, last, reverse), count)
@@ -64,7 +67,8 @@ class LiveRange:
     def _keys_except(
         self, expired: OrderedHashTable, first: int, last: int, reverse: bool
     ) -> Iterator[bytes]:
-        """Yield the other keys between two positions. Halving skips long runs of expired keys."""
+        """Yield the keys between two table positions that are not in `expired`. The span is halved
+        recursively, so that long runs of expired keys are skipped without being read."""
         if not self._count(first, last):
             return
         if last - first <= _SPAN_KEYS:
@@ -78,8 +82,12 @@ class LiveRange:
 
 
 def _all_expired_keys(state: StoreState) -> OrderedHashTable:
-    """Return the expired keys of the state. A read that can be repeated collects only some more of
-    them, so that the replica continues to send heartbeats."""
+    """Bring the state's index of expired keys up to date, and return it.
+
+    If the leader can repeat the current read (the state has a `read_clock`), do only one step of
+    that work, and mark the read for repeating if the index is still incomplete. The replica can
+    then send heartbeats in between.
+    """
     index, clock = state.expired_keys, state.read_clock
     while not index.collect(state.leases, state.row_table, state.time, COLLECT_LEASES_MAX):
         if clock is not None:

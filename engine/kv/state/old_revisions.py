@@ -1,8 +1,9 @@
 """Records of keys at an earlier revision, within the event history.
 
 Events contain only new records. So `StoreState.replaced` keeps the record that each event has
-overwritten or deleted. A key had, at a revision, the first record that was replaced after it, or
-else its current one; if that record was written later, the key did not exist.
+overwritten or deleted. To find a key's record at revision R, take the first of its records that was
+replaced after R, or its current record if none was. If that record was itself written after R, the
+key did not exist at R.
 
 Replaced records are not replicated state: they are in no snapshot, no digest and no answer to a
 write. So replicas may differ in the revisions that they refuse, but never in a value.
@@ -16,10 +17,11 @@ from engine.kv.state.key_table import HEAD, unpack_head
 from engine.kv.state.store_state import StoreState
 
 EVENTS_MAX = 1 << 16
-"""Maximum number of events that a read looks back, so that a long history cannot block the
-replica."""
+"""Maximum number of events that a read at an earlier revision goes back, so that a long history
+cannot block the replica."""
 UNKNOWN = b""
-"""Replaced record that was written before the history of the snapshot that was restored."""
+"""Placeholder for an overwritten record whose content is unknown, because it is older than the
+event history in the snapshot from which the state was restored."""
 
 FirstReplaced = dict[bytes, tuple[int, bytes, bytes] | None]
 
@@ -27,9 +29,9 @@ FirstReplaced = dict[bytes, tuple[int, bytes, bytes] | None]
 def changed_records(
     state: StoreState, revision: int, start: bytes, end: bytes | None
 ) -> dict[bytes, bytes | None]:
-    """Return the keys of a range that have changed since a revision, each with the record that it
-    had, or None if it did not exist. Raises Compacted with the oldest revision of this range that
-    can be read."""
+    """Return the keys of a range that have changed since `revision`, each with its record at that
+    revision, or None if it did not exist then. Raises Compacted, with the oldest revision at which
+    this range can be read."""
     history = state.history
     oldest = max(history.compacted, state.replaced.compacted)
     if len(history) > EVENTS_MAX:
@@ -49,7 +51,9 @@ def changed_records(
 
 
 def _first_replaced_of_key(state: StoreState, revision: int, key: bytes) -> FirstReplaced:
-    """Do the same as `_first_replaced_of_range` for one key, without a loop in Python."""
+    """Return {} if `key` is unchanged since `revision`. Otherwise map it to the first of its
+    records that was replaced since, or to None if none was. This is a fast path of
+    `_first_replaced_of_range`."""
     modified = state.key_table.head(key).mod
     return {} if 0 < modified <= revision else {key: state.replaced.first_after(revision, key)}
 
@@ -68,7 +72,8 @@ def _first_replaced_of_range(
 
 
 def rebuild_replaced(state: StoreState) -> None:
-    """Derive the replaced records from the events of a snapshot."""
+    """Rebuild `state.replaced`, the records that each event overwrote or deleted, from the event
+    history after a snapshot was loaded."""
     latest: dict[bytes, bytes] = {}
     replaced = state.replaced = ReplacedRecords()
     for revision, kind, key, record in state.history.events[state.history.head :]:

@@ -1,5 +1,5 @@
-"""Read operations: one function for each read command. All reads of a frame or a transaction share
-a `ResponseBudget`."""
+"""Read operations: one function for each read command. All reads in one request frame or
+transaction share a `ResponseBudget`, which limits the size of the response."""
 
 from __future__ import annotations
 
@@ -89,8 +89,9 @@ def key_range(state: StoreState, budget: ResponseBudget, arguments: Arguments) -
 def range_at_any_revision(
     state: StoreState, budget: ResponseBudget, arguments: Arguments
 ) -> Answer:
-    """Read a range outside a transaction, where it may name a revision. At a revision it shows
-    what the events show, in which an expired key lasts until it is deleted."""
+    """Carry out a RANGE outside a transaction, where it may read at an earlier revision. Such a
+    read agrees with the watch events: it still shows an expired key at all revisions before its
+    deletion."""
     revision = commands.revision_to_read((commands.RANGE, *arguments))
     if revision is None:
         has_level = arguments[3] & commands.WITH_LEVEL and state.level >= EFFECTS_LEVEL
@@ -120,7 +121,7 @@ def range_at_any_revision(
 
 
 def members(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
-    """Read a page of the rows of a container."""
+    """Carry out MEMBERS: return one page of the rows of a hash, list, set, sorted set or stream."""
     key, row, limit = arguments
     record = state.key_table.records.get(key)
     if record is None or state.is_key_expired(key):

@@ -1,7 +1,7 @@
-"""Second ordered table of the state: the rows of containers (`engine.kv.containers`), and what the
-state itself records from format level 3 on.
+"""The state's second ordered table, beside the key table. It holds the members (rows) of containers
+(`engine.kv.containers`), and from format level 3 on some bookkeeping about expiry and garbage.
 
-Those records have keys below 0x80, big-endian::
+The keys of the bookkeeping rows begin with a byte below 0x80. Their numbers are big-endian::
 
     "D" at:u64 lease:u64    nothing        the lease also ends at this Unix time in milliseconds
     "G" container           nothing        garbage: a container without a key, which still has rows
@@ -25,9 +25,11 @@ from engine.record import Record
 DEADLINE, GARBAGE, OWN_LEASE, PASSED = b"D", b"G", b"L", b"T"
 FIRST_CONTAINER = b"\x80"
 DROP_ROWS_MAX = 32
-"""Number of rows of a container that are removed together with its key."""
+"""A container with up to this many rows is removed at once when its key is deleted. The rows of a
+larger one become garbage, which later log entries remove."""
 SWEEP_ROWS_MAX = 2000
-"""Number of rows of garbage that one entry removes, which takes about a millisecond."""
+"""Maximum number of rows of deleted containers that are removed with each log entry. That takes
+about a millisecond."""
 _ANY_SIZE = 1 << 62
 _DEADLINE_FIELDS = struct.Struct(">QQ")
 _PAGE_ROWS, _PAGE_BYTES = 2048, 1 << 20
@@ -35,8 +37,9 @@ _SCORE_AT, _MEMBER_AT = ID_BYTES + 1, ID_BYTES + 9
 
 
 class RowRange(Record):
-    """Rows of a container from `start` to before `end`; with a `value`, only those that have it. In
-    a sorted set, both rows of a member belong to the range if one does."""
+    """Range of a container's rows that is to be deleted: those from `start` to before `end`, and if
+    `value` is set only those with that value. A sorted set has two rows for each member, and the
+    range includes both if it includes one."""
 
     container: bytes
     kind: int
@@ -45,7 +48,8 @@ class RowRange(Record):
     value: bytes | None
 
     def pages(self, table: OrderedHashTable) -> Iterator[list[bytes]]:
-        """Yield the keys of these rows in parts. The caller removes each before the next."""
+        """Yield the keys of the rows in this range, in lists of limited size. The caller must
+        delete each list's rows from `table` before it takes the next list."""
         start, end = self.container + self.start, self.container + self.end
         count = min(table.count(start, end), _PAGE_ROWS)
         while True:
@@ -73,7 +77,8 @@ class RowRange(Record):
 
 
 class RowTable(KeyTable):
-    """Table of rows, which are stored as they are instead of as records."""
+    """Ordered table with the members of containers, and with bookkeeping about expiry and garbage.
+    Unlike in a `KeyTable`, values are stored as plain bytes, without revisions or a lease."""
 
     lease_flag_at = -1  # rows have no head
 
@@ -81,9 +86,11 @@ class RowTable(KeyTable):
         super().__init__()
         self.has_garbage = False
         self.passed_at = 0
-        """Unix time of the row "T", or 0. The leases with a time up to this one have ended."""
+        """Unix time in milliseconds that the leader has declared as passed, or 0. Every lease with
+        a Unix deadline up to this time has ended. The value is stored in the row "T"."""
         self._earliest_at = 0
-        """Lower bound of the Unix times after `passed_at`, which saves reads a search."""
+        """Cached lower bound of the next Unix deadline after `passed_at`. It lets most reads skip
+        the search for due deadlines."""
 
     def on_loaded(self) -> None:
         """Update the attributes, after rows were loaded."""
@@ -91,14 +98,14 @@ class RowTable(KeyTable):
         self.passed_at, self._earliest_at = int.from_bytes(self.records.get(PASSED) or b""), 0
 
     def keys_between(self, start: bytes, end: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
-        """Return the first keys from `start` to before `end`."""
+        """Return up to `count_max` row keys from `start` to before `end`, in order."""
         return self.records.keys_from(start, 0, min(self.records.count(start, end), count_max))
 
     def _keys_of(self, tag: bytes, count_max: int = _ANY_SIZE) -> list[bytes]:
         return self.keys_between(tag, prefix_end(tag), count_max)
 
     def copy_rows(self, other: RowTable, container: bytes) -> None:
-        """Add the rows that a container has in another table."""
+        """Copy all rows of the container with this ID from the table `other`."""
         for key in other.keys_between(container, end_of_rows(container)):
             self.write(key, other.records[key])
 
@@ -111,13 +118,15 @@ class RowTable(KeyTable):
     # --- garbage ----------------------------------------------------------------------------------
 
     def release(self, container: bytes) -> None:
-        """Remove the rows of a container that has lost its key, now or with the next entries."""
+        """Remove the rows of a container whose key was deleted or overwritten. If they are many,
+        remove a few and mark the rest as garbage for `sweep`."""
         if self._remove_rows(container, DROP_ROWS_MAX + 1) > DROP_ROWS_MAX:
             self.write(GARBAGE + container, b"")
             self.has_garbage = True
 
     def sweep(self) -> None:
-        """Remove as many rows of garbage as one entry may."""
+        """Remove up to `SWEEP_ROWS_MAX` rows of deleted containers. This runs with each log entry
+        while such rows exist."""
         left = SWEEP_ROWS_MAX
         for key in self._keys_of(GARBAGE, SWEEP_ROWS_MAX // DROP_ROWS_MAX):
             left -= self._remove_rows(key[1:], left)
@@ -138,8 +147,9 @@ class RowTable(KeyTable):
     # --- leases of keys ---------------------------------------------------------------------------
 
     def add_own_lease(self, lease: int, at: int) -> None:
-        """Record a key's own lease. `at` is the Unix time at which it ends, or 0 if only its time
-        to live counts."""
+        """Record that `lease` exists only for the expiry of a key, so that it ends when it has no
+        key. `at` is the Unix time in milliseconds at which it expires, or 0 if only its ttl counts.
+        """
         self.write(OWN_LEASE + lease.to_bytes(8), at.to_bytes(8) if at else b"")
         if at:
             self.write(DEADLINE + at.to_bytes(8) + lease.to_bytes(8), b"")
@@ -149,19 +159,21 @@ class RowTable(KeyTable):
         return self.records.count(OWN_LEASE, prefix_end(OWN_LEASE))
 
     def own_lease(self, lease: int) -> int | None:
-        """Return `at` of `add_own_lease`, or None for any other lease."""
+        """Return the Unix deadline of a lease that was recorded with `add_own_lease`, 0 if it has
+        none. Return None for an ordinary lease."""
         at = self.records.get(OWN_LEASE + lease.to_bytes(8))
         return None if at is None else int.from_bytes(at)
 
     def forget_lease(self, lease: int) -> None:
-        """Remove the rows of a lease, if it has any."""
+        """Remove what `add_own_lease` has recorded about a lease, if anything."""
         if (at := self.own_lease(lease)) is not None:
             self.remove(OWN_LEASE + lease.to_bytes(8))
             if at:
                 self.remove(DEADLINE + at.to_bytes(8) + lease.to_bytes(8))
 
     def set_passed(self, at: int) -> None:
-        """Record the Unix time that has passed, or with 0 forget it."""
+        """Record that the Unix time `at` has passed, which ends all leases with a Unix deadline up
+        to then. With 0, remove that record."""
         if at:
             self.write(PASSED, at.to_bytes(8))
         elif self.passed_at:
@@ -171,18 +183,21 @@ class RowTable(KeyTable):
     def deadlines_until(
         self, at: int, after: tuple[int, int], count_max: int
     ) -> list[tuple[int, int]]:
-        """Return Unix time and ID of the next leases that end by such a time, after such a pair."""
+        """Return (Unix deadline, lease id) of up to `count_max` leases that end at or before the
+        Unix time `at`, in order. The list starts behind the pair `after`."""
         start = DEADLINE + _DEADLINE_FIELDS.pack(*after) + b"\0"
         end = max(start, DEADLINE + _DEADLINE_FIELDS.pack(at + 1, 0))
         keys = self.keys_between(start, end, count_max)
         return [_DEADLINE_FIELDS.unpack_from(key, 1) for key in keys]
 
     def first_deadlines(self, count_max: int) -> list[tuple[int, int]]:
-        """Return Unix time and ID of the leases with the earliest such times after `passed_at`."""
+        """Return (Unix deadline, lease id) of the next `count_max` leases that will end at a Unix
+        time, in order. Deadlines up to `passed_at` are skipped."""
         return self.deadlines_until(INTEGER_MAX, (self.passed_at + 1, 0), count_max)
 
     def has_deadline_by(self, at: int) -> bool:
-        """Return whether a lease ends after `passed_at` and by this Unix time."""
+        """Return whether any lease has a Unix deadline later than `passed_at` and not later than
+        `at`."""
         if at < self._earliest_at:
             return False
         first = self.first_deadlines(1)

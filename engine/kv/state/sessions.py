@@ -32,13 +32,13 @@ from engine.kernels.kv_put import remove_expired_rows
 from engine.sansio import SECOND, Nanos
 
 BIRTH_AHEAD_MAX: Nanos = 60 * SECOND
-"""Largest difference by which a birth may be later than the time here: a replica that was ahead may
-have reported it."""
+"""How far the creation time in a new session id may lie ahead of this state's time. Some slack is
+needed, since the client may have got the time from a replica that was ahead."""
 SWEEP_ROWS = 4
-"""Number of rows that the sweep examines for each entry."""
+"""Number of sessions that are checked for expiry with each log entry."""
 SWEEP_ROWS_NEW_SESSION = 2
-"""Number of rows that it examines for each new session, so that expired rows do not keep new
-sessions out."""
+"""Number of sessions that are checked for expiry whenever a new session starts, so that expired
+ones cannot fill the table and keep new ones out."""
 
 ROW_HEAD = struct.Struct("<QQ")
 ROW_HEAD_BYTES = 16
@@ -59,13 +59,14 @@ class SessionTable:
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.sweep_order: deque[bytes] = deque()
-        """Sessions that have a row, in the order of the sweep."""
+        """Ids of all stored sessions, in the order in which they are checked for expiry."""
         self.horizon: Nanos = 0
         self.bytes = 0
         """Size of session ids and rows."""
 
     def advance_time(self, time: Nanos, retention: Nanos) -> None:
-        """Advance the horizon for a new entry: sessions that are older than `retention` expire."""
+        """Advance to the `time` of a new log entry: sessions unused for longer than `retention`
+        expire, and a few expired ones are removed."""
         if time - retention > self.horizon:
             self.horizon = time - retention
         self.bytes -= remove_expired_rows(self.sweep_order, self.rows, self.horizon, SWEEP_ROWS)
@@ -81,7 +82,8 @@ class SessionTable:
         return NEW if len(self.rows) < sessions_max else FULL
 
     def peek(self, session: bytes, sequence: int, time: Nanos) -> str:
-        """Classify a request without a change of the table, and as if it had room."""
+        """Classify a request as `NEW`, `REPEATED`, `STALE` or `EXPIRED`. Unlike `classify`, this
+        changes nothing, and ignores the limit on the number of sessions."""
         row = self.rows.get(session)
         if row is None:
             is_valid = self.horizon <= session_birth(session) <= time + BIRTH_AHEAD_MAX
@@ -102,7 +104,8 @@ class SessionTable:
         return self.rows[session][ROW_HEAD_BYTES:]
 
     def record(self, session: bytes, sequence: int, time: Nanos, answer: bytes, ends: bool) -> None:
-        """Record the answer to a new request, whatever the answer is."""
+        """Store the answer to a new request, also if it is an error, so that a retry gets the same
+        answer. If `ends` is set, the request has ended its session."""
         old_row = self.rows.get(session)
         birth = session_birth(session)
         if old_row is None:
@@ -117,7 +120,8 @@ class SessionTable:
         self.bytes += len(row)
 
     def restore(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Replace the rows, in the order of the sweep. The caller sets the horizon."""
+        """Replace all sessions by these pairs of (session id, encoded row), whose order becomes
+        `sweep_order`. The caller sets `horizon`."""
         self.rows, self.sweep_order, self.bytes = {}, deque(), 0
         self.extend(rows)
 

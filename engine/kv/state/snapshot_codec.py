@@ -40,14 +40,15 @@ from engine.kv.state.old_revisions import rebuild_replaced
 from engine.kv.state.store_state import StoreState
 
 VERSION = FIRST_LEVEL
-"""Lowest version; that of a snapshot is the format level of its state."""
+"""Lowest snapshot version that can be read. The version of a snapshot is the format level of its
+state."""
 HEAD, LEASES, SESSIONS, HISTORY, KEYS, END = range(1, 7)
 ROWS, RELEASED = 9, 10  # 7 and 8 are those of `engine.kv.class_data`
 _ORDER = (0, HEAD, LEASES, RELEASED, SESSIONS, HISTORY, KEYS, ROWS, END)
 CHUNK_BYTES = 1 << 17
 """Size at which a chunk is complete; only a chunk with a long value is much larger."""
 _ROWS = 1024
-"""Maximum number of rows in a chunk, except for keys."""
+"""Maximum number of leases, sessions or events in one chunk of a snapshot."""
 
 
 def pack_chunk(kind: int, content: Any) -> bytes:
@@ -63,11 +64,11 @@ def unpack_chunk(chunk: bytes) -> Any:
 def encode_snapshot(
     state: StoreState, key_iterator: SnapshotIterator, row_iterator: SnapshotIterator
 ) -> Iterator[bytes]:
-    """Yield the chunks of a snapshot. The first one is b"": the state is captured by then and may
-    change.
+    """Yield the chunks of a snapshot. The first chunk is b""; once it is yielded, the state has
+    been captured and may change.
 
-    The iterators must have been started just before; they end with the last chunk, or when the
-    generator is closed. Chunks may be b"".
+    The two iterators must have been started just before the call. They are ended after the last
+    chunk, or when the generator is closed. Later chunks may be b"" too.
     """
     leases, released = state.leases.rows.copy(), state.leases.released.copy()
     sessions, rows = list(state.sessions.sweep_order), state.sessions.rows.copy()

@@ -4,8 +4,8 @@ result.
 An entry contains frames of requests (`engine.kv.commands`). It advances the replicated time,
 expires leases, and carries out its requests in order, each on its own. Applying never fails: every
 replica treats arbitrary bytes in the same way. An invalid entry, or one of another group, has no
-effect. Only a format level that this release does not know stops the replica, or the log of a
-replicated class.
+effect. Only two kinds of entry stop the replica: one that sets a format level unknown to this
+release, and one that belongs to a replicated class.
 
 `digest` is a running CRC32C over the bodies of all entries and the answers to them. Replicas that
 have applied the same entries have the same digest, unless one of them is corrupt.
@@ -46,7 +46,8 @@ REJECTED_RESPONSES: dict[str, Answer] = {
 """Answers to requests that the session table rejects, by the result of `SessionTable.classify`."""
 HASH_BYTES = 1 << 17
 HISTORY_SLACK = 4 << 20
-"""Bytes by which the history may exceed its limit until the entry is complete."""
+"""Bytes by which the event history may exceed its limit while a log entry is being applied. It is
+trimmed to the limit after the entry."""
 
 T = TypeVar("T")
 
@@ -101,9 +102,9 @@ class KvStateMachine(StoreState):
     def _apply_frames(self, frames: list[bytes], answers: list[bytes]) -> None:
         """Apply the request frames of an entry.
 
-        The most common frame has only puts, plain or with a ttl, in known sessions. A kernel
-        handles it, with the same result as `_apply_request`, `SessionTable`, `writes` and
-        `StoreState.put`; other frames are handled here.
+        Most frames contain only puts, plain or with a ttl, in known sessions. The compiled kernel
+        `execute_puts` applies those, with the same result as the Python code (`_apply_request`,
+        `SessionTable`, `writes` and `StoreState.put`). All other frames go to `_apply_frame`.
         """
         key_table, sessions, history = self.key_table, self.sessions, self.history
         position = 0
@@ -133,8 +134,9 @@ class KvStateMachine(StoreState):
         return self._join_answers(message, packed)
 
     def _accepts(self, message: object) -> TypeGuard[tuple[Any, ...]]:
-        """Return whether a frame of writes is well-formed at this format level: members that do not
-        know one of its operations take it for malformed."""
+        """Return whether a decoded frame of writes is well-formed, and uses only operations of the
+        group's format level. Newer operations must count as malformed, since members of older
+        releases treat them so."""
         return well_formed_write(message) and (
             self.level >= CURRENT_LEVEL or required_level(message[1:]) <= self.level
         )
@@ -177,9 +179,12 @@ class KvStateMachine(StoreState):
         return self._pack(answer)
 
     def next_deadline(self) -> Nanos | None:
-        """Return the deadline of the lease that ends next. From then on the leader must append
-        entries, empty ones if necessary, until this is later than the replicated time. Garbage is
-        due at once, and so are keys whose Unix time has passed."""
+        """Return the replicated time at which the next lease ends, or None. Once that time has
+        come, the leader must append entries, empty ones if necessary, until no deadline is due.
+
+        Return the current time if cleanup is pending: rows of deleted containers, or keys whose
+        Unix deadline has passed.
+        """
         if self.row_table.has_garbage or self.row_table.passed_at:
             return self.time
         lease = self.leases.next_to_expire() if self.leases.rows else None
@@ -213,15 +218,16 @@ class KvStateMachine(StoreState):
     # --- snapshots --------------------------------------------------------------------------------
 
     def snapshot_chunks(self) -> Iterator[bytes]:
-        """Yield a snapshot of the current state in chunks, while entries are applied. An incomplete
-        earlier snapshot raises RuntimeError when it is continued."""
+        """Yield a snapshot of the current state in chunks. Entries may be applied meanwhile. This
+        cancels an unfinished earlier snapshot, whose iterator then raises RuntimeError."""
         for iterator in self._snapshot:
             iterator.end()
         self._snapshot = self._start_snapshots()
         return _started(snapshot_codec.encode_snapshot(self, *self._snapshot))
 
     def export_chunks(self) -> Iterator[bytes]:
-        """Yield a snapshot as `snapshot_chunks` does, but independent of any other one."""
+        """Yield a snapshot of the current state in chunks. Unlike `snapshot_chunks`, this neither
+        cancels another snapshot nor is cancelled by one."""
         return _started(snapshot_codec.encode_snapshot(self, *self._start_snapshots()))
 
     def _start_snapshots(self) -> tuple[SnapshotIterator, SnapshotIterator]:
@@ -245,8 +251,9 @@ class KvStateMachine(StoreState):
         self.limits, self.format_level = other.limits, other.format_level
 
     def state_hash(self) -> Iterator[int]:
-        """Yield a running CRC32C over all keys, records and rows in order, as they are now; the
-        last value is the hash. Operators compare it between replicas at the same entry."""
+        """Compute a CRC32C over all current keys, records and container rows, in steps. Each step
+        yields the checksum so far, and the last value is the hash. Operators compare it between
+        replicas at the same entry."""
         return _started(_hash_tables(self._start_snapshots()))
 
 

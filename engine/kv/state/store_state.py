@@ -4,8 +4,8 @@ All changes of one request share the next revision. The first operation of a req
 revision of the state; a request that changes nothing does not.
 
 A key *expires* when its lease ends, by the replicated time or by `RowTable.passed_at`. Each entry
-deletes only some of the expired keys. From format level 5 on the others count as missing: reads
-hide them, and a write deletes those that it names before it runs.
+deletes only some of the expired keys. From format level 5 on, the remaining ones count as missing:
+reads hide them, and a write first deletes the expired keys that it refers to.
 
 Invariants, which `check` asserts with those of the tables. They hold between two entries, but not
 while a snapshot is partly loaded:
@@ -38,12 +38,12 @@ from engine.sansio import Nanos
 Arguments = tuple[Any, ...]
 
 EXPIRE_KEYS_MAX = 250
-"""Maximum number of keys that expiring leases delete for one entry, which takes about a
-millisecond; a lease without keys counts as one."""
+"""Maximum number of expired keys that are deleted with one log entry, which takes about a
+millisecond. An expired lease without keys counts as one key."""
 
 
 class StateInfo(Record):
-    """Figures of the state, in the order of the answer to INFO."""
+    """Revision, time and sizes of the state, in the order of the fields in the answer to INFO."""
 
     revision: int
     time: Nanos
@@ -55,11 +55,12 @@ class StateInfo(Record):
 
 
 class ReadClock:
-    """Clocks of the leader while it answers reads: the time since the last entry, and the Unix time
-    in milliseconds.
+    """The leader's current time while it answers reads: `idle_time` has passed since the last log
+    entry, and `unix_ms` is its wall clock.
 
-    Only an entry lets a key expire, since the next leader might have other clocks. A read that
-    meets a key that is due by these clocks sets `needs_entry`, and is repeated after the next one.
+    A key expires only through a log entry, since the next leader's clocks might differ. So a read
+    that meets a key which is overdue by these clocks sets `needs_entry`. The leader then appends an
+    entry, and repeats the read.
     """
 
     __slots__ = ("idle_time", "needs_entry", "unix_ms")
@@ -69,22 +70,27 @@ class ReadClock:
 
 
 class StoreState:
-    """State that `writes`, `txn` and `reads` operate on."""
+    """All data of a store or shard (keys, containers, leases, sessions and event history), with the
+    primitive changes that `writes`, `txn` and `reads` build on."""
 
     def __init__(self, group: int) -> None:
         self.group = group
         self.revision = 0
         self.time: Nanos = 0
         self.read_clock: ReadClock | None = None
-        """Set while the leader answers reads. It is not replicated."""
+        """The leader's current time, set only while it answers reads, so that they can detect
+        overdue keys. It is not replicated."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
-        """Format level of an unsharded store. A shard gets that of its group only with
-        `adopt_group_level`, since it moves between groups of different levels."""
+        """Format level of this state's data and snapshots. In a shard, it rises to the group's
+        level only through `adopt_group_level`, so that the shard can otherwise still move to a
+        group of a lower level."""
         self.group_level = FIRST_LEVEL
         """Format level of the group that holds this state as a shard."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
-        """List of that group, which only reads use: see `engine.shards.group.old_locks`."""
+        """Keys of the locks that were taken before the store was sharded, as recorded by this
+        shard's group; None if they are unknown. Only reads use the list: see
+        `engine.shards.group.old_locks`."""
         self.limits = Limits()
         self.key_table = KeyTable()
         self.row_table = RowTable()
@@ -95,7 +101,8 @@ class StoreState:
         self.replaced = ReplacedRecords()
         """Records that the events of the history overwrote or deleted: see `old_revisions`."""
         self.outbox: list[tuple[bytes, bytes]] | None = None
-        """Receives channel and text of published messages. It is not replicated."""
+        """List to which Redis pub/sub messages are appended, as (channel, text), when their log
+        entry is applied; None to discard them. It is not replicated."""
 
     def __repr__(self) -> str:
         return f"<revision {self.revision}, digest {self.digest:08x}>"
@@ -106,13 +113,15 @@ class StoreState:
         return max(self.format_level, self.group_level)
 
     def adopt_group_level(self) -> None:
-        """Keep a shard from moving to a group of a lower level, which would misread its data."""
+        """Raise this shard's format level to that of its group, before data of that level is
+        stored. The shard then cannot move to a group of a lower level, which would misread the
+        data."""
         self.format_level = self.level
 
     @property
     def limited_leases(self) -> int:
-        """Return the number of leases that `Limits.leases` limits: from format level 4 on, not
-        those that belong to a key, which only the quota bounds."""
+        """Return the number of leases that count against `Limits.leases`. From format level 4 on,
+        leases that only implement the expiry of a key are left out; the quota bounds those."""
         own = self.row_table.own_lease_count() if self.level >= QUEUES_LEVEL else 0
         return len(self.leases.rows) - own
 
@@ -125,8 +134,8 @@ class StoreState:
         kind: int = STRING,
         kept: Container[bytes] = (),
     ) -> int:
-        """Write a key and return its new version. The lease must exist. A container that the key
-        held loses its rows, unless its ID is in `kept`."""
+        """Write a key and return its new version. The lease must exist. If the key held a
+        container, the container's rows are removed, unless its ID is in `kept`."""
         head = self.key_table.head(key)
         version = head.version + 1
         if head.kind or head.lease:
@@ -145,7 +154,8 @@ class StoreState:
         return version
 
     def remove(self, revision: int, key: bytes, kept: Container[bytes] = ()) -> bool:
-        """Delete a key and return whether it existed; see `put` for `kept`."""
+        """Delete a key and return whether it existed. If it held a container, the container's rows
+        are removed too, unless its ID is in `kept`."""
         head = self.key_table.head(key)
         if not head.version:
             return False
@@ -158,7 +168,8 @@ class StoreState:
         return True
 
     def _release(self, key: bytes, head: Head, new_lease: int, kept: Container[bytes]) -> None:
-        """Give up the rows and the lease of a record that is about to be replaced."""
+        """Clean up before a key is overwritten or deleted: remove the rows of its container unless
+        that is in `kept`, and detach the key from its lease unless that is `new_lease`."""
         if head.kind and (container := self.key_table.container_id(key)) and container not in kept:
             self.row_table.release(container)
         if head.lease not in (0, new_lease):
@@ -167,14 +178,15 @@ class StoreState:
     # --- leases -----------------------------------------------------------------------------------
 
     def grant_own_lease(self, ttl: int, at: int) -> int:
-        """Grant a lease for the key that is written next, and return its id: see
-        `RowTable.add_own_lease`."""
+        """Grant a lease that only implements the expiry of the key written next, and return its id.
+        It ends after `ttl` milliseconds, or at the Unix time `at` if that is not 0."""
         lease = self.leases.grant(0, ttl, self.time).id
         self.row_table.add_own_lease(lease, at)
         return lease
 
     def leave_lease(self, key: bytes, lease: int) -> None:
-        """Detach a key. A key's own lease goes with its last key."""
+        """Detach a key from its lease. If the lease was created only for a key's expiry, and now
+        has no keys, remove it too."""
         self.leases.detach(lease, key)
         if self.expired_keys.is_started:
             self.expired_keys.discard(key)
@@ -211,11 +223,12 @@ class StoreState:
     # --- expiry -----------------------------------------------------------------------------------
 
     def expire_leases(self) -> None:
-        """Run lease expiry: delete as many expired keys as one entry may."""
+        """Delete up to `EXPIRE_KEYS_MAX` expired keys, the share of one log entry."""
         self.delete_expired(EXPIRE_KEYS_MAX)
 
     def delete_expired(self, keys_max: int) -> None:
-        """Delete expired keys, and the leases that have ended; one without keys counts as a key."""
+        """Delete up to `keys_max` expired keys, and each ended lease once it has no keys. A lease
+        that had no keys counts as one key."""
         while keys_max > 0 and (lease := self._next_ended_lease()) is not None:
             keys_max -= max(1, self.end_lease(lease, keys_max))
         if keys_max > 0:
@@ -233,19 +246,22 @@ class StoreState:
         return None
 
     def ends_by(self, lease: int, time: Nanos, unix_ms: int) -> bool:
-        """Return whether a lease ends by a replicated time or by a Unix time."""
+        """Return whether a lease has ended by the replicated time `time`, or has a Unix deadline
+        not after `unix_ms`."""
         return self.leases.ends_by(lease, time) or self._has_unix_deadline_by(lease, unix_ms)
 
     def _has_unix_deadline_by(self, lease: int, unix_ms: int) -> bool:
         return unix_ms > 0 and 0 < (self.row_table.own_lease(lease) or 0) <= unix_ms
 
     def has_due_lease(self, time: Nanos, unix_ms: int) -> bool:
-        """Return whether an entry with these times would end a further lease."""
+        """Return whether a lease that is still active would end if the replicated time advanced to
+        `time` and the Unix time to `unix_ms`."""
         leases, rows = self.leases, self.row_table
         return leases.has_deadline_between(self.time, time) or rows.has_deadline_by(unix_ms)
 
     def may_have_expired_keys(self) -> bool:
-        """Return False if `is_expired` would return False for every lease, and do nothing else."""
+        """Return whether any key may be expired or overdue. If this is False, callers can skip
+        `is_expired`, which would return False and have no side effect."""
         if not self.leases.rows or self.level < EXPIRY_LEVEL:
             return False
         first, clock = self.leases.next_to_expire(), self.read_clock
@@ -254,8 +270,9 @@ class StoreState:
         return clock is not None and self.has_due_lease(self.time + clock.idle_time, clock.unix_ms)
 
     def is_expired(self, lease: int) -> bool:
-        """Return whether the keys of a lease count as missing. If they are only due by the
-        `read_clock`, note that there."""
+        """Return whether a lease has ended, so that its keys count as missing. If it is overdue
+        only by the leader's `read_clock`, return False, but set `needs_entry` on that clock so that
+        the read is repeated."""
         if self.level < EXPIRY_LEVEL:
             return False
         if self.ends_by(lease, self.time, self.row_table.passed_at):
@@ -266,7 +283,7 @@ class StoreState:
         return False
 
     def is_key_expired(self, key: bytes) -> bool:
-        """Return whether a key is in the table, but counts as missing."""
+        """Return whether a key has expired but is not deleted yet, so that it counts as missing."""
         lease = self.key_table.head(key).lease
         return lease > 0 and self.is_expired(lease)
 

@@ -12,22 +12,24 @@ SESSION_OVERHEAD = 160
 LEASE_OVERHEAD = 400
 RELEASED_LEASE_OVERHEAD = 120
 EVENT_OVERHEAD = 180
-"""Bytes that the tables need for each row, beside its content."""
+"""Bytes of memory that each key, session, lease or event needs in addition to its content."""
 DISK_OVERHEAD_SHARE = 8
-"""A snapshot needs at most this fraction of these bytes."""
+"""In a snapshot, the overhead for each key, session, lease or event is at most 1/8 of what it is in
+memory."""
 
 
 class Usage(Record):
     """Memory of a replica's data in bytes."""
 
     size: int
-    """Keys, records, rows and sessions, which the quota limits."""
+    """Size of the keys, records, container rows and sessions. The quota limits this size."""
     overhead: int
-    """Tables, leases, and the event history of shards that are not served."""
+    """Memory that the quota does not count: the tables' bookkeeping, the leases, and the event
+    history of shards that are moving in or out."""
     history: int
-    """Event history that can be compacted."""
+    """Memory of the event history of the served shards, which compacting can free."""
     history_max: int
-    """Size that this history can reach within its limits."""
+    """Largest value that `history` can reach under the configured limits."""
 
     @property
     def data(self) -> int:
@@ -45,18 +47,19 @@ def history_bytes(state: StoreState) -> int:
 
 
 def saved_history_bytes(state: StoreState) -> int:
-    """Return about the size of the event history in a snapshot, which has no replaced records."""
+    """Estimate the size of the event history in a snapshot. It is smaller than in memory, since a
+    snapshot omits the old records that events have replaced."""
     return state.history.bytes + EVENT_OVERHEAD * len(state.history) // DISK_OVERHEAD_SHARE
 
 
 def snapshot_bytes(state: StoreState) -> int:
-    """Return about the size of a snapshot."""
+    """Estimate the size of a snapshot of this state."""
     return state.size + saved_history_bytes(state) + _overhead(state) // DISK_OVERHEAD_SHARE
 
 
 def usage_of(served: Iterable[StoreState], moving: Iterable[StoreState]) -> Usage:
-    """Return the usage of the state machines that serve requests, and of the copies of shards that
-    arrive or have left."""
+    """Estimate the total memory of a replica's states: the `served` ones, and the `moving` copies
+    of shards that are being received or were handed over."""
     size = overhead = history = history_max = 0
     for state in served:
         size += state.size

@@ -23,7 +23,8 @@ _KEY_OPERATIONS = commands.operations_with("key")
 
 
 def delete_expired_keys(state: StoreState, command: Command) -> None:
-    """Delete the expired keys that a write names, each in a revision of its own."""
+    """Before a write runs, delete the expired keys among those that it refers to. Each deletion
+    gets a revision of its own."""
     for key in _named_keys(command):
         if state.is_key_expired(key):
             state.remove(state.revision + 1, key)
@@ -54,9 +55,12 @@ def reject_reason(
     reserved_bytes: int = 0,
     new_lease_keys: int = 0,
 ) -> Answer | None:
-    """Return the answer that rejects a value of this size for a key, or None if it is allowed. The
-    other operations of the transaction need `reserved_bytes`, and add `new_lease_keys` to the
-    lease."""
+    """Check a write of `value_bytes` bytes to `key` against the limits and its lease. Return the
+    error answer, or None if the write is allowed.
+
+    In a transaction, `reserved_bytes` is the space that earlier operations need, and
+    `new_lease_keys` the number of keys that they attach to the same lease.
+    """
     limits = state.limits
     if len(key) > limits.key_bytes:
         return commands.TOO_LARGE, "key"
@@ -77,7 +81,8 @@ def reject_reason(
 
 
 def wrong_kind(state: StoreState, key: bytes) -> Answer | None:
-    """Return the answer to an operation that needs a string, if the key holds a container."""
+    """Return the WRONG_KIND answer if `key` holds a container instead of a string, otherwise
+    None."""
     kind = state.key_table.head(key).kind
     return (commands.WRONG_KIND, state.revision, kind) if kind else None
 
@@ -98,8 +103,9 @@ def apply_put(state: StoreState, revision: int, arguments: Arguments) -> Answer:
 
 
 def put_with_ttl(state: StoreState, arguments: Arguments) -> Answer:
-    """Write a key with a lease of its own. Only the quota limits such leases, so the memory of a
-    key's first one counts."""
+    """Write a key, and attach it to a new lease that ends after `ttl`. The limit on the number of
+    leases does not apply here. Instead, if the key had no lease before, the new lease's memory must
+    fit in the quota."""
     key, value, ttl = arguments
     if not 0 < ttl <= TTL_MS_MAX:
         return commands.INVALID, "ttl"
@@ -139,8 +145,8 @@ def apply_delete(state: StoreState, revision: int, arguments: Arguments) -> Answ
 
 
 def range_reject_reason(state: StoreState, arguments: Arguments) -> Answer | None:
-    """Reject a range with too many keys: it is deleted completely or not at all, and no request may
-    take too long."""
+    """Return the TOO_MANY answer if a range has too many keys to delete, otherwise None. A range is
+    deleted atomically, so a large one would block the replica for too long."""
     is_too_long = LiveRange(state, *arguments).count > commands.ROWS_MAX
     return (commands.TOO_MANY, "range") if is_too_long else None
 
@@ -212,7 +218,8 @@ def lease_grant(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def lease_revoke(state: StoreState, arguments: Arguments) -> Answer:
-    """Revoke a lease. Keys beyond the limit for one entry are deleted with the next entries."""
+    """Revoke a lease and delete its keys. If it has more than `EXPIRE_KEYS_MAX`, the following log
+    entries delete the rest."""
     lease = state.active_lease(arguments[0])
     if lease is None:
         return commands.NOT_FOUND, state.revision
@@ -225,7 +232,8 @@ def lease_revoke(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def lease_keep_alive(state: StoreState, arguments: Arguments) -> Answer:
-    """Renew a lease. A released one becomes an ordinary lease, which lasts without keys."""
+    """Renew a lease. If it was created for a key's ttl and has since lost that key, it comes back
+    as an ordinary lease, which exists even without keys."""
     lease = state.active_lease(arguments[0])
     if lease is None:
         return commands.NOT_FOUND, state.revision
@@ -238,7 +246,8 @@ def lease_keep_alive(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def expire(state: StoreState, arguments: Arguments) -> Answer:
-    """End the leases whose Unix time is not after the one that has passed."""
+    """Carry out EXPIRE: record that a Unix time has passed, which ends all leases with a Unix
+    deadline up to then."""
     rows = state.row_table
     if rows.has_deadline_by(arguments[0]):
         state.adopt_group_level()
@@ -268,7 +277,8 @@ def compact(state: StoreState, arguments: Arguments) -> Answer:
 
 
 def end_session(state: StoreState, _: Arguments) -> Answer:
-    """Return the answer to the end of a session; recording it ends the session."""
+    """Return OK for END_SESSION. The session itself is ended by the caller, when it stores this
+    answer in the session table."""
     return commands.OK, state.revision
 
 
@@ -297,4 +307,5 @@ TXN_WRITE_HANDLERS: dict[int, Callable[[StoreState, int, Arguments], Answer]] = 
     commands.DELETE: apply_delete,
     commands.DELETE_RANGE: apply_delete_range,
 }
-"""Handlers of the writes in a transaction that was not rejected; they take its revision."""
+"""Handlers of the writes inside a transaction, by op code. They run after the whole transaction has
+passed its checks, and all receive the same revision."""

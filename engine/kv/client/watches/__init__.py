@@ -1,3 +1,8 @@
-"""Watches of a client. `watch` and `store_watch` are their state, which `watch_registry` keeps on a
-server with the help of `server_watches`; `watch_stream` and `watch_aio` are what programs read, and
-`old_streams` has their constructors of 0.2."""
+"""Client side of watches.
+
+* `watch_stream` and `watch_aio`: the iterators that programs read; `old_streams` supports their
+  constructors of release 0.2
+* `watch`: the state of a watch in one group; `store_watch` combines those of all shards
+* `watch_registry` keeps each watch running on a server, and `server_watches` records which watches
+  each server should have
+"""

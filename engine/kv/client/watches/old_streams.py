@@ -1,4 +1,4 @@
-"""Watches that a program builds from the constructor arguments of release 0.2."""
+"""Keeps the constructors that `WatchStream` and `AsyncWatchStream` had in release 0.2 working."""
 
 from __future__ import annotations
 
@@ -14,13 +14,17 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound=type[Any])
 OLD_ARGUMENT_COUNT = 3
-"""Number of arguments of both old constructors; those of today take more."""
+"""Number of arguments that `WatchStream` and `AsyncWatchStream` took in release 0.2. The current
+constructors take more, so the count tells the two apart."""
 _LAYOUT_NAMES = "__dict__", "__weakref__"
 
 
 def keep_old_constructor(old: type[Any]) -> Callable[[C], C]:
-    """Return a class decorator. An object that gets the old arguments gets the methods of `old`
-    too, below those of a program's subclass."""
+    """Return a class decorator that keeps a constructor of release 0.2 working.
+
+    If the class is called with the old number of arguments, the new object is initialized by `old`
+    and uses its methods. Methods of a user's subclass still take precedence.
+    """
 
     def decorate(current: C) -> C:
         # With `old` as a base, the layout would differ, and `__class__` could not be set.
@@ -43,7 +47,8 @@ def keep_old_constructor(old: type[Any]) -> Callable[[C], C]:
 
 
 class OldWatchStream:
-    """Blocking watch that runs the loop of its `core` in the caller's thread."""
+    """Methods of a `WatchStream` that was created with the arguments of release 0.2. It runs the
+    event loop of `core` in the caller's thread."""
 
     def __init__(self, core: RoutingCore, caller: CallRunner, state: StoreWatch) -> None:
         self._core, self._caller, self._state = core, caller, state
@@ -63,7 +68,7 @@ class OldWatchStream:
         self._state.cancel(self._core)
 
     def __del__(self) -> None:
-        """Leave the watch to the owner of the core."""
+        """Do nothing: cancelling the watch is left to the program that owns the core."""
 
     def __next__(self) -> Event:
         self._poll(None)
@@ -74,7 +79,8 @@ class OldWatchStream:
 
 
 class OldAsyncWatchStream:
-    """Watch that passes on the events of an asynchronous generator."""
+    """Methods of an `AsyncWatchStream` that was created with the arguments of release 0.2. It
+    passes on the events of an asynchronous generator."""
 
     def __init__(
         self, events: AsyncGenerator[Event, None], after: int | None, started: list[StoreWatch]
@@ -86,7 +92,7 @@ class OldAsyncWatchStream:
         return self._started[0].delivered_revision if self._started else self._after
 
     async def started(self) -> None:
-        """Return at once: the generator starts with its first event."""
+        """Return at once: this kind of watch starts only when its first event is requested."""
 
     async def asend(self, value: None) -> Event:
         return await self._events.asend(value)

@@ -6,16 +6,20 @@ from engine.kv.client.watches.watch import Progress
 from engine.kv.messages import watch_checksum
 
 CREDIT_BUDGET = 3072
-"""Credit of all watches of a connection. It leaves room for responses in a server's send queue."""
+"""Total number of event messages that servers may have in flight for all watches of one connection.
+It leaves room for ordinary responses in a server's send queue."""
 
 Row = tuple[int, int]
-"""Last received revision and remaining credit of a watch on its server."""
+"""State of one watch as its server has it: (revision of the last message, number of further
+messages that the server may send)."""
 
 
 class CreditBudget:
-    """Credit that the watches of a connection share, in all shards.
+    """Divides `CREDIT_BUDGET` among the watches of a connection, in all shards. A watch's credit is
+    the number of event messages that its server may still send.
 
-    A watch without credit would miss its events, so each gets one message even if nothing is left.
+    A watch without credit would miss its events, so each gets at least one message, even if the
+    budget is used up.
     """
 
     def __init__(self) -> None:
@@ -25,44 +29,55 @@ class CreditBudget:
 
     @property
     def share(self) -> int:
-        """Return the most that one watch may hold."""
+        """Return the largest credit, in messages, that one watch may be granted: an equal share of
+        the budget."""
         return max(1, CREDIT_BUDGET // max(1, self.watch_count))
 
     @property
     def is_overdrawn(self) -> bool:
-        """Return whether some watches still hold the share of a time when there were fewer."""
+        """Return whether more credit is granted than the budget allows. That happens when watches
+        still hold the larger shares from a time when there were fewer watches."""
         return self.granted > max(CREDIT_BUDGET, self.watch_count)
 
     def available(self, wanted: int) -> int:
-        """Return the credit for a watch that holds none."""
+        """Return how many messages to grant to a watch that has no credit now: at most `wanted`,
+        and at least 1."""
         return max(1, min(wanted, self.share, CREDIT_BUDGET - self.granted))
 
 
 class ServerWatches:
-    """Our watches on one server, as that server should have them."""
+    """The client's record of the watches that one server should be holding for it. Comparing it
+    with the server's `WatchStatus` reveals lost messages."""
 
     def __init__(self, budget: CreditBudget) -> None:
         self._budget = budget
         self.rows: dict[int, Row] = {}
-        """Rows by the number of the watch."""
+        """Last revision and remaining credit of each watch on this server, by the number of the
+        watch."""
         self._checksum = 0
         self.unanswered: int | None = None
-        """Number of the status request without a response."""
+        """Number of the `GetWatchStatus` request whose response is awaited, or None."""
         self.is_silent = False
         """Set if nothing has arrived since the last status request."""
         self.unconfirmed = 0
-        """Number of sent watches that may still be in a queue."""
+        """Number of watch requests that were sent to the server and may still be waiting in a
+        queue."""
         self.receipt: tuple[int, int] | None = None
-        """Number of a status request whose response confirms sent watches, and their count."""
+        """Status request that was sent to confirm the arrival of watch requests, as (its number,
+        how many it confirms); None if there is none."""
         self.stale: set[int] = set()
-        """Watches that wait to be started again. Until they are, no status can be compared."""
+        """Numbers of the watches that are waiting to be restarted. Until they are, the server's
+        status cannot be compared with this record."""
         self._replaced: dict[int, Row | None] = {}
-        """Rows that we have changed since the unanswered request, as its response will see them."""
+        """Earlier entries of `rows` for the watches that the client has changed since its pending
+        status request. The response will still reflect these."""
         self.progress: Progress | None = None
-        """Reports that were requested; None if they have to be requested again."""
+        """Series of progress reports that was requested from this server; None if a new series has
+        to be requested."""
 
     def set_row(self, number: int, row: Row | None) -> None:
-        """Record a request that adds or replaces the row of a watch; None removes it."""
+        """Record that the client has sent a request which starts or renews the watch `number`, with
+        `row` as its revision and credit. With None, record that the watch is gone."""
         self.stale.discard(number)
         if self.unanswered is not None:
             self._replaced.setdefault(number, self.rows.get(number))
@@ -78,7 +93,8 @@ class ServerWatches:
             self._budget.granted += row[1]
 
     def count_message(self, number: int, after: int) -> bool:
-        """Record a message of a watch, and return whether it has used up the credit."""
+        """Record an event message of the watch `number` that reaches to the revision `after`.
+        Return whether it has used up the watch's credit."""
         if number in self._replaced:  # it precedes the response, and so our later request
             if (row := self._replaced[number]) is not None:
                 self._replaced[number] = after, row[1] - 1
@@ -95,7 +111,8 @@ class ServerWatches:
         self.unanswered = number
 
     def expected_status(self) -> tuple[int, int]:
-        """Return the count and the checksum that the response should have."""
+        """Return the number of watches and the checksum that the server's response to the pending
+        status request should have."""
         count, checksum = len(self.rows), self._checksum
         for number, earlier in self._replaced.items():
             for sign, row in ((-1, self.rows.get(number)), (1, earlier)):

@@ -17,7 +17,8 @@ from engine.sansio import SECOND, Nanos
 
 
 def checked_outage_timeout(value: float | None) -> float:
-    """Return the `outage_timeout` of a watch in seconds, which for None are infinite."""
+    """Validate the `outage_timeout` of a watch, and return it in seconds; None becomes infinity.
+    Raises UsageError."""
     seconds = as_timeout(value, "outage_timeout")
     if seconds is not None and seconds <= 0:
         raise invalid_argument("outage_timeout", "a positive number of seconds", value)
@@ -33,7 +34,8 @@ def outage_error(seconds: float) -> ConnectionFailed:
 
 
 def _check_range(start: bytes, end: bytes | None) -> None:
-    """Raise UsageError for a range whose message could not be sent, which would end the step."""
+    """Raise UsageError unless `start` and `end` are keys that fit into a message. Otherwise sending
+    the watch would fail later, and break the whole connection."""
     for name, key in (("start", start), ("end", b"" if end is None else end)):
         if not isinstance(key, bytes) or len(key) > FRAME_BYTES_MAX // 2:
             raise invalid_argument(name, "a key", key)
@@ -43,8 +45,9 @@ class StoreWatch:
     """Watch of a key or a range. Call `poll` until it returns True, then `next_event`. The events
     of a shard are in order; those of different shards are not.
 
-    The steps of the core keep the watch alive without `poll`, and call `on_ready` when it has got
-    an event or an error. Raises UsageError for a revision that the store is known not to have.
+    The watch keeps running as long as the core is stepped, even without `poll`. `on_ready` is
+    called when an event or an error has arrived. Raises UsageError for a revision that the store is
+    known not to have.
     """
 
     def __init__(
@@ -62,13 +65,15 @@ class StoreWatch:
         """Registries that serve the watch; none while it waits to learn whether the store is
         sharded."""
         self._plain: WatchState | None = None
-        """Watch of a store that is not sharded. It is kept until its events are read."""
+        """State of the watch on an unsharded store. If the store becomes sharded, this is kept
+        until its remaining events have been read."""
         self._parts: dict[int, WatchState] = {}
         """Watches by shard."""
         self._ready: WatchState | None = None
-        """Watch that has an event."""
+        """State of the shard whose event `next_event` returns next, as chosen by `poll`."""
         self._order: list[int] = []
-        """Shards in the order in which their events are delivered."""
+        """Shards in the order in which `poll` checks them for events. It rotates, so that every
+        shard gets a turn."""
         self._error: EngineError | None = None
         if core.configuration is not None:
             self._start_parts(core, after)
@@ -84,7 +89,8 @@ class StoreWatch:
         core.unrouted_watches.add(self._route)
 
     def _route(self, core: RoutingCore) -> None:
-        """Continue in the shards if the store has turned out to be sharded."""
+        """Restart the watch in each of its shards if the store has turned out to be sharded. If it
+        is not, fail a watch whose revision is that of a sharded store."""
         try:
             if self._plain is None:
                 if core.configuration is None:
@@ -99,8 +105,9 @@ class StoreWatch:
                 self._on_ready()
 
     def _start_parts(self, core: RoutingCore, after: int) -> None:
-        """Watch the shards from a revision on: of one shard, of all, or of the store before it was
-        sharded."""
+        """Start a watch in each shard that the range touches, after the revision `after`. That is
+        the revision of one shard, the packed revisions of all, or a revision from before the store
+        was sharded."""
         assert core.configuration is not None
         shard_count = len(core.configuration.owners)
         start, end = self._range
@@ -132,8 +139,8 @@ class StoreWatch:
         return revisions[0] if self._range[1] is None else pack_revisions(revisions)
 
     def outage_seconds(self, created_at: Nanos, now: Nanos) -> float:
-        """Return for how long no replica has served the watch, or one of its shards; otherwise 0.
-        Any thread may call this."""
+        """Return for how many seconds no replica has served the watch, or one of its shards; 0
+        while it is served. Any thread may call this."""
         times = [registry.outage_since for registry in self._registries] or [created_at]
         since = min([now, *[time for time in times if time is not None]])
         return (now - max(since, created_at)) / SECOND

@@ -27,13 +27,14 @@ class Event(Record):
 
     @property
     def kind(self) -> str:
-        """Return the kind of the key after a write, as `KeyValue.kind`; "" for a deletion."""
+        """Return the type of data that the key holds after a write, such as "string" or "hash"; ""
+        for a deletion."""
         return "" if self.deleted else kind_of(self.value)
 
 
 class Progress:
-    """Series of `WatchProgress` reports of one server. All watches that it covers share its
-    `revision`, so a report advances any number of them at once."""
+    """Client's state of one series of `WatchProgress` reports from a server. All watches that are
+    up to date there refer to this one `revision`, so a report advances them all at once."""
 
     __slots__ = ("number", "revision", "sequence")
 
@@ -55,9 +56,10 @@ class WatchState:
         self.server = ""
         """Server that holds the watch, or ""."""
         self.credit = request.credit
-        """Number of further messages that it accepts; its server may have been granted fewer."""
+        """Number of further event messages that the watch accepts before the program must read its
+        events. The server may have been allowed fewer."""
         self.error: Compacted | None = None
-        """Error that follows the received events."""
+        """Error to raise once the program has read the events that were received before it."""
         self.progress: Progress | None = None
         self._events: deque[Event] = deque()
         self._read_revision = request.after
@@ -86,13 +88,15 @@ class WatchState:
         return event
 
     def follow(self, progress: Progress | None) -> None:
-        """Keep the current position, and advance with these reports from now on."""
+        """Let the watch's position advance with the reports in `progress` from now on, or with None
+        with no reports. The position reached so far is kept."""
         if self.position > self.request.after:
             self.request = self.request._replace(after=self.position)
         self.progress = progress
 
     def handle(self, message: WatchEvents) -> bool:
-        """Take the events of a message; return False if the watch has to be started again."""
+        """Buffer the events of a message from the server. Return False if an earlier message was
+        lost or this one is outdated, so that the watch has to be restarted."""
         position = self.position
         if message.since > position or 0 < message.compacted <= position:
             return False  # an earlier message was lost, or this one is outdated

@@ -20,7 +20,8 @@ from engine.sansio import SECOND, Nanos, to_nanos
 
 
 class _Callback:
-    """`Waiter` that calls a function. Unlike a future, it passes from one loop to the next."""
+    """`Waiter` that calls a function when its request is done. Unlike a future, it still works
+    after another event loop has taken over the connection."""
 
     def __init__(self, function: Callable[[], None]) -> None:
         self._function = function
@@ -34,10 +35,11 @@ class _Callback:
 
 @keep_old_constructor(OldAsyncWatchStream)
 class AsyncWatchStream(AsyncGenerator[Event, None]):
-    """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. Each event goes to
-    one of the tasks that wait, and a task that is cancelled loses none.
+    """Asynchronous iterator over the events of a watch, see `AsyncStore.watch`. If several tasks
+    wait, each event goes to one of them. Cancelling a task loses no event.
 
-    An asynchronous context manager, which waits until the watch has `started`, and cancels it.
+    As an asynchronous context manager, it waits on entry until the watch has `started`, and cancels
+    the watch on exit.
     """
 
     _state: StoreWatch | None = None
@@ -70,13 +72,13 @@ class AsyncWatchStream(AsyncGenerator[Event, None]):
 
     @property
     def after(self) -> int | None:
-        """Return the `after` with which a later watch of the same keys continues; None until the
-        watch has `started`."""
+        """Return the revision up to which all events were delivered. Pass it as `after` to a new
+        watch of the same keys to continue from there. It is None until the watch has `started`."""
         return None if self._state is None else self._state.delivered_revision
 
     async def started(self) -> None:
-        """Wait until the watch has its first revision. It then has the later writes of all clients,
-        not only those of its own store."""
+        """Wait until the watch knows the revision at which it starts. From then on it reports the
+        later writes of all clients, not only those of its own `AsyncStore`."""
         while self._check_open() and self._state is None:
             self._check_outage()
             await self._wait(None)

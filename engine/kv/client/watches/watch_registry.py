@@ -5,14 +5,14 @@ Restarting every watch periodically would cost too much where there are many. So
 asked once a second for the number of our watches and for a checksum over their positions. If it
 differs from ours, all watches of that server are started again.
 
-Each server also reports how far our watches are complete (`WatchProgress`), so that one without
-events does not resume from a revision that was compacted long ago. Neither the check nor a report
-costs anything for a watch that has not changed.
+Each server also reports up to which revision our watches have all events (`WatchProgress`), so that
+a watch without events does not resume from a revision that was compacted long ago. Neither the
+check nor a report costs anything for a watch that has not changed.
 
 Two limits keep unread events from piling up. A watch accepts `CREDIT` messages until the program
-reads them. Its server is granted only a share of these at a time, from the `CreditBudget` of the
-connection, and the next share when they have left the socket. So an unread watch holds no credit
-that others need.
+reads them. Its server is allowed only a share of these messages at a time, from the `CreditBudget`
+of the connection, and the next share once the client has received them. So an unread watch holds no
+credit that others need.
 """
 
 from __future__ import annotations
@@ -36,20 +36,21 @@ from engine.kv.messages import (
 from engine.sansio import NEVER, SECOND, Nanos
 
 CHECK_INTERVAL: Nanos = SECOND
-"""Interval of the status checks. A server that has sent nothing by the next one is considered
-failed."""
+"""Interval at which each server is asked for the status of the client's watches. A server that has
+sent nothing by the next check is considered failed."""
 RETRY_DELAY: Nanos = SECOND // 50
-"""Delay of watches that were refused, that find no server, or that exceed `STARTS_MAX`."""
+"""Delay before watches are sent again after a server has refused them, no server was connected, or
+more than `STARTS_MAX` were waiting."""
 STARTS_MAX = 1024
-"""Maximum number of watches that are sent at once. Twice as many may be on their way to a server: a
-full queue would drop them."""
+"""Maximum number of watch requests that are sent at once. At most twice as many may be unconfirmed
+at one server, since a full queue would drop further ones."""
 WATCH_MESSAGES = WatchEvents, WatchStatus, WatchProgress
 """Classes of the messages for `WatchRegistry.on_message`."""
 
 
 class WatchRegistry:
-    """Watches of a `ClientCore`, which calls `check`, `send_watches` and `take_sends` at
-    `due_at`."""
+    """Keeps the watches of a `ClientCore` running on the servers. The core calls `check`,
+    `send_watches` and `take_sends` once the time `due_at` is reached."""
 
     def __init__(self, new_number: Callable[[], int]) -> None:
         self._new_number = new_number
@@ -60,12 +61,13 @@ class WatchRegistry:
         self.outage_since: Nanos | None = None
         """Time since which no server serves the watches, as far as is known."""
         self.budget = CreditBudget()
-        """Credit of the connection. `StoreWatch` gives all shards the same one."""
+        """Limit on the event messages in flight for the whole connection. In a sharded store,
+        `StoreWatch` gives the registries of all shards the same object."""
         self._watches: dict[int, WatchState] = {}
         self._servers: dict[str, ServerWatches] = {}
         self._unsent: dict[int, WatchState] = {}
         self._paused: dict[int, WatchState] = {}
-        """Watches without credit, which is renewed once their events are read."""
+        """Watches that accept no more messages until the program has read their buffered events."""
         self._sends: list[tuple[str, Any]] = []
         self._send_at: Nanos = 0
         self._check_at: Nanos = NEVER
@@ -75,7 +77,8 @@ class WatchRegistry:
         return bool(self._watches)
 
     def check_room(self) -> None:
-        """Raise RefusedError if a server would ignore a further watch."""
+        """Raise RefusedError if this client already has `WATCHES_MAX` watches, so that a server
+        would ignore another one."""
         if len(self._watches) >= WATCHES_MAX:
             raise RefusedError(
                 f"This client has {WATCHES_MAX:,} watches, which is the limit: close some, or "
@@ -173,7 +176,8 @@ class WatchRegistry:
             self._restart([number])
 
     def _on_status(self, held: ServerWatches, status: WatchStatus) -> None:
-        """Start the watches of a server again if its status differs from ours."""
+        """Compare a server's `WatchStatus` with the client's own record, and restart all watches on
+        that server if they differ."""
         if status.watch_count:  # a server without a leader responds too, but holds no watches
             self.outage_since = None
         if held.receipt is not None and held.receipt[0] == status.number:
@@ -232,11 +236,12 @@ class WatchRegistry:
     # --- output -----------------------------------------------------------------------------------
 
     def check(self, now: Nanos, preferred: str, connected: Set[str]) -> list[str]:
-        """Request the status of each server if that is due, and return those that did not respond
-        to the last request.
+        """Request the watch status from each server if a check is due. Return the servers that have
+        sent nothing since the last request.
 
-        Their watches are started again, and so are those that are not on the preferred server while
-        that one is connected, and those that hold credit which newer watches need.
+        The watches on those servers are restarted. So are watches on any server other than
+        `preferred`, while that one is connected, and watches that hold more than their share of the
+        credit.
         """
         if now < self._check_at:
             return []

@@ -24,7 +24,8 @@ class WatchStream(Iterator[Event], Closeable):
     """Iterator over the events of a watch, see `Store.watch`. Any thread of the process that made
     it may use it; each event goes to one of the threads that wait.
 
-    A context manager that cancels the watch, as the removal of the last reference to it does.
+    As a context manager, it cancels the watch on exit. Dropping the last reference to it cancels
+    the watch too.
     """
 
     def __init__(
@@ -41,17 +42,18 @@ class WatchStream(Iterator[Event], Closeable):
         self._connections, self._thread = connections, connections.thread()
         self._connection = self._thread.connection
         self._received: tuple[deque[tuple[int, Event]], int] = deque(), after
-        """Undelivered events, each with the `after` that would repeat it, and the `after` that
-        follows them. The thread replaces the pair when no event is left."""
+        """Pair of the undelivered events and the revision that the watch has reached after them.
+        Each event comes with the `after` from which a new watch would deliver it again. The
+        connection's thread replaces the pair when no event is left."""
         self._error: EngineError | None = None
-        """Error that follows the received events."""
+        """Error to raise once the program has read the events that were received before it."""
         self._is_closed = False
         self._state = self._thread.run(self._begin(start, end, after))
 
     @property
     def after(self) -> int:
-        """Return the last revision that was delivered in full, from which a later watch of the
-        same keys continues."""
+        """Return the revision up to which all events were delivered. Pass it as `after` to a new
+        watch of the same keys to continue from there."""
         events, position = self._received
         with suppress(IndexError):
             return events[0][0]
@@ -66,8 +68,9 @@ class WatchStream(Iterator[Event], Closeable):
         return event
 
     def outage_seconds(self) -> float:
-        """Return for how long no replica has served the watch, or 0 while one does. A closed
-        connection shows at once, a silent replica or a lost majority after about two seconds."""
+        """Return for how many seconds no replica has served the watch, or 0 while one does. A
+        closed connection is noticed at once, a silent replica or a lost majority after about two
+        seconds."""
         return self._state.outage_seconds(self._created_at, monotonic_ns())
 
     def close(self) -> None:
@@ -119,7 +122,8 @@ class WatchStream(Iterator[Event], Closeable):
         return StoreWatch(core, start, end, after)
 
     def _receive(self, deadline: Nanos) -> Task[bool]:
-        """Wait for events or an error; return whether the deadline has passed instead."""
+        """Wait, as a task of the connection's thread, for events or an error. Return True if the
+        deadline passed first."""
         yield None  # messages that have already arrived count, whatever the deadline is
         while not (self._is_closed or self._received[0] or self._error):
             if self._connection.failure:
@@ -138,7 +142,8 @@ class WatchStream(Iterator[Event], Closeable):
         return False
 
     def _take_events(self) -> bool:
-        """Take all events that have arrived; return whether there is one, or an error."""
+        """Move all events that have arrived into `_received`, and return whether there was an event
+        or an error."""
         state, events, failure = self._state, deque[tuple[int, Event]](), None
         try:
             while state.poll(self._connection.core):
