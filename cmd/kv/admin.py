@@ -102,7 +102,8 @@ def up(argv: list[str]) -> int:
 
 @contextmanager
 def _explaining_refusal(flags: Namespace) -> Iterator[None]:
-    """Replace a refusal in the block by one that names `down`, if the store is up."""
+    """If the block raises RefusedError because the store is already up, replace it by an error that
+    says so and suggests `engine kv down`."""
     from engine.kv.admin.cluster_control import refuse_if_up
 
     try:
@@ -200,7 +201,8 @@ def status(argv: list[str]) -> int:
 
 
 def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
-    """Return the status of the replicas of one group, after an election that is under way."""
+    """Return the report of `engine kv status` for one group. If a majority answers but has no
+    leader, wait briefly for the election first."""
     from engine.kv.admin.cluster_control import current_leader
     from engine.kv.admin.endpoints import ELECTION_SECONDS
     from engine.kv.admin.status_warnings import find_warnings
@@ -224,7 +226,8 @@ def _group_status(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
 
 
 def _store_problem(store: Deployment) -> str | None:
-    """Return the sentences about the parts that a sharded store needs and that fail."""
+    """Return an error text that names the groups, or the controller, that a sharded store needs but
+    that do not work; None if all do."""
     from engine.shards.admin.overview import survey
 
     try:
@@ -234,7 +237,8 @@ def _store_problem(store: Deployment) -> str | None:
 
 
 def _differing_versions(statuses: dict[int, Status]) -> dict[int, str]:
-    """Return the end of each replica's line while their versions differ."""
+    """Return a suffix such as ", version 0.4.0" for each replica's status line, by id. Return {} if
+    all replicas run the same version."""
     from engine.kv.admin.cluster_control import version_of
 
     ends = {id_: f", version {version_of(one) or 'unknown'}" for id_, one in statuses.items()}
@@ -306,7 +310,8 @@ def hash_(argv: list[str]) -> int:
 
 
 def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
-    """Return the checksums of the replicas of one group."""
+    """Return the report of `engine kv hash` for one group: each replica's checksum, and an error if
+    they differ or cannot be compared."""
     from engine.kv.admin.backup import comparable_hashes
 
     hashes = comparable_hashes(endpoints, timeout)

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
 CLUSTER = "the folder of `up` or `init`, or the replicas' --admin endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
-"""Parse a command line with the flags of all admin verbs."""
+"""Function that parses the command line of an admin verb, after adding the flags that all of them
+share, such as `--cluster` and `--json`."""
 
 
 def group_flag(parser: Parser) -> None:
@@ -28,7 +29,7 @@ def group_flag(parser: Parser) -> None:
 
 
 def _part(text: str) -> int:
-    """Parse `--group`."""
+    """Parse the value of `--group`: the number of a group, or the word `controller`."""
     if text == "controller":
         return CONTROLLER
     if not (text.isdecimal() and len(text) <= 10 and int(text)):
@@ -37,8 +38,8 @@ def _part(text: str) -> int:
 
 
 def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
-    """Return the replicas that the flags name: in a sharded store those of `--group`, or else of
-    its first group. Raises EngineError."""
+    """Return the admin endpoints of the cluster that `--cluster` names. In a sharded store, return
+    those of the group given by `--group`, by default the first. Raises EngineError."""
     from engine.kv.admin.endpoints import resolve_cluster
 
     cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
@@ -56,8 +57,8 @@ def resolve_endpoints(flags: Namespace) -> ClusterEndpoints:
 
 
 def whole_sharded_store(flags: Namespace) -> Deployment | None:
-    """Return the store that the flags name, if it is sharded and `--group` selects no part of it.
-    Raises EngineError."""
+    """Return the sharded store that `--cluster` names, if the command applies to all of it. Return
+    None if the store is not sharded, or if `--group` selects one group. Raises EngineError."""
     from engine.shards.deployments.lookup import find_deployment
 
     cluster = require_cluster(flags.cluster, "DIR or ENDPOINTS")
@@ -65,7 +66,8 @@ def whole_sharded_store(flags: Namespace) -> Deployment | None:
 
 
 def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) -> dict[str, object]:
-    """Return the ids and the client endpoint of a replica; null if unknown."""
+    """Return the JSON fields that identify a replica: its id, its member ID and its client
+    endpoint. Unknown ones are None."""
     return {
         "id": replica.id,
         "member": replica.member or (status and status.member),

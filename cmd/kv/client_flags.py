@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' client endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
-"""Parse a command line with the flags of all verbs that connect to a cluster."""
+"""Function that parses the command line of a client verb, after adding the flags that all of them
+share, such as `--cluster` and `--json`."""
 
 
 def key_parser(verb: str, description: str) -> Parser:
@@ -48,7 +49,8 @@ def count_keys(count: int) -> str:
 
 
 def value_text(found: KeyValue | Event) -> bytes:
-    """Return a value for a line of text; that of a container is its kind, such as `<hash>`."""
+    """Return the value of a key or event for text output. A Redis container is shown as its kind,
+    such as `<hash>`."""
     return found.value if found.kind in ("string", "") else f"<{found.kind}>".encode()
 
 

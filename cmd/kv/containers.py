@@ -21,7 +21,12 @@ from engine_cmd.kv.client_flags import key_value_json
 def read_container(
     flags: Namespace, store: Store, key: bytes, kind: str
 ) -> Content | KeyValue | None:
-    """Read a key that held a container a moment ago, or at `--revision`."""
+    """Read the members of a key that `get` has found to hold a container. The key may have changed
+    since, so the result can also be a string or None.
+
+    Raises RefusedError with `--raw` or `--output`, or if the container has changed since
+    `--revision`.
+    """
     if flags.raw or flags.output is not None:
         raise RefusedError(
             f"The key {key_text(key)} holds a {kind}, which has no value to copy: leave out --raw "

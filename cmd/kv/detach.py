@@ -18,11 +18,11 @@ INFO_LINE = re.compile(r"^engine: \S+ INFO .*\n", re.MULTILINE)
 
 
 def start_detached(argv: list[str], folder: str, as_json: bool) -> int:
-    """Start `engine kv up` with these arguments. Returns 0 once the store serves, or else the
-    exit code.
+    """Start `engine kv up` with these arguments. Returns 0 once the store serves, or else the exit
+    code.
 
-    The results of the supervisor are printed, and until the cluster serves also its messages, which
-    go to DIR/up.log.
+    The supervisor's standard output is printed. Its messages go to DIR/up.log, and its warnings and
+    errors are also printed until the cluster serves.
     """
     from engine.kv.admin.supervisor_process import SupervisorProcess
 
@@ -75,5 +75,6 @@ def _copy_messages(messages: IO[bytes]) -> bool:
 
 
 def _is_final_line(line: bytes, as_json: bool) -> bool:
-    """Return whether this line of output means that the cluster is up; it may also be an error."""
+    """Return whether this line of the supervisor's output announces that the cluster is up. With
+    `--json`, the line may instead report an error."""
     return "replicas" in json.loads(line) if as_json else line.startswith(b"engine kv status")

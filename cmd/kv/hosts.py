@@ -1,4 +1,5 @@
-"""A store on several hosts: `engine kv init`, changes of its members, and what to copy where."""
+"""`engine kv init` and `engine kv member` for a store on several hosts, and the instructions that
+they print about what to copy where."""
 
 from __future__ import annotations
 
@@ -90,8 +91,9 @@ def change_hosts(flags: Namespace, endpoints: ClusterEndpoints) -> None:
 def print_steps(
     flags: Namespace, before: ClusterFile, cluster: ClusterFile, last: str = "", **result: object
 ) -> None:
-    """Print what the operator has to do on the hosts after a change of the cluster file, and then
-    the step `last`. `result` has further keys for JSON."""
+    """Print the numbered steps that the operator must take on the hosts, now that the cluster file
+    has changed from `before` to `cluster`. `last` is an optional final step, and `result` has
+    further fields for `--json`."""
     from engine.kv.hosts.folders import host_folders
 
     old = {replica.id: replica for replica in before.replicas}
@@ -150,7 +152,8 @@ def _start_step(replica: HostReplica, folder: str) -> str:
 
 
 def host_json(replica: HostReplica, folder: str = "") -> dict[str, object]:
-    """Return a replica and the folder for its host, if given, for JSON."""
+    """Return the JSON fields of a replica in a cluster file. With `folder`, add the path of the
+    folder to copy to its host."""
     known: dict[str, object]
     known = {"id": replica.id, "member": replica.member, "client": replica.client}
     if replica.group is not None:

@@ -95,7 +95,8 @@ def _run_once(flags: Namespace, store: Store, number: int) -> None:
 
 
 def _keep_alive(flags: Namespace, store: Store, number: int) -> None:
-    """Print the first renewal, and after that only where a series of failures begins and ends."""
+    """Renew a lease until it ends or a signal arrives. Print the first renewal, and afterwards only
+    a notice when renewals begin to fail or succeed again."""
     from engine.kv.locks.lease_renewal import renewals
     from engine.kv.locks.signals import SignalQueue
 

@@ -12,7 +12,8 @@ from engine_cmd.kv.client_flags import connect, parse_flags
 from engine_cmd.kv.values import text_bytes
 
 VALUE_BYTES_MAX = 1024
-"""Limit of `--value`: the values of the holder and of all waiting clients share one response."""
+"""Maximum size of `--value`. It is small, so that the values of the holder and of all waiting
+clients fit into one response."""
 
 
 def lock(argv: list[str]) -> int:

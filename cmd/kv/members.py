@@ -87,8 +87,8 @@ def _list_sharded(flags: Namespace, file: ClusterFile) -> None:
 
 
 def _find_group(flags: Namespace, file: ClusterFile) -> int | None:
-    """Return the part of a sharded store that the flags name, by a replica or by `--group`. Raises
-    UsageError or NotFoundError."""
+    """Return the group of a sharded store (or `CONTROLLER`) that the command applies to: that of
+    the replica ID if one is given, otherwise `--group`. Raises UsageError or NotFoundError."""
     if not flags.id:
         if flags.group is None:
             raise UsageError(

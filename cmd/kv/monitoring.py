@@ -13,8 +13,9 @@ if TYPE_CHECKING:
     from engine.web.store_poller import MonitoredStore
 
 CHECK_SECONDS = 0.5
-"""Time in which replicas can refuse the connection at the start. Later refusals are reported with
-the status."""
+"""Time for which `metrics` and `dashboard` check at their start whether the replicas refuse the
+connection, as with a wrong key. A later refusal does not end the command, and is shown with the
+status."""
 
 
 def metrics(argv: list[str]) -> int:

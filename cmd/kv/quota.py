@@ -45,7 +45,8 @@ def quota_flag(parser: Parser) -> None:
 
 
 def quota_arguments(flags: Namespace) -> list[str]:
-    """Return `--quota` for the command line of another process."""
+    """Return the arguments that pass `--quota` on to a replica's process; [] if the flag was not
+    given."""
     return ["--quota", str(flags.quota)] if flags.quota else []
 
 
@@ -58,7 +59,8 @@ def quota_json(status: Status) -> dict[str, object] | None:
 
 
 def quota_suffix(status: Status) -> str:
-    """Return the quota of a replica for the end of its line in a status."""
+    """Return the text ", quota …" for a replica's line in `engine kv status`; "" if its release
+    reports no quota."""
     from engine.kv.quota import quota_of
 
     figures = quota_of(dict(status.figures))
@@ -90,7 +92,8 @@ def quota(argv: list[str]) -> int:
 
 
 def _stored_limit(text: str) -> int:
-    """Parse SIZE. The default limit means that none was set, so that size is lowered by a byte."""
+    """Parse the SIZE of `engine kv quota` into the limit to store. The store treats its default
+    limit as "not set", so an explicit SIZE of exactly that value is stored as one byte less."""
     from engine.kv.state.limits import Limits
 
     default = Limits().state_bytes

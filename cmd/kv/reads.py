@@ -79,7 +79,8 @@ def get(argv: list[str]) -> int:
 
 
 def _get_rows(flags: Namespace) -> int:
-    """Print the keys that exist, and fail if others do not."""
+    """Carry out `engine kv get` for several keys: print those that exist, one per line, and then
+    fail with NotFoundError if any is missing."""
     if flags.raw or flags.output is not None:
         raise UsageError("--raw and --output copy one value: give one key, and no other format.")
     from engine.kv.client.reads import get_rows
@@ -196,7 +197,9 @@ def _print_rows(flags: Namespace, rows: Iterable[KeyValue], *, keys_only: bool) 
 
 
 def _container_line(flags: Namespace, row: KeyValue) -> bytes:
-    """Return the line of a container. In the formats for programs, no string looks like it."""
+    """Return the output line for a key that holds a container, with its kind in place of a value.
+    With `--escape`, a backslash before the kind distinguishes it from any string. With `--null`,
+    raise RefusedError."""
     if flags.null:
         key = row.key[:100].decode("utf-8", "surrogateescape")
         raise RefusedError(f"The key {key!a} holds a {row.kind}: use --keys-only or --escape.")

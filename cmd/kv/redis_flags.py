@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from engine.replica.replica_process import Gateway
 
 GROUP_PORTS = 100
-"""Difference between the first ports of two groups."""
+"""Distance between the Redis ports of consecutive groups: group 2 starts this many ports after
+group 1."""
 
 
 def up_flags(parser: Parser) -> None:
@@ -36,8 +37,9 @@ def group_flags(parser: Parser) -> None:
 
 
 def flags_of_group(flags: Namespace, group: int) -> list[str]:
-    """Return the flags of `engine kv up` for a group of a sharded store. Raises UsageError,
-    NotFoundError or RefusedError."""
+    """Return the Redis flags with which `engine kv up` is started for one group of a sharded store,
+    with its ports shifted by the group's number. Raises UsageError, NotFoundError or RefusedError.
+    """
     listener = parse_redis_listener(flags)
     if listener is None:
         return []
@@ -49,7 +51,8 @@ def flags_of_group(flags: Namespace, group: int) -> list[str]:
 
 
 def _shift_port(port: int, offset: int, owner: str) -> int:
-    """Return the port of a group or a replica; 0 stays 0. Raises UsageError."""
+    """Return `port + offset`, or 0 (any free port) if `port` is 0. Raises UsageError, which names
+    `owner`, if the result is too high for a port."""
     from engine.runtime.tcp_ports import PORT_MAX
 
     if port and port + offset > PORT_MAX:
@@ -58,7 +61,8 @@ def _shift_port(port: int, offset: int, owner: str) -> int:
 
 
 def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[str]:
-    """Return `--redis-announce` for a group or a replica. Raises UsageError."""
+    """Return the `--redis-announce` arguments for a group or a replica, with the port shifted by
+    `offset`; [] if the flag was not given. Raises UsageError."""
     if listener.announce is None:
         return []
     host, port = listener.announce
@@ -67,8 +71,8 @@ def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[st
 
 
 def _shared_flags(flags: Namespace) -> list[str]:
-    """Return the flags that all replicas with a Redis port receive. They run in another working
-    folder."""
+    """Return the Redis flags that are the same for all replicas. Paths are made absolute, since the
+    replicas run in another working directory."""
     paths = {f"--{name.replace('_', '-')}": getattr(flags, name) for name in TLS_FLAGS}
     found = []
     for flag, path in {**paths, "--keys": flags.token}.items():
@@ -176,8 +180,8 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
 class RedisPorts:
     """Redis ports for the replicas that `engine kv up` starts, reserved until it ends.
 
-    A replica that replaces another has the port of that one. It also listens at the port of its own
-    id if that is free, where scripts for 0.4 look for it.
+    A replica that replaces another takes over that one's port. It also listens at the port that
+    belongs to its own id, if that is free, since scripts written for release 0.4 expect it there.
     """
 
     def __init__(self, flags: Namespace, resources: ExitStack) -> None:
@@ -185,7 +189,8 @@ class RedisPorts:
         self._listener, self._resources = parse_redis_listener(flags), resources
         self.flags = [] if self._listener is None else _shared_flags(flags)
         self._addresses: dict[int, str] = {}
-        """Reserved addresses, by the id that counts for the port."""
+        """Reserved addresses, by the replica id from which the port is computed
+        (`ReplicaInfo.port_owner`)."""
 
     @property
     def address_of(self) -> Callable[[ReplicaInfo], str] | None:
@@ -221,8 +226,8 @@ class RedisPorts:
 
 
 def gateway_factory(flags: Namespace) -> Callable[[], Gateway] | None:
-    """Return the factory of the gateway, or None without `--redis`. Raises UsageError,
-    NotFoundError or RefusedError."""
+    """Return a function that creates the replica's Redis gateway as the flags describe it, or None
+    without `--redis`. Raises UsageError, NotFoundError or RefusedError."""
     listener = parse_redis_listener(flags)
     if listener is None:
         return None

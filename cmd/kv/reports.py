@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
 
 class Report(Record):
-    """Result of a verb as JSON and as lines, and the sentence with which it fails, if any.
-    `warnings` do not change the exit code."""
+    """Result of a verb such as `status`, both as JSON and as lines of text. `error` is the message
+    with which the verb fails, or None. `warnings` do not change the exit code."""
 
     json: dict[str, object]
     lines: list[str]
@@ -30,8 +30,8 @@ class Report(Record):
 
 
 def report_parts(store: Deployment, ask: Callable[[ClusterEndpoints], Report]) -> dict[int, Report]:
-    """Return the report of each group and then of the controller, which are asked at the same
-    time. Raises EngineError."""
+    """Call `ask` for every group of a sharded store and for its controller, all at the same time.
+    Return the reports by group number, with the controller's last. Raises EngineError."""
     from concurrent.futures import ThreadPoolExecutor
 
     def ask_part(part: int) -> Report:
@@ -47,8 +47,8 @@ def report_parts(store: Deployment, ask: Callable[[ClusterEndpoints], Report]) -
 
 
 def merge_reports(reports: Mapping[int, Report]) -> Report:
-    """Return the report of a sharded store. Its JSON is that of the first group, with that of each
-    part in `groups`."""
+    """Merge the reports of all groups and the controller into one. Its JSON has the fields of the
+    first group at the top level, and each report in the list `groups`."""
     groups = [
         {"group": part or "controller", **report.json, "error": report.error}
         for part, report in reports.items()
@@ -65,19 +65,21 @@ def merge_reports(reports: Mapping[int, Report]) -> Report:
 
 
 def warnings_json(warnings: Iterable[StatusWarning]) -> dict[str, object]:
-    """Return the key `warnings` of a status."""
+    """Return the field "warnings" for the JSON output of a `status` command."""
     return {"warnings": [warning.as_json() for warning in warnings]}
 
 
 def print_warnings(warnings: Iterable[StatusWarning]) -> None:
-    """Print warnings on stderr, after the lines on stdout, which scripts parse."""
+    """Print warnings on stderr, so that scripts which parse stdout do not see them. Stdout is
+    flushed first, to keep the order on a terminal."""
     for warning in warnings:
         sys.stdout.flush()
         print_notice(f"warning: {warning.message}")
 
 
 def print_report(flags: Namespace, report: Report, error_class: type[EngineError]) -> int:
-    """Print a report and return the exit code; without `--json`, raise its error."""
+    """Print a report, and return the exit code. If the report has an error, raise it as
+    `error_class`; with `--json`, print it as a field and return that class's exit code instead."""
     if flags.json:
         print_json({**report.json, "error": report.error})
         return error_class.exit_code if report.error else 0

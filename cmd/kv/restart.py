@@ -12,7 +12,8 @@ if TYPE_CHECKING:
 
 VERB = ("kv", "serve")
 ONE_TIME_FLAGS = ("--force-new-cluster",)
-"""Flags without a value that must not act again."""
+"""Flags that are dropped when a replica restarts itself, because they must act only once. They take
+no value."""
 LISTEN_FLAGS = {
     "peers": "listen",
     "clients": "clients",
@@ -20,12 +21,13 @@ LISTEN_FLAGS = {
     "redis": "redis",
     "health": "health",
 }
-"""Flag for each address that a replica announces."""
+"""For each address that a replica announces at its start, the name of the flag that sets it."""
 
 
 def restart_commands(flags: Namespace, argv: Sequence[str], folder: str) -> RestartCommands | None:
-    """Return the command lines for the replica in a folder, or None if this process was not started
-    with `argv`."""
+    """Return the builders of the command lines with which the replica in `folder` checks the
+    installed code and restarts itself. Return None if this process's own command line is not
+    `engine kv serve` with `argv`, so that it cannot be repeated."""
     from engine.runtime.self_restart import program_of
     from engine.storage.member_dir import relative_to_cwd
     from engine.store_replica import RestartCommands
@@ -48,7 +50,8 @@ def restart_commands(flags: Namespace, argv: Sequence[str], folder: str) -> Rest
 
 
 def chosen_ports(flags: Mapping[str, object], addresses: Mapping[str, object]) -> dict[str, str]:
-    """Return the flags that asked for any free port, with the port that the system has chosen."""
+    """Find the flags that asked for any free port, and return new values for them with the ports
+    that the system has chosen, so that a restarted replica keeps its addresses."""
     options = {}
     for name, flag in LISTEN_FLAGS.items():
         host, colon, port = str(flags.get(flag)).rpartition(":")
@@ -58,7 +61,8 @@ def chosen_ports(flags: Mapping[str, object], addresses: Mapping[str, object]) -
 
 
 def restart_arguments(argv: Sequence[str], options: Mapping[str, str]) -> list[str]:
-    """Return the arguments without one-time flags, and with other values for these options."""
+    """Return `argv` for a restart: without `ONE_TIME_FLAGS`, and with the values of the flags in
+    `options` replaced."""
     arguments, words = [], iter(argv)
     for word in words:
         name, equals, _ = word.partition("=")

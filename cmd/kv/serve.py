@@ -1,4 +1,5 @@
-"""`engine kv serve`: one replica of the store, or those of a host of a sharded one."""
+"""`engine kv serve`: runs one replica of the store, or all replicas on one host of a sharded
+store."""
 
 from __future__ import annotations
 
@@ -21,11 +22,14 @@ if TYPE_CHECKING:
 
 
 SNAPSHOT_BYTES = 64 << 20
-"""Default log size between snapshots, which grows with the state. Any other size is fixed."""
+"""Default of `--snapshot-bytes`, the size of the log between two snapshots. With this default, the
+size grows with the data; any other value is used as it is."""
 SNAPSHOT_PAUSE = 1
-"""Pause between the parts of a snapshot, relative to the time that a part takes."""
+"""Length of the pause after each part of a large snapshot, as a multiple of the time that the part
+took to write."""
 CACHE_BYTES = 16 << 20
-"""Log cache, for followers that lag a little; for others the log is read from disk."""
+"""Size of the in-memory cache of recent log entries, which serves followers that lag a little.
+Entries for followers that lag more are read from disk."""
 DESCRIPTION = """\
 Run the replica in this folder until it is stopped. In the folder of a host of a sharded store, run
 and supervise all replicas of that host; --redis and --health then name the port of group 1, as

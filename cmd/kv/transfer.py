@@ -148,7 +148,8 @@ def import_(argv: list[str]) -> int:
 
 
 def _check_file(name: str) -> None:
-    """Raise UsageError for the address of a Redis server, and for commands for one."""
+    """Raise UsageError with advice if the FILE of an import looks like a mistake: the address of a
+    Redis server without `redis://`, or a file of Redis commands."""
     if os.path.isfile(name) and os.access(name, os.R_OK):
         with open(name, "rb") as file:
             if re.match(rb"\*\d+\r\n\$", file.read(16)):

@@ -80,8 +80,9 @@ def upgrade(argv: list[str]) -> int:
 
 
 def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
-    """Return the groups to upgrade by name; the name is None unless the store is sharded. Raises
-    NotFoundError if a folder is not up, and ConnectionFailed if no host answers."""
+    """Return the endpoints of the groups to upgrade, by name, with the shard controller first. An
+    unsharded store has the single name None. Raises NotFoundError if a local store is not up, and
+    ConnectionFailed if no host answers."""
     from engine.kv.admin.cluster_control import supervisor_pid
     from engine.shards.deployments.host_deployment import HostDeployment
 
@@ -107,7 +108,8 @@ def _groups(flags: Namespace) -> dict[str | None, ClusterEndpoints]:
 
 
 def _neighbours(endpoints: ClusterEndpoints) -> dict[str, ClusterEndpoints]:
-    """Return the other parts of a cluster file that run, since they may share their hosts."""
+    """Return the other running groups and the controller from the same cluster file, by name. They
+    may share hosts with this group, so a restart command can affect them too."""
     from engine.kv.admin.endpoints import file_endpoints
 
     if (file := endpoints.file) is None or endpoints.part is None:

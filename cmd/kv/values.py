@@ -41,8 +41,9 @@ def read_value(flags: Namespace) -> bytes:
 def read_bytes(
     path: str | None, limit: int, error_class: type[EngineError] = UsageError, hint: str = ""
 ) -> bytes:
-    """Return the content of a file, or of stdin for None, as `read_limited` does. Raises UsageError
-    if it cannot be read."""
+    """Return the content of a file, or of stdin if `path` is None. Raises `error_class`, with
+    `hint` in its message, if there are more than `limit` bytes, and UsageError if it cannot be
+    read."""
     from contextlib import nullcontext
 
     from engine.bounded_input import read_limited

@@ -38,7 +38,8 @@ after two seconds.
 CHECK_SECONDS = 0.25
 """Interval in which an idle watch checks for signals and for a closed pipe."""
 OUTAGE_SECONDS = 2.0
-"""Length from which on an outage is reported; a change of the leader is shorter."""
+"""An outage is reported on stderr once it has lasted this long. An ordinary change of the leader is
+shorter."""
 STDOUT = 1
 
 
@@ -122,7 +123,8 @@ def _run_commands(flags: Namespace, arguments: list[str]) -> None:
 
 
 def _begin(flags: Namespace, store: Store) -> WatchStream:
-    """Start the watch, and report the revision after which it has all changes."""
+    """Start the watch and return it. Print the revision after which it reports all changes: on
+    stdout with `--announce`, otherwise on stderr unless `--after` has given it."""
     stream = store.watch(text_bytes(flags.key), prefix=flags.prefix, after=flags.after)
     if flags.announce and flags.json:
         print_json({"event": "start", "after": str(stream.after)})
@@ -136,7 +138,8 @@ def _begin(flags: Namespace, store: Store) -> WatchStream:
 def _events(
     flags: Namespace, stream: WatchStream, check: Callable[[], None]
 ) -> Iterator[tuple[Event, int]]:
-    """Yield the events, each with an `after` that would repeat it; call `check` while idle."""
+    """Yield each event, with the `--after` revision from which a new watch would deliver it again.
+    Call `check` regularly while no event arrives, and report outages on stderr."""
     count, is_down = 0, False
     while not flags.limit or count < flags.limit:
         before = stream.after
