@@ -1,4 +1,5 @@
-# From the root of the repository: docker build -f docs/deploy/Dockerfile -t engine-kv .
+# Build the image in the root of the repository:
+#   docker build -f docs/deploy/Dockerfile -t engine-kv .
 FROM python:3.13 AS build
 COPY . /source
 RUN python -m venv /opt/engine && /opt/engine/bin/pip install --no-cache-dir '/source[lua]'

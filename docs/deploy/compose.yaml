@@ -21,7 +21,7 @@ x-replica: &replica
     start_period: 5m
 
 services:
-  # Creates the cluster file, the keys and a folder for each replica, at the first start only.
+  # At the first start, this service creates the cluster file, the keys and each replica's folder.
   init:
     <<: *engine
     entrypoint: ["sh", "-c", "test -d /var/lib/engine/store || engine kv init /var/lib/engine/store --hosts db1,db2,db3"]
@@ -36,7 +36,7 @@ services:
     <<: *replica
     command: ["kv", "serve", "--dir", "/var/lib/engine/store/db3", "--health", "7080"]
 
-  # The command line, for `docker compose run`.
+  # Runs an `engine` command against the store, as in `docker compose run --rm cli kv status`.
   cli:
     <<: *engine
     profiles: [cli]

@@ -1,4 +1,5 @@
-# A client of the store of kubernetes.yaml. A program would call Store("/etc/engine").
+# A pod that writes one key to the store that kubernetes.yaml defines.
+# A Python program in such a pod would connect with Store("/etc/engine").
 apiVersion: v1
 kind: Pod
 metadata:

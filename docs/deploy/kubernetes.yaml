@@ -69,7 +69,7 @@ spec:
           image: engine-kv
           args: [kv, serve, --dir, /var/lib/engine, --health, "0.0.0.0:7080"]
           resources:
-            # The quota follows the limit of memory.
+            # The replica lowers the store's quota so that the data fits into this memory limit.
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}
           livenessProbe:
