@@ -1,6 +1,7 @@
-"""Recipes for NumPy arrays and shared memory, which keep mappings and read-only flags.
+"""Describes how a worker re-creates the program's NumPy arrays and shared memory.
 
-A worker maps the same file as a mapped array of the program, if it can. Other arrays are copied.
+If an array is mapped from a file and the worker can open that file, the worker maps it too. Other
+arrays are copied. An array that is read-only in the program is read-only in the worker.
 """
 
 from __future__ import annotations
@@ -18,17 +19,23 @@ _COPY_METHODS = ("__reduce_ex__", "__reduce__", "__setstate__")
 
 
 class MemoryNotShared(TypeError):
-    """Workers cannot map this shared memory, and their writes to a copy would be lost."""
+    """Raised for shared memory that workers cannot map. They do not get a copy instead, because the
+    program would never see their writes to it."""
 
 
 class Buffer(Record):
-    """Memory that is encoded without a copy, and decoded as `bytes`."""
+    """Wrapper around a `memoryview` that the encoder writes without copying it. The decoder returns
+    its content as `bytes`."""
 
     view: memoryview
 
 
 def is_plain_array(value: Any) -> bool:
-    """Return whether a value is an array that is sent as an empty one, which is then filled."""
+    """Return whether a value is a NumPy array that a worker can re-create by allocating an array
+    and filling in the items.
+
+    It must not be empty, have Python objects in structured fields, or customize how it is pickled.
+    """
     if not is_array(value) or not value.nbytes or (value.dtype.hasobject and value.dtype != "O"):
         return False
     base = sys.modules["numpy"].ndarray
@@ -36,9 +43,10 @@ def is_plain_array(value: Any) -> bool:
 
 
 def sent_recipe(value: Any, regions: Regions, *, can_map: bool) -> Recipe | str:
-    """Return the recipe of any object for workers; `can_map` if they can map this host's files.
+    """Return the recipe (the calls) with which a worker re-creates an object of any type.
 
-    Raises MemoryNotShared, or any exception of the object.
+    `can_map` is True if workers run on this host, and so can map the same files. Raises
+    MemoryNotShared, or any exception that the object's own pickling methods raise.
     """
     kind = type(value)
     if kind is Region:
@@ -103,7 +111,8 @@ def map_file(path: str, offset: int, size: int, is_writable: bool) -> mmap.mmap:
 
 
 def attach_shared_memory(kind: Any, name: str) -> Any:
-    """Open a `SharedMemory` without the resource tracker, which would delete it at our exit."""
+    """Open an existing `SharedMemory` block without registering it with the resource tracker of
+    `multiprocessing`, which would delete the block when this worker exits."""
     if sys.version_info >= (3, 13):
         return kind(name, track=False)
     tracker: Any = sys.modules["multiprocessing.resource_tracker"]
@@ -115,12 +124,16 @@ def attach_shared_memory(kind: Any, name: str) -> Any:
 
 
 def make_array(kind: Any, *arguments: Any) -> Any:
-    """Return an array of any subclass, from the arguments of `numpy.ndarray`."""
+    """Create an array of `kind`, a subclass of `numpy.ndarray`, without calling that subclass's own
+    constructor. `arguments` are those of `numpy.ndarray`."""
     return sys.modules["numpy"].ndarray.__new__(kind, *arguments)
 
 
 def fill_array(array: Any, content: bytes | list[Any], order: str) -> None:
-    """Set all items of an array, unless it is a view of a finished read-only one."""
+    """Copy `content` into a newly created array.
+
+    A read-only array is skipped: it is a view of another array, which has already been filled.
+    """
     if array.flags.writeable:
         numpy = sys.modules["numpy"]
         read = numpy.fromiter if array.dtype.hasobject else numpy.frombuffer

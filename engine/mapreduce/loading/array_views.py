@@ -1,8 +1,8 @@
-"""Lets arrays that share a base in the program share one in a worker.
+"""Makes NumPy arrays that share memory in the program also share memory in a worker.
 
-A *view* such as `table[3]` shows a part of the memory of its *base*, here `table`. Each view is
-sent with its own items, so one row of a large array stays small. A worker allocates an empty base,
-and fills only the parts that its views show.
+A *view* such as `table[3]` shows part of the memory of its *base*, here `table`. Each view is sent
+with only its own items, so sending one row of a large array stays cheap. The worker allocates an
+empty base, and fills only the parts that the views cover.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from engine.record import Record
 
 
 class ViewLayout(Record):
-    """The shape of a base, and the place of a view in it."""
+    """The position of a NumPy view in the array that owns its memory (the base), and the shape,
+    item type and order of that base."""
 
     base_shape: tuple[int, ...]
     base_dtype: Any
@@ -30,11 +31,12 @@ class ViewLayout(Record):
 
 
 Views = dict[int, tuple[int, ViewLayout]]
-"""Maps the `id` or the group of a view to the number of its base and to its layout."""
+"""Maps each NumPy view to the number of its base array and to its position in that base. The key is
+the view's `id` in the program, and its group number (see `shared_objects`) when it is sent."""
 
 
 def array_positions(objects: list[Any]) -> list[int]:
-    """Return the indexes of the arrays that may share memory in a worker."""
+    """Return the indexes of the NumPy arrays in `objects`."""
     numpy = sys.modules.get("numpy")
     if numpy is None:
         return []
@@ -45,9 +47,11 @@ def array_positions(objects: list[Any]) -> list[int]:
 
 
 def is_copied_on_write(owners: Iterable[Any]) -> bool:
-    """Return whether one of these objects is a frame that copies shared memory before a write.
+    """Return whether one of these objects is a pandas `DataFrame` or `Series` in copy-on-write
+    mode.
 
-    A worker's frame would not know that its memory is shared.
+    The arrays of such an object must not share memory in a worker. The worker's pandas would not
+    know that they do, and would write to them without making a copy first.
     """
     pandas = sys.modules.get("pandas")
     if pandas is None:
@@ -59,7 +63,8 @@ def is_copied_on_write(owners: Iterable[Any]) -> bool:
 
 
 def find_views(arrays: Iterable[Any]) -> Views:
-    """Return the arrays in private memory that share their base with another one, by `id`."""
+    """Find the arrays that share their memory with another one of `arrays`, and return their
+    layouts by `id`. Arrays in mapped files or shared memory are left out."""
     families: dict[int, dict[int, Any]] = defaultdict(dict)
     for array in arrays:
         families[id(base_of(array))][id(array)] = array
@@ -79,7 +84,8 @@ def base_of(array: Any) -> Any:
 
 
 def layout_of(array: Any) -> ViewLayout | None:
-    """Return the layout of an array, or None if a worker cannot repeat it."""
+    """Return where an array lies in the memory of its base array, or None if a worker could not
+    re-create it as such a view."""
     base = base_of(array)
     if not is_plain_array(array) or not is_plain_array(base):
         return None
@@ -93,12 +99,14 @@ def layout_of(array: Any) -> ViewLayout | None:
 
 
 def make_base(layout: ViewLayout) -> Any:
-    """Return an empty base, whose pages take no memory until they are written."""
+    """Allocate the zero-filled array that will hold the memory of some views. Its pages take no
+    memory until they are written."""
     return sys.modules["numpy"].zeros(layout.base_shape, layout.base_dtype, layout.base_order)
 
 
 def make_view(like: Any, base: Any, layout: ViewLayout) -> Any:
-    """Return a view of a base, with the class, shape and item type of another array."""
+    """Return a view into `base` at the position that `layout` gives, with the class, shape and item
+    type of the array `like`."""
     if layout.is_base and type(like) is type(base):
         return base
     return make_array(type(like), like.shape, like.dtype, base, layout.offset, layout.strides)

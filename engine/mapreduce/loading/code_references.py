@@ -12,26 +12,33 @@ from engine.record import Record
 
 _GLOBAL_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
 _IN_QUERY = r"(?i)(?:@|\b(?:from|join)\s+)(\w+)"
-"""Queries of pandas, DuckDB and Polars find the variables of their caller by name."""
+"""Pattern for a variable's name inside a query string, as in `@limit` or `from sales`. pandas,
+DuckDB and Polars look such names up among the variables of their caller."""
 
 
 class References(Record):
-    """The names in a function and in those that it defines."""
+    """The globals, attributes and modules that a function's bytecode refers to, including those of
+    its nested functions and classes."""
 
     chains: list[tuple[str, ...]]
-    """Each global that it reads, with the attributes that follow: `("os", "path", "join")`."""
+    """Each global that the function reads, followed by the attributes that it reads from that
+    global. `os.path.join` gives `("os", "path", "join")`."""
     names: list[str]
-    """Names of all its globals and attributes."""
+    """The names of all globals and attributes that the function uses."""
     imports: list[str]
-    """Modules that it imports; relative ones begin with dots."""
+    """The modules that the function imports in its body. The names of relative imports begin with
+    dots."""
     in_queries: list[str]
-    """Words in its string constants that may name a global, such as `sales` in `from sales`."""
+    """Words in the function's query strings that may name a global, such as `sales` in `select *
+    from sales`."""
     lazily_set: list[str]
-    """Names that it reads and then sets, or whose items it sets, like those of a cache."""
+    """The globals and attributes that the function seems to initialize on first use: it reads and
+    then assigns them, or it assigns their items, as in `cache[key] = value`."""
 
     @property
     def may_use_any_global(self) -> bool:
-        """Return whether it finds globals by names that it computes."""
+        """Return whether the function may look up globals by computed names, through `globals()`,
+        `eval`, `exec` or `sys.modules`."""
         return any(
             chain[0] in ("globals", "eval", "exec") or chain[:2] == ("sys", "modules")
             for chain in self.chains
@@ -39,7 +46,7 @@ class References(Record):
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:
-    """Yield the code, and that of all functions and classes in it."""
+    """Yield a code object, and those of all functions and classes that are defined inside it."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -48,7 +55,7 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 
 @lru_cache(4096)
 def references_of(outer: CodeType) -> References:
-    """Return the references of a function's code."""
+    """Return the globals, attributes and modules that a function's code refers to."""
     references = References([], [], [], [], [])
     for code in nested_code(outer):
         steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
@@ -66,7 +73,10 @@ def references_of(outer: CodeType) -> References:
 
 
 def _imports(steps: list[dis.Instruction]) -> Iterator[str]:
-    """Yield the modules of `import` statements. Their number of dots is loaded two steps before."""
+    """Yield the module name of each `import` statement in a list of bytecode instructions.
+
+    The number of leading dots of a relative import is loaded two instructions before `IMPORT_NAME`.
+    """
     for level, step in zip(steps, steps[2:], strict=False):
         if step.opname == "IMPORT_NAME":
             yield "." * level.argval + step.argval
@@ -84,7 +94,8 @@ def _chains(steps: list[dis.Instruction]) -> Iterator[tuple[str, ...]]:
 
 
 def _lazily_set(steps: list[dis.Instruction]) -> Iterator[str]:
-    """Yield names such as `_base` in `if _base is None: _base = connect()`."""
+    """Yield the names that the bytecode seems to initialize on first use, such as `_base` in `if
+    _base is None: _base = connect()`, or `cache` in `cache[key] = value`."""
     read, container = set(), ""
     for step in steps:
         if step.opname in ("LOAD_GLOBAL", "LOAD_ATTR"):

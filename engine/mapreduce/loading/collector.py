@@ -1,18 +1,23 @@
-"""Collector that walks the functions and classes of a job, and encodes the variables they use.
+"""Follows the functions and classes of a job, and encodes the variables that they use.
 
-A variable has a *home*, the module or dict of globals that holds it, and a dotted *path* there,
-such as `LIMIT` or `Count.least`. It reaches a worker in one of two forms (see `program_state`):
+A variable is identified by its *home*, the module or dict of globals that holds it, and by its
+dotted *path* there, such as `LIMIT` or `Count.least`. It ends up in one of two fields of the
+`ProgramState`:
 
-* as one of the `values`, which the worker compares with its own, if its home is an imported module;
-* as one of the `assignments`, which the worker always performs, if its home is a rebuilt module, a
-  dict or a library, or if its value refers to a definition of a rebuilt module.
+* `values` has the variables of modules that the worker imports. The worker compares each with its
+  own value, and overwrites that only if they differ.
+* `assignments` has the variables that the worker always sets: those whose home is a rebuilt module
+  (one that the worker does not import), a dict or a library, and those whose value refers to a
+  function or class of a rebuilt module.
 
 A variable that cannot be sent is an error, unless it is one of these:
 
-* *optional*: the job may not use it at all, such as any global if the job calls `globals()`;
-* *lazy*: it is in an imported module, and the job sets it as in `if db is None: db = connect()`;
-* *remade*: the worker's import makes an object in its place, such as an open file. The worker
-  cannot check that the program's object has the same state.
+* *optional*: the job may not use it at all. If the job calls `globals()`, for example, the globals
+  that it does not name are optional.
+* *lazy*: it is in an imported module, and the job initializes it on first use, as in
+  `if db is None: db = connect()`.
+* *remade*: the worker's own import creates a replacement, such as another open file. The worker
+  cannot check that the replacement is in the same state as the program's object.
 """
 
 from __future__ import annotations
@@ -57,18 +62,23 @@ from engine.mapreduce.loading.recipes import Recipe
 from engine.mapreduce.loading.shared_objects import ObjectList, find_sharing
 
 ATTRIBUTES_DEPTH_MAX = 5
-"""Maximum depth of nested attributes that are sent one by one, if their object cannot be sent."""
+"""If an object cannot be sent as a whole, its attributes are sent one by one, and so on
+recursively. This is the maximum depth of that recursion."""
 _DATA_PACKAGES = ("builtins", "collections", "numpy")
-"""Packages whose equal objects have equal bytes, unlike many models."""
+"""Packages of plain data types, whose equal objects are encoded as equal bytes. That does not hold
+for many other objects, such as trained models."""
 _Action = Literal["visit", "variable", "optional", "namespace", "attributes", "registration"]
-"""The things that the collector does only once for an object."""
+"""The kinds of work that the collector does at most once for each object. They are part of the keys
+of `Collector._done`."""
 
 
 class Collector:
-    """Collects the fields of a `ProgramState`.
+    """Finds the code and the variables that a job uses, and encodes them for a `ProgramState`.
 
-    `own_module` is the name of the job's module, and `is_rebuilt` takes the name of any module.
-    With `on_other_hosts`, workers get read-only copies of mapped arrays instead of their files.
+    `own_module` is the name of the job's module. `is_rebuilt(name)` returns True for a module that
+    workers do not import, so that its functions and classes must be sent. With `on_other_hosts`,
+    workers get read-only copies of memory-mapped arrays instead of mapping their files. With
+    `for_digest`, the bytes are only meant to be hashed.
     """
 
     def __init__(
@@ -88,17 +98,22 @@ class Collector:
         self.modules: dict[str, None] = {own_module: None}
         """Names of the modules that the job refers to, or that its functions import."""
         self.failures: list[tuple[str, type]] = []
-        """Path of each variable that cannot be sent, and the type of the object at fault."""
+        """The dotted name of each variable that cannot be sent, with the type of the object in it
+        that could not be encoded."""
         self.generators: list[str] = []
-        """The variables whose generators of random numbers are copied."""
+        """Names of the variables that hold a random generator, of which each worker will get a
+        copy."""
         self.remade: dict[tuple[str, str], None] = {}
-        """Module and path of the remade variables."""
+        """Module and dotted name of each variable that cannot be sent, and for which a worker uses
+        the object that its own import creates."""
         self.names: set[str] = set()
         """The names of the globals and attributes in the job's code."""
         self.lazy_names: set[str] = set()
-        """The last parts of the paths of lazy variables."""
+        """Names of the globals and attributes that the job's code initializes on first use, such as
+        `db` in `if db is None: db = connect()`."""
         self.described: list[str] = []
-        """The variables whose objects a digest can only describe, since they cannot be encoded."""
+        """Names of the variables that hold an object which cannot be encoded. A digest covers only
+        a description of such an object, such as its type, and not its content."""
         self._pending: deque[Any] = deque()
         """Objects still to visit. The encoder adds the modules and definitions that it meets."""
         self.encoder = DefinitionEncoder(
@@ -106,22 +121,34 @@ class Collector:
         )
         self._assignments: list[tuple[str, list[bytes]]] = []
         self._done: dict[tuple[_Action, int, str | int], Any] = {}
-        """The object of each finished action, by (action, `id` of the object, detail)."""
+        """The work that is already done, as keys of the form (action, `id` of the object, detail).
+        The value is the object itself, which keeps its `id` from being reused."""
         self._unsent: list[tuple[str, str]] = []
-        """Module and path of the `values` that are not sent completely."""
+        """Module and dotted name of each variable in `values` that could not be encoded
+        completely."""
         self._objects = {ASSIGNMENTS_KEY: self.encoder.objects}
-        """The objects of each encoder, by their key in `Sharing.links`."""
+        """The list of objects that each encoder has written, for finding the objects that several
+        variables share. The keys are those of `Sharing.links`."""
 
     @cached_property
     def assignments(self) -> list[tuple[str, list[bytes]]]:
-        """Return `ProgramState.assignments` in chunks."""
+        """Return the encoded assignments that a worker performs, each as a name and a list of byte
+        chunks.
+
+        Unless they are for a digest, a header comes first, which says which objects the variables
+        share.
+        """
         if self._purpose is Purpose.DIGEST:
             return self._assignments
         header = Encoder("").encode((self._purpose, find_sharing(self._objects)))
         return [(HEADER_NAME, header), *self._assignments]
 
     def add_class(self, cls: type, *, by_name: bool) -> None:
-        """Add the job's class, and everything that it uses. `by_name`: workers import it."""
+        """Add the job's class, and all code and variables that it uses.
+
+        With `by_name`, workers get the class by importing its module. Otherwise the class itself is
+        encoded.
+        """
         if by_name:
             self._pending.append(cls)
         else:
@@ -134,9 +161,10 @@ class Collector:
                 self.values[module][path] = self.values[module][path]._replace(is_optional=True)
 
     def add_if_possible(self, home: Any, name: str, value: Any) -> None:
-        """Add a definition that the job's input may refer to, and ignore any failure.
+        """Add a value that the job may need although its code does not name it, such as a class
+        that occurs in its input. It is no error if the value cannot be sent.
 
-        Call it after `add_class`.
+        Call this after `add_class`.
         """
         before = self.failures.copy(), self.remade.copy(), self.generators.copy()
         self._assign(home, name, value)
@@ -156,14 +184,15 @@ class Collector:
         return (action, id(value), detail) in self._done
 
     def _first_time(self, action: _Action, value: Any, detail: str | int = "") -> bool:
-        """Record an action for an object; return False if it was recorded before."""
+        """Mark an action as done for an object, and return True unless it was already marked."""
         key = action, id(value), detail
         is_first = key not in self._done
         self._done[key] = value
         return is_first
 
     def _is_user_code(self, module: str) -> bool:
-        """Return whether the collector follows the code of a module, unlike that of a library."""
+        """Return whether a module is the user's or is rebuilt in workers. The collector follows the
+        functions of such modules, but not those of libraries."""
         return is_user_module(module) or self.is_rebuilt(module)
 
     # --- classes that no variable leads to ---
@@ -172,7 +201,8 @@ class Collector:
         return self._is_user_code(cls.__module__) or self.encoder.is_defined_here(cls)
 
     def _add_subclasses(self) -> bool:
-        """Add the classes that `__subclasses__` may return; return whether there were new ones."""
+        """If the job calls `__subclasses__`, add the subclasses of the user's classes that were
+        found so far. Return whether any of them was new."""
         if "__subclasses__" not in self.names:
             return False
         classes = [value for value in self._done.values() if issubclass(type(value), type)]
@@ -196,7 +226,8 @@ class Collector:
         return bool(unseen)
 
     def _needs_registration(self, base: type, cls: type) -> bool:
-        """Return whether the job may test if a class is a virtual subclass of this base."""
+        """Return whether workers must repeat the call `base.register(cls)`, because an `isinstance`
+        or `issubclass` test in the job may depend on it."""
         if self._purpose is Purpose.DIGEST:
             return False  # they would change the digests that pipelines have stored
         if self._is_user_registration(base, cls):
@@ -207,7 +238,8 @@ class Collector:
         return is_tested and self._uses_package(base) and self._uses_package(cls)
 
     def _is_user_registration(self, base: type, cls: type) -> bool:
-        """Return whether a registration involves one of the user's classes that the job uses."""
+        """Return whether the call `base.register(cls)` involves a class that the user has written
+        and that the job uses."""
         return any(self.uses(kind) and self._is_user_class(kind) for kind in (cls, *_abcs_of(base)))
 
     def _uses_package(self, cls: type) -> bool:
@@ -252,7 +284,8 @@ class Collector:
             self._add_defaults(function, home)
 
     def _add_defaults(self, function: FunctionType, home: ModuleType) -> None:
-        """Add the defaults of an imported function, since other variables may share them."""
+        """Add the default arguments of a function that workers import. A default such as a list may
+        be the same object as another variable, and must remain so in the worker."""
         if self._purpose is Purpose.DIGEST or self.is_rebuilt(home.__name__):
             return
         path = function.__qualname__
@@ -265,7 +298,11 @@ class Collector:
                     self._add(home, f"{path}.{name}", defaults, is_optional=True)
 
     def _add_globals(self, function: FunctionType, home: Any) -> None:
-        """Add the globals that a function reads, and as optional those that it may look up."""
+        """Add the globals that a function reads.
+
+        Globals that it might look up by name, through `globals()` or in a query string, are added
+        as optional: it is no error if they cannot be sent.
+        """
         space, references = function.__globals__, references_of(function.__code__)
         self._pending.append(home)
         self.names.update(references.names)
@@ -283,7 +320,8 @@ class Collector:
         self._add_local_modules(function)
 
     def _add_local_modules(self, function: FunctionType) -> None:
-        """Add the modules that a function imports itself, or has in its closure."""
+        """Add the variables that a function uses from modules which it imports in its own body, or
+        holds in its closure."""
         references = references_of(function.__code__)
         modules = [cell.cell_contents for cell in closure_cells(function).values()]
         for name in references.imports:
@@ -296,7 +334,7 @@ class Collector:
             self._add_names(module, references.names)
 
     def _add_names(self, module: Any, names: list[str]) -> None:
-        """Add the attributes with these names of a module and its submodules."""
+        """Add those attributes of a module, and of its submodules, whose names are in `names`."""
         if not issubclass(type(module), ModuleType):
             return
         for name in names:
@@ -306,9 +344,10 @@ class Collector:
                 self._add_attribute(module, name)
 
     def _add_chain(self, home: Any, path: str, value: Any, attributes: list[str]) -> None:
-        """Add a variable whose `attributes` the job reads in a chain, as in `config.db.name`.
+        """Add a variable from which the job reads a chain of `attributes`, as in `config.db.name`.
 
-        Of a module or a namespace, such as parsed arguments, only that attribute is added.
+        If the value is a module or a namespace (such as `argparse.Namespace`), only the attribute
+        that the job reads is added, and its other attributes are not.
         """
         if not attributes:
             self._add(home, path, value)
@@ -326,7 +365,12 @@ class Collector:
             self._add(home, path, value)
 
     def _add_attribute(self, module: ModuleType, name: str, *rest: str) -> None:
-        """Add the chain `module.name.rest`; of a library, only submodules and patches."""
+        """Add the variable `name` of a module; `rest` are the attributes that the job reads from
+        it.
+
+        If the module is a library, the variable is added only if it is a submodule, or if the
+        program has monkey-patched it.
+        """
         value = vars(module)[name]
         if self._is_user_code(module.__name__):
             if not name.startswith("__") or name == "__version__":
@@ -341,13 +385,18 @@ class Collector:
             self._assign(module, name, value)
 
     def _is_patch(self, value: Any) -> bool:
-        """Return whether the program has set this attribute of a library, as tests do."""
+        """Return whether an attribute of a library was monkey-patched by the program: its value is
+        a mock, or a function from a module that workers do not import."""
         if type(value) is FunctionType:
             return self.is_rebuilt(value.__globals__.get("__name__", ""))
         return type(value).__module__ == "unittest.mock"
 
     def _add_whole_module(self, value: Any) -> None:
-        """Add the variables of a module that the job passes on, as in `getattr(config, name)`."""
+        """If `value` is one of the user's modules, add all its public variables as optional.
+
+        This is for a job that uses the module as a whole, as in `getattr(config, name)`, and so may
+        read any of them.
+        """
         if type(value) is ModuleType and self._is_user_code(value.__name__):
             for name in _public_names(vars(value)):
                 self._add(value, name, vars(value)[name], is_optional=True)
@@ -355,21 +404,27 @@ class Collector:
     # --- variables ---
 
     def _add(self, home: Any, path: str, value: Any, *, is_optional: bool = False) -> None:
-        """Add a variable once. An optional one is added again if the job turns out to need it."""
+        """Add a variable unless it was already added. A variable that was added as optional is
+        added a second time if the job turns out to require it."""
         if self._is_done("variable", home, path):
             return
         if self._first_time("optional" if is_optional else "variable", home, path):
             self._set(home, path, value, is_optional)
 
     def _set(self, home: Any, path: str, value: Any, is_optional: bool = False) -> None:
-        """Encode a variable as one of the `values` if possible, or else as an assignment."""
+        """Encode a variable. It goes into `values` if workers import its module and can compare it
+        with their own value. Otherwise it goes into `assignments`."""
         is_imported = not isinstance(home, dict) and not self.is_rebuilt(home.__name__)
         if is_imported and self._set_imported(home, path, value, is_optional):
             return
         self._assign(home, path, value, is_optional=is_optional)
 
     def _set_imported(self, home: ModuleType, path: str, value: Any, is_optional: bool) -> bool:
-        """Add a variable to `values`; return False if its value refers to a rebuilt module."""
+        """Add a variable of a module that workers import to `values`, and return True.
+
+        Returns False without adding it if the value refers to code that workers do not import. The
+        caller must then send it as an assignment.
+        """
         referred: list[Any] = []
         variable, encoder = encode_variable(value, self._own_module, referred.append, self._purpose)
         if any(map(self.is_rebuilt, map(_module_name, referred))):
@@ -401,11 +456,17 @@ class Collector:
         return "" if module == self._own_module else module
 
     def _add_unbound(self, name: str, value: Any, *, is_optional: bool = False) -> None:
-        """Add a class or a call that workers decode only for its effect, and bind to no name."""
+        """Add a class or a call that a worker decodes only for the side effect, without storing the
+        result in a variable. `name` appears in error messages."""
         self._assign({}, name, value, is_optional=is_optional)
 
     def _assign(self, home: Any, path: str, value: Any, *, is_optional: bool = False) -> None:
-        """Add an assignment, with the definitions in its value. The job's class has no home."""
+        """Encode an assignment that makes a worker set the variable `path` of `home` to `value`.
+
+        The functions and classes in the value that workers cannot import are encoded with it.
+        `home` is None if the value is the job's class. A required value that cannot be sent is
+        noted in `failures`.
+        """
         try:
             alias = self._imported_as(value, [type(value).__module__])
             self._assignments.append((path, self.encoder.encode((home, path, alias or value))))
@@ -421,8 +482,12 @@ class Collector:
             self.encoder.local_objects.clear()
 
     def _imported_as(self, value: Any, modules: list[str]) -> Recipe | None:
-        """Return a recipe that reads an object from the globals of one of these modules, and add
-        that global. Returns None if no imported module of the user has the object."""
+        """Look for `value` among the globals of those `modules` that are the user's and that
+        workers import.
+
+        If it is there, add that global, and return a recipe that reads it in the worker. Otherwise
+        return None.
+        """
         for module in filter(is_user_module, modules):
             home = sys.modules[module]
             location = global_name(value, [module])
@@ -439,7 +504,8 @@ def _is_data(value: Any) -> bool:
 
 
 def _abcs_of(cls: type) -> list[type]:
-    """Return an abstract class and its abstract bases, which all accept its virtual subclasses."""
+    """Return the abstract base classes in the MRO of `cls`. A class that is registered with `cls`
+    also counts as a subclass of each of them."""
     return [base for base in cls.__mro__ if isinstance(base, ABCMeta) and base is not ABC]
 
 
@@ -449,7 +515,7 @@ def _module_name(value: Any) -> str:
 
 
 def _public_names(space: dict[str, Any]) -> list[str]:
-    """Return the names of a module, without those that Python and IPython have added."""
+    """Return the names of a module's globals, without those that Python and IPython have added."""
     hidden = space["get_ipython"]().user_ns_hidden if "get_ipython" in space else ()
     return [name for name in space if not name.startswith(("__", "@")) and name not in hidden]
 
@@ -464,8 +530,12 @@ def _class_attributes(cls: type) -> dict[str, Any]:
 
 
 def _settable_attributes(value: Any, is_sent: bool) -> dict[str, Any]:
-    """Return the attributes and closure variables to send one by one, for a worker to set in its
-    own instance of an object. `is_sent`: the object's bytes already have its attributes."""
+    """Return the attributes and closure variables of an object that are sent one by one, so that a
+    worker can set them on its own instance of the object.
+
+    `is_sent` is True if the object was encoded completely. Then only a function has anything left
+    to send, since it is encoded by its name alone.
+    """
     if isinstance(value, (staticmethod, classmethod)):
         value = value.__func__
     if isinstance(value, FunctionType):

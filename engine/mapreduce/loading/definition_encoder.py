@@ -1,7 +1,8 @@
-"""Encoder for code that workers do not import: functions and classes are sent as values.
+"""Encoder that also sends functions and classes themselves, if a worker cannot import them.
 
-A definition is *imported* if a worker finds it by its module and name. All others are *defined
-here*: those of a rebuilt module, and those without a global name, such as lambdas.
+A function or class is *imported* if a worker can find it by its module and name. All others are
+*defined here*, and are sent with their bytecode and attributes. These are the ones in a module that
+the worker does not import, such as a notebook, and the ones without a global name, such as lambdas.
 """
 
 from __future__ import annotations
@@ -28,14 +29,16 @@ from engine.mapreduce.loading.object_codec import Encoder, Purpose
 from engine.mapreduce.loading.recipes import Recipe
 
 _EARLY = (type(None), bool, int, float, str, Pattern, BuiltinFunctionType, FunctionType, ModuleType)
-"""Types of the globals that are set together with a function, since decoding may already call it.
-Its other globals follow when all classes are complete."""
+"""Types of the globals that a worker sets as soon as it creates a function, because decoding a
+later object may already call that function. The function's other globals are set once all classes
+are complete."""
 _IMMUTABLE_TYPE = 1 << 8
 """`Py_TPFLAGS_IMMUTABLETYPE`, a flag of compiled classes."""
 
 
 class CannotSend(Exception):
-    """An object cannot be sent; `label` names the innermost variable that has it, or is ""."""
+    """Raised for an object that cannot be sent to a worker. `label` is the name of the innermost
+    variable that holds the object, or "" if that is unknown."""
 
     __reduce__ = reduce_exception
 
@@ -45,9 +48,11 @@ class CannotSend(Exception):
 
 
 class DefinitionEncoder(Encoder):
-    """Encodes the definitions of modules for which `is_rebuilt` holds, and those without a name.
+    """Encoder that sends a function or class with its code if a worker cannot import it: if it has
+    no global name, or if `is_rebuilt` returns True for its module.
 
-    Raises CannotSend. For a digest, it describes such objects instead, and omits line numbers.
+    Raises CannotSend for an object that cannot be encoded. If the bytes are only for a digest, it
+    writes a description of that object instead, and it leaves line numbers out of code.
     """
 
     def __init__(
@@ -59,13 +64,15 @@ class DefinitionEncoder(Encoder):
     ) -> None:
         super().__init__(own_module, on_reference, purpose)
         self.generators: list[str] = []
-        """Labels of the generators of random numbers that were copied."""
+        """Names of the variables in which the encoder has met a random generator, and copied it."""
         self._is_rebuilt = is_rebuilt
         self._spaces: dict[int, dict[str, Any]] = {}
-        """Dicts in place of globals that belong to no module, by their `id`."""
+        """For functions whose globals belong to no module, as after `exec`: the nearly empty dict
+        that is sent instead of those globals, by the `id` of the original dict."""
 
     def space_of(self, function: FunctionType) -> Any:
-        """Return the module of a function, or the dict that stands for its globals."""
+        """Return the object that holds a function's globals in a worker: its module, or a
+        substitute dict if the function belongs to no module."""
         space = function.__globals__
         stand_in = {name: space[name] for name in space if name in ("__name__", "__package__")}
         return module_of(function) or self._spaces.setdefault(id(space), stand_in)
@@ -115,7 +122,8 @@ class DefinitionEncoder(Encoder):
         return not self._is_rebuilt(module) and find_by_name(module, name) is value
 
     def is_defined_here(self, cls: type) -> bool:
-        """Return whether a class is sent as a value."""
+        """Return whether a worker cannot import a class, so that it must be sent with its methods
+        and attributes."""
         if cls.__flags__ & _IMMUTABLE_TYPE or self._is_imported(cls):
             return False
         module = cls.__module__
@@ -126,7 +134,8 @@ class DefinitionEncoder(Encoder):
         return not is_compiled and not global_name(cls, [module, "types"])
 
     def _early_globals(self, function: FunctionType) -> list[str]:
-        """Return the names of the globals that are set together with a function; see `_EARLY`."""
+        """Return the names of the globals that a worker must set as soon as it creates this
+        function: those that hold simple constants, functions, modules or imported classes."""
         module, space = module_of(function), function.__globals__
         if module is not None and not self._is_rebuilt(module.__name__):
             return []
@@ -139,7 +148,12 @@ class DefinitionEncoder(Encoder):
         ]
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
-        """Also find a sentinel `object()` by its name in any module that workers import."""
+        """Return the module and name under which a worker finds an object that must not be copied,
+        or None.
+
+        Besides the singletons of libraries, this finds a sentinel made by `object()` in any module
+        that workers import.
+        """
         if type(value) is not object:
             return super()._singleton(value)
         others = (name for name in sorted(sys.modules) if name not in ("__mp_main__", "__main__"))

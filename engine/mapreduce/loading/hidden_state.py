@@ -1,5 +1,8 @@
-"""Recipes for the state that `functools` and `abc` keep outside of any variable: registrations with
-`singledispatch` and `ABC.register`, and the result of a cached function without parameters."""
+"""Sends workers the state that `functools` and `abc` keep outside of any variable.
+
+This covers registrations with `singledispatch` and `ABC.register`, and the cached result of a
+function that has no parameters.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,13 @@ from engine.mapreduce.loading.introspection import CACHED_FUNCTION, is_user_modu
 from engine.mapreduce.loading.recipes import Recipe
 
 _DISPATCHER: Any = functools.singledispatch(len)
-"""A sample by which `singledispatch` functions are recognized: they all have the same code."""
+"""A sample `singledispatch` function. All such functions share one code object, so comparing with
+this one's identifies them."""
 
 
 def hidden_state(value: Any) -> Iterator[Recipe]:
-    """Yield the calls that give a worker's function the state of this one."""
+    """Yield the calls that a worker must make so that its instance of a function has the same
+    `singledispatch` registrations, or the same cached result, as `value` has here."""
     if type(value) is FunctionType and value.__code__ is _DISPATCHER.__code__:
         for kind, function in vars(value)["registry"].items():
             module = getattr(function, "__module__", "")
@@ -34,7 +39,8 @@ def hidden_state(value: Any) -> Iterator[Recipe]:
 
 
 def virtual_subclasses() -> Iterator[tuple[type, type]]:
-    """Yield each abstract class of this process with each class that is registered with it."""
+    """Yield `(base, cls)` for every call `base.register(cls)` on an abstract base class in this
+    process."""
     for base in all_classes():
         if issubclass(type(base), abc.ABCMeta) and "_abc_impl" in vars(base):
             registry, *_ = vars(abc)["_get_dump"](base)
@@ -43,7 +49,8 @@ def virtual_subclasses() -> Iterator[tuple[type, type]]:
 
 
 def _has_one_result(cached: Any) -> bool:
-    """Return whether a cached function is the user's, has no inputs, and was already called."""
+    """Return whether a function under `functools.cache` is the user's, has neither parameters nor
+    closure variables, and has already cached its only result."""
     function = cached.__wrapped__
     if type(function) is not FunctionType or not is_user_module(function.__module__):
         return False
@@ -54,7 +61,8 @@ def _has_one_result(cached: Any) -> bool:
 
 
 def fill_cache(cached: Any, result: Any) -> None:
-    """Let a cached function without parameters return this object, without running its code."""
+    """Put `result` into the cache of a function without parameters, without running the function's
+    code."""
     function = cached.__wrapped__
     code = function.__code__
     # A cache has no setter, so it is called once around a stub that returns the result.

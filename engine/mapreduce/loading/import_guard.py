@@ -1,14 +1,15 @@
-"""Keeps a worker that imports the user's files from repeating what the program has done.
+"""Keeps a worker that imports the user's files from repeating the side effects of their top level.
 
-What the top level prints, or appends to a text file, is dropped. Any other change outside the
-process stops the import before it happens. Python's audit events show most of them. SQLite is
-read-only meanwhile, and `_WRITERS` has functions of other libraries that cause no such event.
+Text that the top level prints, or appends to a text file, is dropped. Any other change outside the
+process, such as deleting a file, aborts the import before the change is made. Most changes are
+detected through Python's audit events. SQLite databases are read-only during the import, and
+`_WRITERS` lists the functions of other libraries that write without an audit event.
 
-A thread or fork that runs the user's code may change anything later, so its start stops the import
-too, if the job can then run in its program. Otherwise it only causes a notice, since it may be
-harmless.
+A thread or forked process that runs the user's code could change anything later. Starting one
+therefore aborts the import too, provided that the job can fall back to running in the user's
+program. If it cannot, the worker only prints a notice, since the thread may be harmless.
 
-This guards against mistakes, and is no sandbox.
+This protects against mistakes. It is not a sandbox.
 """
 
 from __future__ import annotations
@@ -37,9 +38,11 @@ _CHANGES = {
     **dict.fromkeys(("os.remove", "os.rmdir"), "delete"),
     **dict.fromkeys(("os.chmod", "os.chown", "os.utime"), "change"),
 }
-"""Events whose arguments begin with an existing path, and end with the descriptor of its folder."""
+"""The audit events that delete or change an existing file, each with a verb for messages. Their
+first argument is the path, and their last argument is `dir_fd`."""
 _CREATIONS = {"os.mkdir": 0, "os.link": 1, "os.symlink": 1}
-"""Events that create a file, with the index of its path among the arguments."""
+"""The audit events that create a folder or a link, each with the index of the argument that holds
+the new path."""
 _COMMANDS = ("os.system", "os.exec", "os.posix_spawn", "subprocess.Popen")
 _POOL_MODULES = ("concurrent.futures.thread", "multiprocessing.pool")
 _HTTP_WRITES = (b"POST ", b"PUT ", b"PATCH ", b"DELETE ")
@@ -52,17 +55,21 @@ _WRITERS = {
     "redis": r"[hm]?set(ex)?|delete|h?incr\w*|[lr]push|[sxz]add|publish|flush(all|db)",
     "torch": r"save",
 }
-"""The names of functions that write, by their package."""
+"""For each package, a pattern for the names of its functions that write data without causing an
+audit event."""
 
 
 class _Stopped(BaseException):
-    """Ends an import, also inside `except Exception`."""
+    """Aborts the import of a user's file. It derives from `BaseException`, so that `except
+    Exception` in that file does not catch it."""
 
 
 class ImportGuard:
-    """Context for the imports of a worker. Raises NotForWorkers at its end if it has stopped one.
+    """Context manager under which a worker imports the user's files without repeating their side
+    effects.
 
-    `is_private` returns whether a path is of no concern to the program.
+    If it had to abort an import, it raises NotForWorkers on exit. `is_private(path)` returns True
+    for files that the import may change, because the user's program does not see them.
     """
 
     def __init__(self, is_private: Callable[[str], bool], *, can_run_inline: bool) -> None:
@@ -71,14 +78,16 @@ class ImportGuard:
         self._is_active = False
         self._cause = ""
         self._notices: list[str] = []
-        """Printed at the end, since output is dropped until then."""
+        """Notices that are printed when the guard exits, since output is dropped during the
+        import."""
         self._has_read_only_database = False
         self._temporary: list[str] = []
         """The paths that `tempfile` has created."""
         self._names: set[str] = set()
-        """The names in the user's files."""
+        """The names of all globals and attributes in the user's files that were imported so far."""
         self._appended = ""
-        """The text file that `open` is opening for appends."""
+        """Path of the text file that `_open` is opening in append mode right now, or "". The audit
+        hook lets that one call pass."""
         self._undo = ExitStack()
 
     def __enter__(self) -> None:
@@ -114,7 +123,11 @@ class ImportGuard:
     # --- functions that work differently during the import ---
 
     def _replace(self, owner: Any, name: str, guarded: Callable[..., Any]) -> None:
-        """Let calls from the user's top level go to `guarded`, which gets the original first."""
+        """Replace the function `owner.name` until the guard exits.
+
+        Calls that the top level of a user's file causes go to `guarded(original, ...)`. All other
+        calls go to the original function.
+        """
         original = getattr(owner, name)
 
         @wraps(original)
@@ -195,7 +208,8 @@ class ImportGuard:
         return is_device or is_cache or is_own or self._is_private(path)
 
     def _watch_writers(self, module: CodeType) -> None:
-        """Check every call from now on, which is slow, if the user's files name a writer."""
+        """Start checking every function call if the user's files mention one of the library
+        functions in `_WRITERS`. The check uses a profiler and is slow, so it is off otherwise."""
         self._names.update(name for code in nested_code(module) for name in code.co_names)
         for package, pattern in _WRITERS.items():
             is_imported = any(name.startswith(package) for name in self._names)
@@ -214,7 +228,8 @@ class ImportGuard:
 
 
 def _restore_profiler(profiler: Any) -> None:
-    """Set the profiler again. That of `cProfile` is no function, and installs itself."""
+    """Reinstall the profiler that was active before the guard. A `cProfile` profiler is not a
+    function, and must be installed with its own method `enable`."""
     if sys.getprofile() is not profiler:
         if hasattr(profiler, "enable"):
             profiler.enable()
@@ -223,7 +238,8 @@ def _restore_profiler(profiler: Any) -> None:
 
 
 def _explain(place: str, action: str) -> str:
-    """Return the cause of a `NotForWorkers` for an effect of the line at `place`."""
+    """Return the text of the NotForWorkers error which says that importing the source line `place`
+    would repeat `action`, such as "run a command"."""
     return (
         f"would make workers import your files, and {place} would {action} again; move that into "
         'the job\'s setup if the job needs it, or else under `if __name__ == "__main__":`'
@@ -237,7 +253,8 @@ def _user_line() -> str:
 
 
 def _runs_user_code(thread: Thread) -> bool:
-    """Return whether a thread has the user's code as its target, its `run` or a timer's call."""
+    """Return whether a thread will run a function from the user's files: as its `target`, as its
+    method `run`, or as the function of a `Timer`."""
     for name in ("_target", "run", "function"):
         target: Any = getattr(thread, name, None)
         function = target.func if isinstance(target, partial) else target
@@ -276,7 +293,8 @@ def _file_changes(event: str, arguments: tuple[Any, ...]) -> Iterator[tuple[str,
 
 
 def _resolve(path: Any, folder: int = -1) -> str:
-    """Return the absolute path of a descriptor, or of a name in the folder with that descriptor."""
+    """Return the absolute path of a file, given as a path or as a descriptor. `folder` is the
+    `dir_fd` to which a relative path refers, or -1 for the working directory."""
     if isinstance(path, int):
         return path_of(path)
     parent, name = os.path.split(os.path.normpath(os.fsdecode(path)))
@@ -292,7 +310,8 @@ def _is_sent_change(event: str, arguments: tuple[Any, ...]) -> bool:
 
 
 def _frames() -> Iterator[FrameType]:
-    """Yield the frames of the calls that led to this module, the innermost first."""
+    """Yield the frames of the current call stack, the innermost first, without those of this
+    module."""
     frame: FrameType | None = sys._getframe()
     while frame is not None:
         if frame.f_globals is not globals():
@@ -301,10 +320,12 @@ def _frames() -> Iterator[FrameType]:
 
 
 def _is_in_user_import() -> bool:
-    """Return whether the top level of a user's file has caused the current call.
+    """Return whether the current call was caused by the top level of a user's file that is being
+    imported.
 
-    What a library does during its own import, and what `tempfile` does, is not the user's effect.
-    A user's function in a pool of threads counts, since only the top level can have submitted it.
+    Calls that a library makes during its own import do not count, nor do those of `tempfile`. A
+    user's function that runs in a thread pool does count, since only the top level can have
+    submitted it.
     """
     has_user_code = False
     for frame in _frames():
@@ -320,9 +341,11 @@ def _is_in_user_import() -> bool:
 
 
 def _is_command_of_user() -> bool:
-    """Return whether the user's own code starts a command, other than a filter that it keeps.
+    """Return whether the subprocess that is being started counts as a side effect of the user's
+    code.
 
-    Libraries run commands to inspect the system. `Popen` with a pipe as stdin opens a connection.
+    It does not if a library starts it, since libraries run commands to inspect the system. Nor does
+    `Popen` with a pipe as stdin count: that starts a helper to which the job will send data.
     """
     is_filter = False
     for frame in _frames():

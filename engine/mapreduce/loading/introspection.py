@@ -1,4 +1,5 @@
-"""Finds, describes and sets the objects of a program: attributes, closures, wrapped functions."""
+"""Helpers that inspect and modify live Python objects: their attributes, closure variables, wrapped
+functions and global names."""
 
 from __future__ import annotations
 
@@ -15,7 +16,7 @@ from typing import Any
 from engine.mapreduce.loading.job_sources import is_user_file
 
 MISSING = object()
-"""Returned if there is no such attribute."""
+"""Sentinel that the lookups in this module return if there is no such attribute."""
 CACHED_FUNCTION = type(functools.cache(len))
 _CONTAINERS = (dict, list, set, frozenset, tuple, deque)
 DEFAULTS = ("__defaults__", "__kwdefaults__")
@@ -24,7 +25,8 @@ _NAMESPACES = (("argparse", "Namespace"), ("types", "SimpleNamespace"))
 
 
 def is_user_module(module: str | None) -> bool:
-    """Return whether a module with this name is imported and is the user's own, or a notebook."""
+    """Return whether the module with this name is loaded and is the user's own code, not a library.
+    A `__main__` without a file, as in a notebook, counts as the user's."""
     file = getattr(sys.modules.get(module or ""), "__file__", None)
     return is_user_file(file) or (module == "__main__" and not file)
 
@@ -69,15 +71,16 @@ def closure_cells(function: FunctionType) -> dict[str, CellType]:
 
 
 def is_namespace(value: Any) -> bool:
-    """Return whether an object only has attributes, such as the parsed arguments of a program."""
+    """Return whether an object is an `argparse.Namespace` or a `types.SimpleNamespace`."""
     return (type(value).__module__, type(value).__name__) in _NAMESPACES
 
 
 def has_sendable_attributes(value: Any) -> bool:
-    """Return whether the attributes of an object can be sent one by one in its place.
+    """Return whether an object's `__dict__` is its whole state, so that its attributes can be sent
+    one by one if the object itself cannot be sent.
 
-    They must be its whole content, which is not the case for a subclass of `dict` with items, or a
-    class with slots.
+    Only namespaces and instances of the user's classes qualify, and not if they have slots or, like
+    a subclass of `dict`, separate items.
     """
     kind = type(value)
     if not is_user_module(kind.__module__):
@@ -88,7 +91,11 @@ def has_sendable_attributes(value: Any) -> bool:
 
 
 def get_attribute(owner: Any, name: str) -> Any:
-    """Return an attribute without calling descriptors, or a closure variable; or `MISSING`."""
+    """Return an attribute of `owner` without calling descriptors, or `MISSING`.
+
+    If `owner` is a function, `name` may also be one of its closure variables. If it is a plain
+    dict, `name` is a key.
+    """
     if isinstance(owner, (staticmethod, classmethod)):
         owner = owner.__func__
     if isinstance(owner, FunctionType) and name in closure_cells(owner):
@@ -112,7 +119,8 @@ def set_attribute(owner: Any, name: str, value: Any) -> None:
 
 
 def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
-    """Return the first of these modules that has this object as a global, and its name there."""
+    """Search these modules for a global that holds `value`. Return the first match as (module,
+    name), or None."""
     for module in modules:
         for name, other in instance_attributes(sys.modules.get(module)).items():
             if other is value and name != "_":  # the last result of an interactive Python
@@ -121,34 +129,38 @@ def global_name(value: Any, modules: Iterable[str]) -> tuple[str, str] | None:
 
 
 def is_random_generator(value: Any) -> bool:
-    """Return whether an object is the state of Python's or NumPy's random numbers."""
+    """Return whether an object is a random number generator of Python or NumPy."""
     name = type(value).__name__
     return name in _GENERATORS and type(value) is find_by_name(_GENERATORS[name], name)
 
 
 def has_unknown_state(value: Any) -> bool:
-    """Return whether an object that cannot be sent may have state that the worker's own instance
-    lacks. Code, locks and sentinels count as stateless."""
+    """Return whether an object that cannot be sent may hold state, so that the instance which a
+    worker creates itself could differ from it. Functions, classes, locks and sentinels count as
+    stateless."""
     is_plain = type(value).__name__ in ("object", "lock", "RLock", "member_descriptor", "TypeVar")
     is_code = isinstance(value, FunctionType | type) or bool(wrapped_functions(value))
     return not is_plain and not is_code
 
 
 def unwrap_cache(value: Any) -> Any:
-    """Return the function inside a `functools.cache`, which has the same results."""
+    """Return the original function if `value` is a `functools.cache` wrapper, and otherwise `value`
+    itself."""
     return value.__wrapped__ if type(value) is CACHED_FUNCTION else value
 
 
 def _last_column(function: FunctionType) -> int:
-    """Return the last column of a function's code, since a line may have several lambdas."""
+    """Return the largest column at which an instruction of a function starts. It tells apart
+    several lambdas on one line."""
     return max(column or 0 for _, _, column, _ in function.__code__.co_positions())
 
 
 def definition_place(value: Any) -> str:
-    """Return a description of an object that is equal in all processes.
+    """Return a short text that identifies an object across processes, such as `function
+    clean:12:11`.
 
-    It has the object's type, and the source position of a function, as in `function clean:12:11`,
-    or the name of a file that is open for reading or of a SQLite database.
+    The text starts with the object's type. For a function, its name, line and column follow. For a
+    file that is open for reading, or a SQLite connection, the file's name follows.
     """
     functions = [value] if isinstance(value, FunctionType) else wrapped_functions(value)
     places = [
@@ -174,6 +186,7 @@ def database_path(value: Any) -> str | None:
 
 
 def module_of(function: FunctionType) -> ModuleType | None:
-    """Return the module that has the globals of a function; None if `exec` got a plain dict."""
+    """Return the module whose globals a function uses, or None if its globals are a plain dict, as
+    after `exec`."""
     module = sys.modules.get(function.__globals__.get("__name__", ""))
     return module if getattr(module, "__dict__", None) is function.__globals__ else None

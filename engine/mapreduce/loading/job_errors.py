@@ -1,8 +1,8 @@
 """Error messages about mistakes in a job's own code: where they are, and how to correct them.
 
-The traceback of an error in one of the job's methods has frames of the job. An error without such
-frames was raised by the engine, because of a value that a method has returned or yielded; its text
-explains it.
+If the traceback of an error has frames of the job, the job's code raised it, and the message points
+to that line. Otherwise the engine raised it, about a value that a method has returned or yielded,
+and the error's own text is the explanation.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ METHOD_SIGNATURES = {
     "secondary_sort": "def secondary_sort(self, value)",
 }
 JOB_EXCEPTIONS = (Exception, SystemExit)
-"""Exceptions of a job's own code: `sys.exit` in it fails the record, and does not end the worker.
-"""
+"""The exceptions that the engine catches around a job's methods. `SystemExit` is among them, so
+that `sys.exit` in a job fails the current record and does not end the worker."""
 
 
 class MethodFailed(Exception):
@@ -51,7 +51,8 @@ class MethodFailed(Exception):
 
 
 def check_job(job: Job) -> None:
-    """Raise `UsageError` if a job that is not native lacks a method or has an invalid attribute."""
+    """Raise UsageError if a job that runs as Python code lacks a required method, or has an invalid
+    attribute."""
     where = f"{_relative_path(_job_file(job))}, class {type(job).__name__}"
     if takes_batches(job):
         _check_batches(job, where)
@@ -98,7 +99,8 @@ def _check_batches(job: Job, where: str) -> None:
 
 
 def _check_reduce(job: Job, where: str) -> None:
-    """Refuse what has no effect without a method `reduce`, and a name that may stand for one."""
+    """Raise UsageError for mistakes around `reduce`: `Sum` without parentheses, a builtin such as
+    `sum`, a misspelled method name, or a setting such as `combine` that needs a method `reduce`."""
     reduce: Any = job.reduce
     if isinstance(reduce, type) and issubclass(reduce, Aggregation):
         raise UsageError(f"{where}: write `reduce = {reduce.__name__}()`, with parentheses.")
@@ -122,9 +124,11 @@ def _check_reduce(job: Job, where: str) -> None:
 
 
 def explain_error(job: Job, method: str, subject: str, error: BaseException, line: int = 0) -> str:
-    """Return one sentence with file, line, method, the record or key, and the cause.
+    """Return a one-sentence message for an error in a job's method: the file, the line, the method,
+    the record or key (`subject`), and the cause.
 
-    `line` is used if the error has no frame of the job; 0 stands for the method's first line.
+    If the traceback has no frame of the job, the message points to `line`, or to the method's first
+    line if `line` is 0.
     """
     path, number = _error_location(job, method, error, line)
     where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}"
@@ -134,9 +138,11 @@ def explain_error(job: Job, method: str, subject: str, error: BaseException, lin
 
 
 def describe_cause(method: str, error: BaseException) -> str:
-    """Return the cause: the engine's text, or the exception that the method has raised.
+    """Return the text that explains an error in a job's method, with advice for some common
+    mistakes. It starts with the exception's type if the job's own code has raised it.
 
-    Raises KeyboardInterrupt if the user has left a debugger, which ends the program.
+    Raises KeyboardInterrupt if the error means that the user has quit a debugger, so that the
+    program ends.
     """
     if type(error).__name__ == "BdbQuit":
         raise KeyboardInterrupt from error

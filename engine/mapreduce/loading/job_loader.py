@@ -1,8 +1,8 @@
 """Finds a job by its name: a built-in job, `module:Class`, or a Python file with a `Job` in it.
 
-A job file is imported under another name than `__main__`, so the code under its
-`if __name__ == "__main__"` does not run again. A program adds its values, and the code that cannot
-be imported: `program_state`.
+A job's file is not imported as `__main__`, so the code under its `if __name__ == "__main__"` does
+not run again. If a program has started the job, a worker also applies the variables and the code
+that the program has sent; see `program_state`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 JOB_PREFIX = "engine_job_"
 """Prefix of the module name under which a job file is imported."""
 _CSV_OPTIONS = {name.replace("_", "-") for name in INPUT_ATTRIBUTES if name.startswith("csv_")}
-"""Options that any job takes in place of these attributes, as the flags of the same names do."""
+"""Options such as `csv-delimiter`, which every job accepts without declaring them. Each overrides
+the class attribute of the same name, as the command-line flag does."""
 
 _importing: list[tuple[int, str]] = []
 """Thread and name of each module that is being imported to find a job in it."""
@@ -43,9 +44,9 @@ def load_job(app: str, options: tuple[tuple[str, str], ...] = ()) -> Job:
 def load_class(app: str, state_path: str = "", earlier: str = "") -> type[Job]:
     """Return the class of the job named `app`.
 
-    `state_path` is the path of the values that its program has set, or "". `earlier` has the steps
-    before it in a pipeline. Raises NotFoundError, UsageError or, if importing the job's module
-    fails, JobFailed.
+    `state_path` is the file with the variables that the user's program has sent, or "". For a step
+    of a pipeline, `earlier` describes the steps before it. Raises NotFoundError or UsageError, or
+    JobFailed if importing the job's module fails.
     """
     cls = _restore_class(app, state_path) if state_path else find_job_class(app)
     if earlier:
@@ -56,7 +57,8 @@ def load_class(app: str, state_path: str = "", earlier: str = "") -> type[Job]:
 
 
 def _restore_class(app: str, state_path: str) -> type[Job]:
-    """Return the class of a job in the state that it has in its program."""
+    """Import or rebuild a job's module, apply the program's state from the file `state_path`, and
+    return the job's class."""
     from engine.mapreduce.loading.program_state import read_state
 
     program = read_state(state_path)
@@ -120,7 +122,11 @@ def create_job(cls: type[Job], app: str, options: tuple[tuple[str, str], ...]) -
 
 
 def _bind_csv_settings(job: Job, flags: dict[str, str], app: str, *, may_be_unused: bool) -> None:
-    """Check the settings of a job that may read CSV, and keep them for `reading_of`."""
+    """Validate the CSV settings of a job that may read CSV, and store them on the job for
+    `reading_of`.
+
+    Raises UsageError if CSV flags were given to a job that reads no CSV, unless `may_be_unused`.
+    """
     if job.records in ("csv", "auto") or (job.records == "lines" and text_option(job, "field")):
         from engine.mapreduce.inputs.records.csv_settings import csv_settings
 
@@ -153,7 +159,8 @@ def _constructor_failed(error: BaseException, app: str) -> JobFailed:
 
 
 def _convert_option(app: str, name: str, text: str, default: Any) -> Any:
-    """Return the text of an option as the type of its default."""
+    """Convert the text of an option to the type of the option's default value. Raises
+    UsageError."""
     kind = type(default)
     if default is None or isinstance(default, str):
         return text
@@ -174,8 +181,11 @@ def _convert_option(app: str, name: str, text: str, default: Any) -> Any:
 
 
 def is_native(cls: type[Job]) -> bool:
-    """Return whether this class runs in a compiled kernel, which would not call a subclass's own
-    methods."""
+    """Return whether a compiled kernel runs this job instead of its Python methods.
+
+    That is False for a subclass of such a job that adds methods or hooks, since the kernel would
+    not call them.
+    """
     for base in cls.__mro__:
         if "native" in vars(base):
             break
@@ -194,7 +204,8 @@ def preload(app: str) -> None:
 
 
 def absolute_job_name(app: str) -> str:
-    """Return a name of the job that is valid in any working directory."""
+    """Return a job's name with the path of its file made absolute, so that the name is valid in any
+    working directory."""
     whole, step = _split_step(app)
     path, name = _split_name(whole)
     if not path:
@@ -221,13 +232,15 @@ def find_job_class(app: str) -> type[Job]:
 
 
 def _split_step(app: str) -> tuple[str, int]:
-    """Return the name of a job without the number of a step, and that number or 0."""
+    """Split a name such as `job.py#2` into the name of the pipeline and the number of the step. The
+    number is 0 if the name has none."""
     whole, _, step = app.rpartition(STEP_MARK)
     return (whole, int(step)) if whole and step.isdecimal() else (app, 0)
 
 
 def _split_name(app: str) -> tuple[str, str]:
-    """Return (path, class) if `app` names a Python file, else ("", class); the class may be ""."""
+    """Split a job's name into the path of its Python file and the name of its class. Each of the
+    two is "" if the job's name does not contain it."""
     if app.endswith(".py"):
         return app, ""
     path, _, name = app.rpartition(":")
@@ -248,11 +261,18 @@ def check_not_importing(job: type[Job]) -> None:
 
 
 class _ImportEnded(BaseException):
-    """A job's file has called `run` while the engine imported it."""
+    """Ends the engine's import of a job's file early, when the top level of that file calls
+    `run`."""
 
 
 def end_import_of(job: type[Job] | str) -> None:
-    """End the import of a job's file at its call of `run`, where the job's class is defined."""
+    """Stop the import if the engine is importing a job's file and that file calls `run`; otherwise
+    do nothing.
+
+    The job's class is already defined at that point, and the import must not start the job again.
+    Raises UsageError if the job's module is being imported by its name, since that import cannot be
+    cut short.
+    """
     modules = [module for thread, module in _importing.copy() if thread == get_ident()]
     if modules and modules[-1].startswith(JOB_PREFIX):
         raise _ImportEnded
@@ -261,7 +281,8 @@ def end_import_of(job: type[Job] | str) -> None:
 
 
 def job_name_of(job: type[Job]) -> str:
-    """Return the name by which workers find a program's class: that of its file, if it has one."""
+    """Return the name by which workers find a job class: `FILE:Class`, or `module:Class` if its
+    module has no file."""
     file = getattr(sys.modules.get(job.__module__), "__file__", None) or job.__module__
     return f"{file}:{job.__qualname__}"
 
@@ -340,7 +361,7 @@ def _import_failed(error: BaseException, app: str) -> JobFailed:
 
 
 def _module_name(path: str) -> str:
-    """Return the name under which the file of a package is imported."""
+    """Return the dotted module name of a Python file that is inside a package."""
     folder, name = os.path.split(path.removesuffix(".py"))
     while os.path.isfile(os.path.join(folder, "__init__.py")):
         folder, package = os.path.split(folder)

@@ -1,8 +1,9 @@
-"""Source files of a job: its own module, and the user's modules that it imports.
+"""Finds and hashes the source files of a job: its own module, and the user's modules that it
+imports.
 
-A resumed job must be the same as the killed one, so the checksums of these files are compared.
-Installed packages and the standard library are left out, because they change with the environment
-and not with the job.
+A job can only be resumed if its code is unchanged, so the checksums of these files are compared
+with those of the interrupted run. Installed packages and the standard library are left out, because
+they change with the environment and not with the job.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ APPS_FOLDER = os.path.join(ENGINE_FOLDER, "mapreduce", "apps") + os.sep
 
 
 EXCLUDED_PACKAGES = ("__main__", "engine", "engine_cmd", "engine_datasets")
-"""Packages that are not part of a job, even if their files are in a checkout."""
+"""Packages that never count as a job's source, even if they run from a checkout and not from
+`site-packages`."""
 
 
 def is_user_file(path: str | None) -> bool:
@@ -43,7 +45,7 @@ def is_standard_library(path: str) -> bool:
 
 
 def is_built_in(module: ModuleType) -> bool:
-    """Return whether a module is that of a built-in job, given by its name, module or file."""
+    """Return whether a module is one of the engine's built-in jobs, in `engine/mapreduce/apps`."""
     return (getattr(module, "__file__", None) or "").startswith(APPS_FOLDER)
 
 
@@ -107,7 +109,8 @@ def read_source(module: ModuleType) -> bytes:
 
 
 def source_checksums(module: ModuleType) -> tuple[tuple[str, str], ...]:
-    """Return checksums for the journal: `source` of the job's file, `modules` of the others."""
+    """Return two named checksums for the job's journal: "source" covers the job's own file, and
+    "modules" covers the user's other modules that it imports."""
     from engine.kernels.checksum import crc32c
 
     own = crc32c(read_source(module))
@@ -119,7 +122,8 @@ def source_checksums(module: ModuleType) -> tuple[tuple[str, str], ...]:
 
 
 def shipped_checksum(paths: Iterable[str]) -> str:
-    """Return a checksum of shipped files and folders. Raises NotFoundError."""
+    """Return one checksum over the contents of these files and folders, such as a job's
+    `shipped_files`. Raises NotFoundError if one cannot be read."""
     from engine.kernels.checksum import crc32c
 
     digest = 0

@@ -1,4 +1,4 @@
-"""Lookup of the `Region` behind a NumPy array: the mapped file or shared memory that holds it."""
+"""Finds the memory-mapped file or shared memory that holds the items of a NumPy array."""
 
 from __future__ import annotations
 
@@ -12,17 +12,19 @@ from engine.record import Record
 
 
 class Region(Record):
-    """Memory that shows a part of a file, or that several processes share."""
+    """A range of memory that is mapped from a file, or shared between processes."""
 
     path: str
-    """Empty if another process cannot open it: it is anonymous, or the file was deleted."""
+    """Path of the mapped file. It is empty if another process cannot map the memory, because the
+    mapping is anonymous or the file was deleted."""
     offset: int
     size: int
     is_writable: bool
 
     @property
     def has_lasting_name(self) -> bool:
-        """Return whether the next run has the same path, unlike with most `SharedMemory`."""
+        """Return whether the mapped file will have the same path in the program's next run. An
+        unnamed `SharedMemory` block does not, since it gets a random name."""
         return bool(self.path) and not os.path.basename(self.path).startswith("psm_")
 
 
@@ -37,7 +39,8 @@ def address_of(array: Any) -> int:
 
 
 def owners_of(array: Any) -> list[Any]:
-    """Return an array, the object whose memory it shows, and so on to the owner of that memory."""
+    """Return the chain of objects from an array to the owner of its memory: the array, its `base`,
+    the `base` of that, and so on."""
     owners = []
     while array is not None:
         owners.append(array)
@@ -46,14 +49,17 @@ def owners_of(array: Any) -> list[Any]:
 
 
 class Regions:
-    """Finds the regions of arrays. Each is looked up once, since it may have many views."""
+    """Finds the mapped file or shared memory behind NumPy arrays. It caches the result for each
+    mapping, since many views may share one."""
 
     def __init__(self) -> None:
         self._by_owner: dict[int, tuple[Region | None, Any]] = {}
-        """The region and an array of all its bytes, by the `id` of the memory's owner."""
+        """Cache of lookups, by the `id` of the object that owns the memory. Each entry has the
+        `Region`, or None for private memory, and a byte array over all of that memory."""
 
     def find(self, array: Any) -> tuple[Region | None, int]:
-        """Return the region of an array, which is None for private memory, and its offset there."""
+        """Return the mapping that holds an array, and the array's byte offset in it. The mapping is
+        None if the array is in ordinary, private memory."""
         *views, owner = owners_of(array)
         is_borrowed_by_ctypes = not getattr(owner, "_b_needsfree_", True)
         if not array.size or not (isinstance(owner, mmap.mmap) or is_borrowed_by_ctypes):
@@ -70,7 +76,8 @@ class Regions:
 
 
 def _listed_region(memory: Any) -> Region | None:
-    """Return the region of an array of bytes, from the kernel's list of mappings."""
+    """Look up the address of a byte array in `/proc/self/maps`, and return the shared mapping that
+    holds it, or None."""
     address = address_of(memory)
     with open("/proc/self/maps", "rb") as lines:
         for line in lines:
@@ -84,7 +91,9 @@ def _listed_region(memory: Any) -> Region | None:
 
 
 def _declared_region(memory: Any, array: Any) -> Region | None:
-    """Return the region of an array of bytes, from the attributes of a `numpy.memmap` over it."""
+    """Return the mapping that holds the byte array `memory`, according to the attributes of
+    `array`, a `numpy.memmap` over it. This is the fallback for systems without `/proc/self/maps`.
+    """
     path, offset = "", 0
     with suppress(AttributeError):  # the array is no `memmap`
         if array.mode == "c":  # copy on write

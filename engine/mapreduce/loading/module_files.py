@@ -16,9 +16,11 @@ _MODULE_SUFFIXES = (".py", ".so")
 def imported_files(
     modules: Iterable[str], paths: Iterable[str] = ()
 ) -> tuple[list[str], list[str]]:
-    """Return the user's files that these modules and paths need, and their import folders.
+    """Return the user's files that these modules and paths import, directly or not, and the folders
+    that must be on `sys.path` to import them.
 
-    Imports inside functions count, although they have not run yet. Packages count as a whole.
+    Imports inside functions count, even if they have not run yet. If one module of a package is
+    needed, all files of the package are returned.
     """
     names, tops = {name.partition(".")[0] for name in modules}, dict.fromkeys(paths)
     seen = {"", *EXCLUDED_PACKAGES, *sys.stdlib_module_names}
@@ -35,7 +37,8 @@ def imported_files(
 
 
 def module_sources(modules: Iterable[str]) -> set[str]:
-    """Return the user's files of these modules, and of those that they may import."""
+    """Return the source files of those `modules` that are the user's, and of the user's modules
+    that they may import, directly or not."""
     files: set[str] = set()
     names, seen = set(modules), set[str]()
     while names := names - seen:
@@ -73,7 +76,8 @@ def locations(name: str) -> list[str]:
 
 
 def modules_below(top: str) -> Iterator[str]:
-    """Yield the file of a module, or those of a package."""
+    """Yield `top` if it is a file. If it is the folder of a package, yield all `.py` and `.so`
+    files below it."""
     if os.path.isfile(top):
         yield top
     for folder, folders, names in os.walk(top):

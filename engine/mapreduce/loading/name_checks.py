@@ -1,4 +1,5 @@
-"""Errors and warnings about names in a job that would not have the effect that they suggest."""
+"""Errors and warnings about a job's methods and attributes that do not do what their names suggest,
+such as a method `mapper` from mrjob, or a `setup` without `@hook`."""
 
 from __future__ import annotations
 
@@ -38,16 +39,19 @@ FOREIGN_NAMES = {
     **dict.fromkeys(("mapper_cmd", "combiner_cmd", "reducer_cmd"), _STREAM),
     **dict.fromkeys(("mapper_pre_filter", "combiner_pre_filter", "reducer_pre_filter"), _STREAM),
 }
-"""Methods of mrjob and Hadoop, with the advice for each."""
+"""Method names from mrjob and Hadoop that the engine does not call, each with advice on what to
+write instead."""
 _WITH_CONTEXT = {
     "setup": "write `def setup(self)`, with @hook",
     "cleanup": "write `def end_split(self)` to yield pairs, or `def teardown(self)`, with @hook",
 }
-"""Everyday names, which are Hadoop's only if the method takes a context."""
+"""Advice for the Hadoop methods `setup` and `cleanup`. These names are common, so the advice is
+only given if the method takes a parameter `context` or `ctx`."""
 
 
 def check_names(cls: type[Job], where: str) -> None:
-    """Raise UsageError for a hook that cannot be called."""
+    """Raise UsageError if a method has `@hook` but not the name of a hook, or if a hook is not a
+    method that the engine can run."""
     hooks = hooks_of(cls)
     for name, member in own_members(cls):
         if name in hooks:
@@ -60,7 +64,8 @@ def check_names(cls: type[Job], where: str) -> None:
 
 
 def _check_hook(method: object, name: str, where: str) -> None:
-    """Refuse a hook whose body a call would not run."""
+    """Raise UsageError if calling a hook would not run its body: it is not callable, is `async`, or
+    is a generator. Only `end_split` may be a generator."""
     import inspect
 
     inner = inspect.unwrap(method) if callable(method) else None
@@ -81,7 +86,7 @@ def _foreign_advice(name: str, member: object) -> str:
 
 
 def _is_unused(cls: type[Job], name: str) -> bool:
-    """Return whether a job has a method that its code does not refer to."""
+    """Return whether a job has a method `name` that none of its other code refers to."""
     if not callable(getattr(cls, name, None)):
         return False
     from engine.mapreduce.loading.own_attributes import has_alias, mentions
@@ -90,8 +95,8 @@ def _is_unused(cls: type[Job], name: str) -> bool:
 
 
 def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
-    """Yield a clause for each method that is never called: one that seems to lack `@hook`, or has
-    its name from mrjob or Hadoop."""
+    """Yield a warning for each method of a job that will never be called, because it has the name
+    of a hook but lacks `@hook`, or has a name from mrjob or Hadoop."""
     members = dict(reversed(own_members(cls)))
     for name in dict.fromkeys([*HOOKS, *members]):
         advice = _foreign_advice(name, members.get(name))
@@ -104,13 +109,15 @@ def unmarked_hooks(cls: type[Job]) -> Iterator[str]:
 
 
 def name_warnings(job: Job) -> tuple[str, ...]:
-    """Return the warnings about the names in a job, which a program of 0.3 may have."""
+    """Return warnings about methods, attributes and options of a job whose names may mislead. They
+    are not errors, because jobs written for release 0.3 may use these names."""
     clauses = (*unmarked_hooks(type(job)), *_doubtful_settings(job))
     return (*(f"{text}." for text in clauses), *option_warnings(job))
 
 
 def _doubtful_settings(job: Job) -> Iterator[str]:
-    """Yield a clause for each attribute that applies as a setting although a helper reads it."""
+    """Yield a warning for each attribute that the engine treats as a CSV or Parquet setting,
+    although the job's code also mentions it, and so may mean it as data of its own."""
     cls = type(job)
     for name in TABLE_SETTINGS if job.records in ("csv", "parquet", "auto") else ():
         is_attribute = name != "csv_columns" and name not in class_settings(cls)

@@ -1,17 +1,22 @@
-"""Codec for the Python objects that a job's workers need, with shared objects and cycles.
+"""Serializes the Python objects that a job's workers need, including shared objects and cycles.
 
-A value is a sequence of msgpack items for a stack machine: an array is an `Op` with its operands,
-and any other item is an *atom* that is pushed. `Fraction(1, 3)` becomes these items:
+As in pickle, a value is encoded as a program for a stack machine. The program is a sequence of
+msgpack items. An array is an operation (`Op`) with its operands. Any other item is an *atom*, such
+as a number or a string, and is pushed on the stack. `Fraction(1, 3)` becomes these items:
 
     [NAME, "fractions", "Fraction", ""]  1  3  [CALL, 2]
 
-The *memo* numbers the objects that operations have made, so that later ones can refer to them. A
-*local object* is one that cannot be sent, such as an open file; the decoder uses its own instead.
-`Encoder` refers to functions and classes by name, for a worker that imports their module.
+The *memo* numbers the objects that operations have created, so that later operations can refer to
+them. A *local object* is one that cannot be sent, such as an open file. The decoder substitutes the
+corresponding object of its own process.
 
-Equal objects have equal bytes in every process, so two processes can compare their values by bytes.
-The identity that the bytes do not show is restored by `shared_objects`. Decoding follows `recipes`,
-and so calls constructors: the bytes must be as trustworthy as the user's source files.
+`Encoder` refers to functions and classes by name, so the worker must import their modules. Equal
+objects have equal bytes in every process, which lets a worker compare its values with the
+program's. The bytes do not always show which references lead to the same object; `shared_objects`
+restores that.
+
+Decoding calls constructors (see `recipes`), so the bytes must be trusted as much as the user's
+source files.
 """
 
 from __future__ import annotations
@@ -55,60 +60,77 @@ from engine.mapreduce.loading.shared_objects import Linker, ObjectList
 from engine.record import Record
 
 DEPTH_MAX = 1_000_000
-"""Limit for objects whose recipes make new objects without end."""
+"""Maximum nesting depth of an encoded value. It stops the encoder on an object whose `__reduce__`
+keeps returning new objects forever."""
 LocalObjects = dict[str, list[Any]]
-"""Objects that cannot be sent, by their `definition_place`."""
+"""The objects of a value that cannot be sent, such as open files. The key is the description that
+`definition_place` returns, which is the same in the program and in a worker."""
 Parts = Iterator[Any]
-"""A generator that writes one object, and yields each of its parts for the caller to write."""
+"""A generator that encodes one object. It yields each object nested in it, and the encoder writes
+that one before it resumes the generator."""
 _CONTAINERS: tuple[Any, ...] = (tuple, frozenset, list, set, dict)
 _TRANSPARENT = ("builtins", "collections", "functools")
-"""Modules whose objects are sent even if some of their items are not."""
+"""Modules whose objects the encoder treats as plain containers. If an item of one cannot be sent,
+only that item is left out, whereas an object of another library is left out as a whole."""
 _LARGE_BYTES = 1 << 16
 _SHORT_TUPLE = 64
 _FRAME_DEPTH_MAX = 16
-"""Limit of the number of objects between a frame of pandas and one of its arrays."""
+"""How many enclosing objects the encoder inspects to find out whether an array belongs to a pandas
+`DataFrame` or `Series`."""
 _STREAMS = ("stdout", "stderr", "__stdout__", "__stderr__")
 
 
 class Purpose(Enum):
-    """The use of encoded bytes."""
+    """What the encoded bytes will be used for."""
 
     THIS_HOST = 0
-    """They are decoded by workers that can map the program's files."""
+    """For workers on the program's host, which can map the same files as the program."""
     OTHER_HOSTS = 1
-    """They are decoded by workers that cannot."""
+    """For workers on other hosts, which cannot map the program's files."""
     DIGEST = 2
-    """They are only hashed. Pipelines store such digests, so the bytes must not change."""
+    """For hashing only; the bytes are never decoded. Pipelines store these hashes, so the encoding
+    must stay the same across releases."""
 
 
 class Op:
-    """Operations of the stack machine, with their operands in brackets.
+    """Operation codes of the decoder's stack machine.
 
-    Those that make an object push it and add it to the memo. A `kind` indexes `_CONTAINERS`.
+    An operation that creates an object pushes it on the stack, and appends it to the memo, the list
+    of objects that `GET` can refer to. An operand `kind` is an index into `_CONTAINERS`.
     """
 
     FLAT = 0
-    """(kind, atoms): makes a container of atoms."""
+    """Create a container that holds only atoms, such as numbers and strings. Operands: the kind of
+    container, and the atoms."""
     COLLECT = 1
-    """(kind, count): pops items, and makes a container of them."""
+    """Pop `count` items, and create a container of them. Operands: the kind of container, and
+    `count`."""
     FILL = 2
-    """(count): pops items, and adds them to the container below them."""
+    """Pop `count` items, and add them to the container that is then on top of the stack. Operand:
+    `count`."""
     CALL = 3
-    """(count): pops a function and its arguments, and makes an object by calling it."""
+    """Pop a function and its `count` arguments, call it, and push the result. Operand: `count`."""
     STEP = 4
-    """(count): pops a function and its arguments, and calls it on the object below them."""
+    """Pop a function and its `count` arguments, and call `function(top, *arguments)` to complete
+    `top`, the object that is then on top of the stack. Operand: `count`."""
     GET = 5
-    """(count, index): drops items, and pushes an object of the memo."""
+    """Drop `count` items from the stack, and push an object that was created earlier. Operands:
+    `count`, and the object's index in the memo."""
     NAME = 6
-    """(module, qualified name, `definition_place`): makes an object by importing it."""
+    """Import an object and push it. Operands: its module, its qualified name, and for a user's
+    function the `definition_place` that the imported one must have."""
     LOCAL = 7
-    """(`definition_place`, index): makes a local object by looking it up in `LocalObjects`."""
+    """Push the worker's own substitute for an object that could not be sent, such as an open file.
+    Operands: its key in `LocalObjects`, and its index in the list under that key."""
     TREE = 8
-    """(bytes of `pack_tree`): makes a large nested container."""
+    """Create a large nested container of plain data in one step. Operand: the bytes that
+    `pack_tree` has returned."""
 
 
 class _Unfinished(Record):
-    """An object whose parts are being written, with the sizes of the output at its start."""
+    """An entry of the encoder's stack: an object that is still being written. It records the
+    lengths of the output, the memo and the object list at its start, so that they can be rolled
+    back."""
 
     parts: Parts
     value: Any
@@ -118,9 +140,11 @@ class _Unfinished(Record):
 
 
 class Encoder:
-    """Encodes values, which may share objects. `own_module` is the name of the job's module here.
+    """Encodes Python values for a `Decoder`. An object that occurs in several of the values is
+    written once.
 
-    `on_reference` is called with the modules, functions and classes to which the values refer.
+    `own_module` is the name of the job's module in this process. `on_reference` is called with each
+    module, function and class that the values refer to.
     """
 
     def __init__(
@@ -134,15 +158,18 @@ class Encoder:
         self.local_objects: LocalObjects = {}
         self.objects = ObjectList()
         self.unshared_memory: list[type] = []
-        """The types of the `local_objects` that stand for shared memory."""
+        """The types of the shared-memory objects that could not be sent, because workers cannot map
+        them."""
         self._own_module, self._on_reference = own_module, on_reference
         self._memo: dict[int, tuple[int, Any]] = {}
-        """Index and object by `id`. The reference keeps the `id` from being used again."""
+        """The memo index and the object itself, by `id`, for each object already written. Holding
+        the object keeps its `id` from being reused."""
         self._chunks: list[Any] = []
         self._stack: list[_Unfinished] = []
-        """Replaces recursion, for deeply nested values. Index 0 is a placeholder for the caller."""
+        """The objects that are being written, outermost first. An explicit stack avoids Python's
+        recursion limit. Entry 0 is a placeholder for the call of `encode`."""
         self._label = ""
-        """The `Step.label` of the innermost variable that is being written."""
+        """Name of the innermost variable that is being written, for error messages."""
         self._pack = msgpack.Packer(unicode_errors="surrogatepass").pack
         self._globals_of = cache(_globals_of)
         self._is_library_type: Callable[[Any], bool] = cache(self._is_of_library)
@@ -164,7 +191,8 @@ class Encoder:
         return self._chunks
 
     def _begin(self, value: Any) -> bool:
-        """Write a simple value and return False, or push it on the stack and return True."""
+        """Start encoding a value. A simple value is written at once, and False is returned. A value
+        with nested objects is pushed on the encoder's stack, and True is returned."""
         kind = type(value)
         if kind in ATOMS and (kind is not int or value.bit_length() < 64):
             self._write_atom(value)
@@ -205,9 +233,11 @@ class Encoder:
         self._chunks += b"\xc6" + len(data).to_bytes(4), data
 
     def _write_new(self, value: Any, pushed: int, *operation: Any, may_share: bool = True) -> bool:
-        """Write the operation that makes an object from `pushed` items, and return True.
+        """Write the operation that creates `value`, add the value to the memo, and return True.
 
-        If a reference cycle has already made the object, refer to that instead, and return False.
+        The operation consumes the last `pushed` items of the decoder's stack. If the value was
+        already created through a reference cycle, drop those items, refer to the existing object,
+        and return False.
         """
         if id(value) in self._memo:
             self._write(Op.GET, pushed, self._memo[id(value)][0])
@@ -287,13 +317,15 @@ class Encoder:
         self._write_new(value, 0, Op.NAME, module, path, place, may_share=False)
 
     def _may_share(self, value: Any) -> bool:
-        """Return whether an object may join a group of `shared_objects`."""
+        """Return whether a worker may restore the sharing of this object with other variables. That
+        holds for everything except the arrays inside a copy-on-write pandas object."""
         if not is_array(value):
             return True
         return not is_copied_on_write(outer.value for outer in self._stack[-_FRAME_DEPTH_MAX:])
 
     def _recipe(self, value: Any) -> Recipe | tuple[str, str]:
-        """Return the recipe of an object, or its module and its name there."""
+        """Return how a worker obtains an object: either a `Recipe` that creates it, or the module
+        and name under which to import it."""
         kind = type(value)
         if issubclass(kind, ModuleType):
             return self._name(value, "", value.__name__)
@@ -309,7 +341,8 @@ class Encoder:
         return self._name(value, recipe) if isinstance(recipe, str) else recipe
 
     def _copy(self, value: Any) -> Recipe | str:
-        """Return the recipe that copies an object, or its global name. Raises if there is none."""
+        """Return the recipe that creates a copy of an object, or the object's name if it is pickled
+        as a global. Raises an exception if the object cannot be copied."""
         if (type(value) is object or is_random_generator(value)) and not self._is_in_library():
             raise TypeError("each import makes its own")
         return self._data_recipe(value)
@@ -322,7 +355,8 @@ class Encoder:
         return sent_recipe(value, self._regions, can_map=self._purpose is Purpose.THIS_HOST)
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
-        """Return the name of an object that is part of its library, such as `os.environ`."""
+        """Return the module and name of an object that is a global of its own library, such as
+        `os.environ`. Returns None for other objects."""
         if not self._is_library_type(type(value)):
             return None
         module = type(value).__module__
@@ -352,7 +386,8 @@ class Encoder:
         return module not in _TRANSPARENT and module in sys.modules and not is_user_module(module)
 
     def _library_depth(self) -> int:
-        """Return the stack index of the outermost library object around the current one, or 0."""
+        """Return the index in `_stack` of the outermost instance of a library's class that contains
+        the object being written, or 0 if there is none."""
         for depth, outer in enumerate(self._stack[:-1]):
             is_instance = not isinstance(outer.value, type) and not is_namespace(outer.value)
             if is_instance and self._is_library_type(type(outer.value)):
@@ -360,11 +395,13 @@ class Encoder:
         return 0
 
     def _is_in_library(self) -> bool:
-        """Return whether the current object is a part of an instance of a library's class."""
+        """Return whether the object being written is nested inside an instance of a library's
+        class."""
         return self._library_depth() > 0
 
     def _undo(self, depth: int) -> Any:
-        """Discard the output for the unfinished object at this stack index; return the object."""
+        """Roll the encoder back to where it began writing the object at index `depth` of `_stack`,
+        and return that object."""
         start = self._stack[depth]
         del self._stack[depth:], self._chunks[start.chunks :]
         self.objects.truncate(start.objects)
@@ -373,9 +410,11 @@ class Encoder:
         return start.value
 
     def _on_failure(self, error: Exception) -> None:
-        """Write the current object, which cannot be encoded, as a local object.
+        """Handle an object that cannot be encoded: write a placeholder, for which the worker
+        substitutes an object of its own.
 
-        A library object around it becomes local as a whole, unless it is the user's code.
+        If the object is nested in an instance of a library's class, the placeholder replaces that
+        whole instance, unless the object is a function or class of the user.
         """
         failed = self._stack[-1].value
         if isinstance(error, MemoryNotShared):
@@ -394,13 +433,15 @@ def _globals_of(module: str) -> dict[int, str]:
 
 
 class LocalObjectMissing(LookupError):
-    """An object cannot be sent, and this process has none of its own."""
+    """Raised by the decoder if an object could not be sent, and this process has no object of its
+    own to use instead."""
 
 
 class Decoder:
-    """Decodes the values of one `Encoder` in their order; `job` is the job's own module here.
+    """Decodes the values that one `Encoder` has written, in the same order.
 
-    `local_objects` has this process's own objects in place of those that could not be sent.
+    `job` is the job's module in this process. `local_objects` holds this process's substitutes for
+    the objects that could not be sent, such as open files.
     """
 
     def __init__(
@@ -475,7 +516,11 @@ class Decoder:
         return dict(zip(atoms[: len(content)], atoms[len(content) :], strict=True))
 
     def _find(self, module: str, path: str, place: str = "") -> Any:
-        """Import an object. Raises LookupError if it is missing, or defined at another place."""
+        """Import the object `path` from `module`, where "" means the job's module.
+
+        Raises LookupError if it does not exist, or if it is a function whose source position
+        differs from `place`, its position in the program.
+        """
         found: Any = import_module(module) if module else self._job
         for name in filter(None, path.split(".")):
             found = getattr(found, name, MISSING)

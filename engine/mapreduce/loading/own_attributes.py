@@ -1,7 +1,8 @@
-"""Finds out whether the code of a job uses a name, which tells its own data from a setting.
+"""Finds out whether a job's code uses a certain name, to tell the job's own data from a setting.
 
-A job may be older than a setting. An attribute of its own is read by its code, which a setting need
-not be. Settings after release 0.3 are keywords of the class statement, and need none of this.
+A job may have had an attribute before the engine gained a setting of the same name. If the job's
+code reads the attribute, it is probably the job's own data. Settings added after release 0.3 are
+keywords of the class statement, so their names cannot collide.
 """
 
 from __future__ import annotations
@@ -14,20 +15,22 @@ from engine.mapreduce.loading.code_references import nested_code
 from engine.mapreduce.loading.job_sources import ENGINE_FOLDER, is_user_file
 
 Members = list[tuple[str, object]]
-"""The result of `job.own_members`."""
+"""The names and values of the class attributes that a job defines itself, as `job.own_members`
+returns them."""
 
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
 
 
 def uses_attribute(members: Members, name: str) -> bool:
-    """Return whether a method of a job reads an attribute."""
+    """Return whether any method of a job reads an attribute called `name`."""
     functions = (one for _, member in members for one in _functions_of(member))
     return any(_loads(code, name) for one in functions for code in nested_code(one.__code__))
 
 
 def mentions(members: Members, name: str) -> bool:
-    """Return whether a job's methods, or the user's code that they refer to, have a name as an
-    attribute or as a text. A method of that name does not count."""
+    """Return whether `name` occurs as an attribute or a string constant in a job's methods, or in
+    the user's functions that they refer to. A method that is itself called `name` is not searched.
+    """
     pending = [member for key, member in members if key != name]
     seen: set[FunctionType] = set()
     while pending:
@@ -41,7 +44,11 @@ def mentions(members: Members, name: str) -> bool:
 
 
 def has_alias(members: Members, name: str) -> bool:
-    """Return whether another class attribute has the method `name`, or the names in that list."""
+    """Return whether another class attribute of a job refers to the attribute `name`.
+
+    If `name` is a method, another attribute must be that method, or a list, tuple or dict that
+    holds it. If `name` is a list of strings, another list, tuple or dict must contain all of them.
+    """
     value = dict(reversed(members)).get(name)
     others = [member for key, member in members if key != name]
     tables = [member for member in others if isinstance(member, list | tuple | dict)]
@@ -52,7 +59,8 @@ def has_alias(members: Members, name: str) -> bool:
 
 
 def _helpers(function: FunctionType, code: CodeType) -> Iterator[FunctionType]:
-    """Yield the user's functions that code names, also those in its modules and classes."""
+    """Yield the user's functions that `code` refers to by name. That includes functions that it
+    reads from a module, and all methods of the classes that it names."""
     found = [function.__globals__.get(name) for name in code.co_names]
     for module in [one for one in found if isinstance(one, ModuleType)]:
         found += map(vars(module).get, code.co_names)
@@ -66,7 +74,8 @@ def _helpers(function: FunctionType, code: CodeType) -> Iterator[FunctionType]:
 
 
 def _functions_of(member: object) -> Iterator[FunctionType]:
-    """Yield the function of a method or property, and the one that it decorates."""
+    """Yield the plain functions behind a class attribute: the method itself, the getter of a
+    property, and any function that a decorator has wrapped."""
     if isinstance(member, FunctionType):
         yield member
     if callable(member) or hasattr(type(member), "__get__"):

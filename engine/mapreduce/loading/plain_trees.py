@@ -1,7 +1,8 @@
-"""Codec for a large table of plain containers, such as parsed JSON, with one call of msgpack.
+"""Fast path that encodes a large nested container, such as parsed JSON, with one call of msgpack.
 
-A *tree* has only dicts, lists, tuples and *atoms*, and no container twice. A *level* lists all its
-objects at one depth: below `[{"a": 1}, {"a": 2}]` come the two dicts, and then `1, 2, "a"`.
+A *tree* consists only of dicts, lists, tuples and *atoms* (None, numbers, strings and bytes), and
+has no container twice. A *level* is the list of all its objects at one depth. In `[{"a": 1}, {"a":
+2}]`, the first level has the two dicts, and the second has their values and keys, `1, 2, "a"`.
 """
 
 from __future__ import annotations
@@ -19,14 +20,19 @@ ATOMS = {type(None), bool, int, float, str, bytes}
 ITEMS_MIN = 1000
 DEPTH_MAX = 8
 SHARED_TUPLE_MAX = 4
-"""Length up to which a tuple may occur several times, as constants do."""
+"""A tuple of at most this length may occur several times in a tree, unlike other containers. Short
+tuples are often constants that many rows share."""
 _KINDS = {*ATOMS, dict, list, tuple}
 _TUPLE = msgpack.ExtType(0, b"")
-"""First item of an array that stands for a tuple."""
+"""Marker that comes first in a msgpack array which encodes a tuple, and not a list."""
 
 
 def nan_modules(items: Collection[Any]) -> list[str]:
-    """Return the modules whose `nan` is among these atoms. A lookup finds NaN only by identity."""
+    """Return the names of the modules, out of `math` and `numpy`, whose constant `nan` is among
+    `items`.
+
+    Such a NaN must keep its identity in a worker, because dicts and sets find NaN only by identity.
+    """
     return [
         name for name in ("math", "numpy") if getattr(sys.modules.get(name), "nan", ...) in items
     ]
@@ -39,7 +45,8 @@ def sorted_set(items: Collection[Any]) -> list[Any]:
 
 
 def _sort_key(value: Any, depth: int = 3) -> str:
-    """Return the `repr` of a value, or a description of its parts if that differs between runs."""
+    """Return a sort key for a value that is the same in every run: its `repr`, or a text built from
+    its parts if the `repr` shows a memory address or the order of a set."""
     text = repr(value)
     if type(value) in ATOMS:
         return text
@@ -59,15 +66,18 @@ def _sort_key(value: Any, depth: int = 3) -> str:
 
 
 def is_plain(items: Collection[Any], allowed: set[Any]) -> bool:
-    """Return whether all items have one of these types, and none is the `nan` of a library."""
+    """Return whether all items have one of the `allowed` types, and none of them is the constant
+    `math.nan` or `numpy.nan`."""
     kinds = set(map(type, items))
     return allowed.issuperset(kinds) and not (float in kinds and nan_modules(items))
 
 
 def pack_tree(value: Any, known: KeysView[int]) -> tuple[bytes, list[list[Any]]] | None:
-    """Return the bytes of a large container, and the objects in it by level, the deepest first.
+    """Encode a large nested container. Return its bytes, and one list of its objects for each
+    depth, the deepest first.
 
-    Returns None unless it is a tree of plain objects, none of which has a `known` id.
+    Returns None if this fast path does not apply: the container is small or too deep, holds
+    anything but plain data, or holds a container that occurs twice or whose `id` is in `known`.
     """
     if len(value) < ITEMS_MIN:
         return None
@@ -95,7 +105,11 @@ def _pack(value: Any) -> bytes:
 
 
 def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
-    """Return the container that `pack_tree` has encoded. See `Linker.link_all`."""
+    """Decode the container that `pack_tree` has encoded.
+
+    `link_all` is called with the objects of each depth, and replaces those that other variables
+    share; see `Linker.link_all`.
+    """
     value = msgpack.unpackb(
         data,
         list_hook=lambda items: tuple(items[1:]) if items and items[0] is _TUPLE else items,
@@ -109,9 +123,11 @@ def unpack_tree(data: bytes, link_all: Callable[[list[Any]], bool]) -> Any:
 
 
 def _link_contents(level: list[Any], link_all: Callable[[list[Any]], bool]) -> bool:
-    """Replace the objects below a level by their shared ones; return whether any has changed.
+    """Replace the objects inside the containers of `level`, at any depth, by the objects that other
+    variables share. Return whether anything was replaced.
 
-    In that case the level gets new containers, since tuples and keys cannot change in place.
+    If so, the containers in `level` are rebuilt, since tuples and dict keys cannot be changed in
+    place.
     """
     containers = _containers_in(level)
     if not containers:
@@ -143,7 +159,8 @@ def _values_of(containers: list[Any]) -> list[Any]:
 
 
 def _keys_of(containers: list[Any]) -> list[Any]:
-    """Return the keys of the dicts. A column name counts once, since msgpack makes it once."""
+    """Return the keys of all dicts among `containers`. If several dicts have only strings as keys,
+    each string is listed once, because msgpack decodes equal keys to one object."""
     dicts = [container for container in containers if type(container) is dict]
     keys = list(chain.from_iterable(dicts))
     are_column_names = len(dicts) > 1 and set(map(type, keys)) == {str}

@@ -1,7 +1,8 @@
-"""Standard library settings of a process: decimal precision, logging, recursion limit and others.
+"""Copies the process-wide settings of the standard library, such as decimal precision, logging and
+the recursion limit, from the program to its workers.
 
-A program that sets them before it starts its job changes the job's results, although they are not
-globals of its file. They are part of the state that workers get.
+These settings can change a job's results, but they are not variables of the user's modules, so they
+are collected separately.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ _DIALECT_PARAMETERS = (
 
 
 def get_settings() -> dict[str, Any]:
-    """Return the settings of this process, except those of modules that are not imported."""
+    """Return this process's settings of the standard library, for `apply_settings` in a worker. The
+    settings of modules that are not imported are left out."""
     found: dict[str, Any] = {"recursion": sys.getrecursionlimit()}
     found["digits"] = sys.get_int_max_str_digits()
     if csv := sys.modules.get("csv"):
@@ -38,9 +40,11 @@ def get_settings() -> dict[str, Any]:
 
 
 def result_settings() -> dict[str, Any]:
-    """Return the settings that can change a job's results, by names for messages.
+    """Return the process-wide settings that can change a job's results, under names for messages,
+    such as "the locale".
 
-    Those with their default value are left out, so that a mere import changes nothing.
+    Settings at their default value are left out, so that merely importing a module does not change
+    the result.
     """
     found: dict[str, Any] = {}
     if csv := sys.modules.get("csv"):
@@ -62,7 +66,8 @@ def result_settings() -> dict[str, Any]:
 
 
 def program_arguments() -> list[str]:
-    """Return the arguments of this program, without those that only choose whether it resumes."""
+    """Return the command-line arguments of this program without `--resume` and `--force`, which do
+    not affect a job's results."""
     return [one for one in sys.argv[1:] if one not in ("--resume", "--force")]
 
 
@@ -97,7 +102,8 @@ def _logging_settings(logging: Any) -> dict[str, Any]:
 
 
 def _handler_target(logging: Any, handler: Any) -> str:
-    """Return the target of a handler: "stdout", "stderr", a path, or "" if workers lack it."""
+    """Return where a logging handler writes: "stdout", "stderr" or the path of a file. Returns ""
+    for other handlers, which are not re-created in workers."""
     if type(handler) is logging.StreamHandler:
         return {id(sys.stdout): "stdout", id(sys.stderr): "stderr"}.get(id(handler.stream), "")
     if not isinstance(handler, logging.FileHandler) or handler.baseFilename == os.devnull:

@@ -1,7 +1,9 @@
-"""Workers as copies of the job's program: when that is safe, and what a copy changes.
+"""Runs workers as forked copies of the user's program: checks whether that is safe, and prepares
+each copy.
 
-The program is forked once for each job, before it creates the job itself. That copy, the zygote,
-forks all workers, so one that replaces a killed worker starts from the same state as the first.
+For each job the program is forked once, before it creates the job's instance. That copy, the
+*zygote*, forks all workers. A worker that replaces a killed one therefore starts from the same
+state as the first.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ _SQL_WRITES = ("insert into ", "insert or ", "replace into ", "update ", "delete
 
 
 def copy_obstacle(reached: Reachable) -> str:
-    """Return why a job cannot run in copies of this program, as a clause; "" if it can."""
+    """Return the reason why workers cannot be forked from this program, as part of a sentence, such
+    as "that needs Linux 5.3". Returns "" if they can."""
     if not has_pidfd() or not can_list_threads():
         return "that needs Linux 5.3"
     if thread := missed_thread():
@@ -56,10 +59,12 @@ def copy_obstacle(reached: Reachable) -> str:
 
 
 def stateful_variable(reached: Reachable) -> str:
-    """Return the name of a variable that changes with each use, or "" if the job has none.
+    """Return the name of a variable of the job that changes whenever it is used, or "" if there is
+    none.
 
-    These are iterators, queues, mocks, files that it reads in order, and databases in memory that
-    it writes.
+    Such variables are iterators, queues, mocks, files that the job reads sequentially, and
+    in-memory SQLite databases that it writes to. Forked workers would each change only their own
+    copy.
     """
     writes_sql = any(text.lstrip().lower().startswith(_SQL_WRITES) for text in reached.texts)
     for name, value in reached.variables:
@@ -86,7 +91,8 @@ def _may_use(handle: Any, descriptors: set[int]) -> bool:
 
 
 def _database_files(value: Any) -> list[str] | None:
-    """Return the files of a connection or cursor of SQLite, and None for any other object."""
+    """Return the database files of a SQLite connection or cursor. The list is empty if the database
+    is in memory or closed. Returns None for any other object."""
     sqlite = sys.modules.get("sqlite3")
     if sqlite is None or not issubclass(type(value), sqlite.Connection | sqlite.Cursor):
         return None
@@ -105,7 +111,7 @@ def _descriptor_of(handle: Any) -> int:
 
 
 def flush_files(reached: Reachable) -> None:
-    """Write what the files of a job have buffered."""
+    """Flush all open files that the job can reach."""
     for _, handle in reached.handles:
         if isinstance(handle, io.IOBase):
             with suppress(ValueError):  # it is closed
@@ -113,7 +119,8 @@ def flush_files(reached: Reachable) -> None:
 
 
 class ProgramCopy:
-    """Copies this program for the workers of a job, each of which may use `threads` threads."""
+    """Forks this program to create the workers of one job. `threads` limits the thread pools of
+    libraries such as BLAS in each worker."""
 
     def __init__(self, cls: type[Job], reached: Reachable, workers: int, threads: int) -> None:
         self._cls, self._reached, self._workers, self._threads = cls, reached, workers, threads
@@ -122,7 +129,8 @@ class ProgramCopy:
         self._has_forked = False
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning for each seeded generator whose numbers are not those of the program."""
+        """Yield a warning for each seeded random generator from which workers will draw other
+        numbers than the program itself would."""
         names = self._reached.names
         if "seed" in names:  # the job sets the state itself
             return
@@ -135,7 +143,11 @@ class ProgramCopy:
                 )
 
     def fork(self, title: str, run: Callable[[], None]) -> Fork:
-        """Fork the zygote. Raises NotForWorkers if it replaces one, and that is no longer safe."""
+        """Fork the zygote, the process from which all workers are forked, and call `run` in it.
+
+        Raises NotForWorkers if this replaces a zygote that was killed, and the program has
+        meanwhile started a thread that a fork would lack.
+        """
 
         def run_in_copy() -> None:
             use_copied_class(self._enter_worker)
@@ -160,7 +172,8 @@ class ProgramCopy:
             )
 
     def _enter_worker(self, node: int) -> type[Job]:
-        """Separate a new worker from the other copies, and return the class of the job."""
+        """Set up a newly forked worker: restore the program's process state, and prepare the
+        worker's own random numbers. Return the job's class."""
         self._process.restore()
         self._random.enter_worker(node if self._workers > 1 else 0)
         return self._cls

@@ -1,16 +1,18 @@
-"""Program state: the code and the values with which a worker gets a job as its program has it.
+"""The code and values that a program sends to workers which are new processes, and how a worker
+applies them.
 
-A module of the user reaches a worker in one of two ways, which `capture` chooses:
+Each of the user's modules reaches a worker in one of two ways, which `capture` chooses:
 
-* It is *imported*. The import lacks what the program has set since, such as `MyJob.least = 3`. So
-  the worker encodes its own value of each variable that the job uses, and compares the bytes with
-  the program's. If they are equal, it keeps its own object, so `x is MISSING` still holds; else it
-  sets the program's value. It also keeps the objects that cannot be sent, such as open files.
-* It is *rebuilt*, as a notebook is: the worker fills an empty module with the functions, classes
-  and values that the job uses. All of them must be sent.
+* The worker *imports* it. An import lacks what the program has set later, such as
+  `MyJob.least = 3`. So the worker encodes its own value of each variable that the job uses, and
+  compares the bytes with the program's. If they differ, it sets the program's value. If they are
+  equal, it keeps its own object, so that a test like `x is MISSING` still works. It also keeps its
+  own instances of objects that cannot be sent, such as open files.
+* The worker *rebuilds* it, as it must for a notebook. It creates an empty module, and fills that
+  with the functions, classes and values that the job uses. All of these must be sendable.
 
-`collector` defines the terms for variables: *home*, *path*, *optional* and *lazy*. While the job
-runs, `.job/state` in the output directory has the msgpack of a `ProgramState`.
+`collector` defines the terms *home*, *path*, *optional* and *lazy*. While the job runs, the
+`ProgramState` is stored as msgpack in `.job/state` in the output directory.
 """
 
 from __future__ import annotations
@@ -47,17 +49,20 @@ from engine.mapreduce.request import NotForWorkers
 from engine.record import Record
 
 SENT_BYTES_MAX = 64 << 20
-"""A larger value of an imported module is not sent; the worker must create an equal one."""
+"""Size limit for sending one variable of a module that workers import. Of a larger value only a
+hash is sent, and the worker's own import must create an equal value."""
 HEADER_NAME = "objects that its variables share"
-"""Name of the first item of `ProgramState.assignments` in error messages."""
+"""The name that error messages use for the header, the first item of `ProgramState.assignments`."""
 ASSIGNMENTS_KEY = HEADER_NAME
-"""Key of the assignments in `Sharing.links`. It differs from every `variable_key`."""
+"""Key in `Sharing.links` for the objects of all `ProgramState.assignments`. It cannot collide with
+the key of a variable, which always has a colon."""
 _classes: list[type] = []
-"""Keeps dataclasses alive that only the pairs of an input refer to."""
+"""References to the classes that this worker has decoded. They keep a dataclass from being
+garbage-collected if no variable holds it, but the job's input refers to it by name."""
 
 
 def not_sendable(name: str, kind: str) -> NotForWorkers:
-    """Return the error for a variable whose object has no recipe."""
+    """Return the error for a variable whose value, of type `kind`, cannot be sent to workers."""
     return NotForWorkers(
         f"uses {name}, whose object of type {kind} cannot be sent to workers; create it in the "
         "job's setup or __init__"
@@ -65,20 +70,23 @@ def not_sendable(name: str, kind: str) -> NotForWorkers:
 
 
 class Variable(Record):
-    """The value of a variable of an imported module."""
+    """The program's value of one variable, in a module that workers import themselves."""
 
     kind: str
-    """Name of its type."""
+    """Qualified name of the value's type."""
     data: bytes
-    """The encoded value; empty if it is too large, or if its attributes follow one by one."""
+    """The encoded value. It is empty if the value is too large, or if its attributes are sent as
+    separate variables instead."""
     digest: bytes = b""
     """Hash of the encoded value, if that is too large to send."""
     is_optional: bool = False
-    """True if a worker that cannot set it goes on without it: it is optional or lazy."""
+    """True if the job may run even though a worker cannot set this variable, because the job may
+    never read it, or initializes it on first use."""
 
     @property
     def has_content(self) -> bool:
-        """Return whether a worker can compare its own value with this one."""
+        """Return whether the encoded value or its hash is present, so that a worker can compare its
+        own value with it."""
         return bool(self.data or self.digest)
 
     def equals(self, other: Variable) -> bool:
@@ -92,7 +100,8 @@ def encode_variable(
     on_reference: Callable[[Any], None] = lambda value: None,
     purpose: Purpose = Purpose.THIS_HOST,
 ) -> tuple[Variable, Encoder]:
-    """Return a value as a `Variable`, and the encoder, which lists the objects in it."""
+    """Encode a value as a `Variable`. Also return the encoder, from which the caller can read which
+    objects the value contains, and which of them could not be sent."""
     encoder = Encoder(own_module, on_reference, purpose)
     chunks, kind = encoder.encode(value), type(value).__qualname__
     if encoder.local_objects and has_sendable_attributes(value):
@@ -108,29 +117,38 @@ def encode_variable(
 
 
 def variable_key(module: str, path: str) -> str:
-    """Return the key of an imported module's variable in `Sharing.links`."""
+    """Return the key `module:path`, which identifies a variable of an imported module in
+    `Sharing.links`."""
     return f"{module}:{path}"
 
 
 class ProgramState(Record):
-    """Data that a worker needs to get a job in the same state as in its program."""
+    """The code, variables and settings that a program sends to a worker which is a new process, so
+    that the job behaves there as it would in the program."""
 
     module: str
-    """Name of the job's module; "" if it is imported by the path of its file."""
+    """Name of the job's module, or "" if the worker imports that module by the path of its file."""
     values: dict[str, dict[str, Variable]]
-    """Variables of the imported modules, by module ("" is the job's own) and dotted name in it."""
+    """The variables of the modules that the worker imports, by module name and then by dotted name,
+    such as `Count.least`. The name "" stands for the job's own module."""
     settings: bytes = b""
     """Encoded settings of the program's process (`engine.mapreduce.loading.process_settings`)."""
     rebuilt: Mapping[str, dict[str, str]] = {}
-    """The modules that are rebuilt, with their `__file__` and `__package__`."""
+    """The modules that the worker creates empty instead of importing them. Maps each name to the
+    module's `__file__` and `__package__`."""
     assignments: Sequence[tuple[str, bytes]] = ()
-    """Pairs of a name for error messages and encoded bytes. The first is the header, with
-    (`Purpose`, `Sharing`). The others have (home, path, value), all from one `DefinitionEncoder`;
-    a home of None marks the job's class."""
+    """The variables that the worker always sets, each as (name for error messages, encoded bytes).
+
+    The first item is a header, whose bytes decode to (`Purpose`, `Sharing`). Each other item
+    decodes to (module or dict, dotted name, value), where None instead of a module marks the job's
+    class. One `DefinitionEncoder` has written them all, so they must be decoded in order.
+    """
     runs_file: bool = False
-    """True if the job's file is imported for its effects on libraries, although it is rebuilt."""
+    """True if the worker also imports the job's script although it rebuilds that module, because
+    the script's top level configures libraries."""
     imports: Sequence[str] = ()
-    """The other modules that the job refers to."""
+    """Names of the modules that the job refers to and that workers import, as opposed to rebuilding
+    them."""
     warnings: Sequence[str] = ()
 
     def write(self, path: str) -> None:
@@ -139,15 +157,18 @@ class ProgramState(Record):
             file.write(encode_state(self))
 
     def create_modules(self) -> None:
-        """Register the rebuilt modules, which are empty so far."""
+        """Put an empty module into `sys.modules` for each module that the worker rebuilds instead
+        of importing it. `apply` fills them later."""
         for name, attributes in self.rebuilt.items():
             sys.modules[name] = ModuleType(name)
             vars(sys.modules[name]).update(attributes)
 
     def apply(self, job: ModuleType) -> type[Job] | None:
-        """Set the values in this process; `job` is the module of the job's class.
+        """Give this worker the program's settings and variables. `job` is the module of the job's
+        class.
 
-        Returns the class if it was sent. Raises NotForWorkers for a value that cannot be set.
+        Returns the job's class if the program has sent it, or None if the worker must look it up in
+        `job`. Raises NotForWorkers if a variable cannot be set.
         """
         if self.settings:
             with _setting("the settings of its program"):
@@ -177,15 +198,19 @@ class ProgramState(Record):
 
 
 class _ImportedVariables:
-    """Gives the variables of a worker's imported modules the values of its program."""
+    """Updates the modules that a worker has imported, so that their variables have the same values
+    as in the user's program."""
 
     def __init__(self, job: ModuleType, purpose: Purpose, shared: SharedObjects) -> None:
         self._job, self._purpose, self._shared = job, purpose, shared
         self._different: dict[str, LocalObjects] = {}
-        """Maps the key of a differing variable to the local objects in the worker's value."""
+        """Has an entry for each variable whose value in the worker differs from the program's. The
+        entry lists the unsendable objects in the worker's value, such as open files, which the new
+        value reuses."""
 
     def set_all(self, values: dict[str, dict[str, Variable]]) -> None:
-        """Set the variables that differ. Raises NotForWorkers."""
+        """Give each variable the program's value, unless the worker's own value is already equal.
+        Raises NotForWorkers if a required variable cannot be set."""
         # Compare all variables before setting any, so that new values can share the kept objects.
         changed = {module: self._changed(module, variables) for module, variables in values.items()}
         for module, variables in changed.items():
@@ -198,7 +223,8 @@ class _ImportedVariables:
                     skipped_prefixes += (f"{path}.",)
 
     def _changed(self, module: str, variables: dict[str, Variable]) -> dict[str, Variable]:
-        """Keep the variables that are equal; return the others, and their attributes."""
+        """Return those `variables` of a module whose value in this worker differs from the
+        program's, together with all variables that are attributes of them."""
         changed = {}
         prefixes: tuple[str, ...] = ()
         for path, fields in variables.items():
@@ -213,7 +239,9 @@ class _ImportedVariables:
         return _find_owner(import_module(module) if module else self._job, path)
 
     def _keep(self, module: str, path: str, variable: Variable) -> bool:
-        """Keep the worker's own value if it can stand for the program's; return whether it can."""
+        """Return whether the worker's own value of a variable matches the program's, and so can be
+        kept. If it can, other variables that share objects with it will use the worker's objects.
+        """
         key = variable_key(module, path)
         value = get_attribute(*self._owner(module, path))
         if value is MISSING:
@@ -266,7 +294,8 @@ def _check_optional(path: str, variable: Variable) -> None:
 
 
 def _forbid_writes(objects: list[Any]) -> None:
-    """Make the mapped arrays read-only: on this host, their file may not be the program's."""
+    """Make the memory-mapped arrays among `objects` read-only. On another host the mapped file may
+    not be the one that the program sees, so writes to it could be lost."""
     regions = Regions()
     for array in filter(is_array, objects):
         region, _ = regions.find(array)
@@ -275,7 +304,8 @@ def _forbid_writes(objects: list[Any]) -> None:
 
 
 def _find_owner(home: Any, path: str) -> tuple[Any, str]:
-    """Return the object `a.b` and the name "c" for the path `a.b.c`. Raises LookupError."""
+    """Follow a dotted path from `home` up to its last name. For `a.b.c`, return the object
+    `home.a.b` and the name "c". Raises LookupError if that object does not exist."""
     *outer, last = path.split(".")
     owner = home
     for name in outer:
@@ -304,6 +334,6 @@ def encode_state(program_state: ProgramState) -> bytes:
 
 
 def read_state(path: str) -> ProgramState:
-    """Read a file of `ProgramState.write`."""
+    """Read the `ProgramState` that `ProgramState.write` has saved at `path`."""
     with open(path, "rb") as file:
         return ProgramState(*msgpack.unpackb(file.read(), unicode_errors="surrogateescape"))

@@ -1,10 +1,13 @@
-"""Gives each worker random numbers of its own, although it has copies of the program's generators.
+"""Gives each worker different random numbers, although all start with copies of the program's
+generators.
 
-A generator that the program has not seeded gets a seed from the system when the worker starts.
+A generator that the program has not seeded gets a seed from the operating system when the worker
+starts.
 
-A seeded one keeps its state through `__init__` and `setup`, so that all workers draw equal tables
-there, as for MinHash. Then the first worker that has it continues as the program would. Every other
-one, also of a later job, gets a seed that follows from the state.
+A generator that the program has seeded keeps its state during the job's `__init__` and `setup`, so
+that all workers draw the same tables there, as MinHash needs. After `setup`, the first worker of
+the first job continues the program's sequence. Every other worker, including those of later jobs,
+reseeds the generator with a number derived from its state and from the worker's number.
 """
 
 from __future__ import annotations
@@ -25,16 +28,19 @@ _GLOBALS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"), ("torch", "de
 """The generators behind functions such as `random.random`."""
 _SEEDS_GLOBAL = r"seed\w*\(\s*(?!None)[^\s)]"
 _SEEDS_VARIABLE = r"(?:seed\w*|Random|RandomState|default_rng|Generator)\(\s*(?!None)[^\s)]"
-"""Calls with an argument. A state does not show whether it was seeded, so the source decides."""
+"""Pattern for source code that seeds a generator, such as `Random(42)`. A generator's state does
+not show whether it was seeded, so the program's source is searched instead."""
 
 _jobs = Counter[Any]()
-"""In a program: the number of jobs that have had each seeded generator."""
+"""For each seeded random generator, the number of jobs that this program has started with it."""
 _diverging: list[tuple[Any, int]] = []
-"""In a worker: the generators that `diverge` seeds, each with a number unique to it."""
+"""The seeded generators that this worker must reseed after the job's `setup`, each with a number
+that is unique to this worker and job."""
 
 
 def generator_types() -> tuple[type, ...]:
-    """Return the classes of generators in the libraries that are imported."""
+    """Return the random generator classes of Python, NumPy and PyTorch, as far as these libraries
+    are imported."""
     return tuple(_imported(_TYPES))
 
 
@@ -44,7 +50,8 @@ def _imported(names: Iterable[tuple[str, str]]) -> list[Any]:
 
 
 def seeds_variables(job: type) -> bool:
-    """Return whether the program of a job gives a seed to a generator of its own."""
+    """Return whether the source of a job's program contains a call that seeds a random generator,
+    such as `Random(42)` or `default_rng(seed)`."""
     return _is_in_source(job, _SEEDS_VARIABLE)
 
 
@@ -59,7 +66,8 @@ def _is_in_source(job: type, pattern: str) -> bool:
 
 
 class RandomStates:
-    """The global generators of a program, and further ones that its job uses."""
+    """Prepares the program's random generators for use in workers. It covers the global generators
+    of Python, NumPy and PyTorch, and the further ones in `used`."""
 
     def __init__(self, job: type, used: Iterable[Any]) -> None:
         of_libraries = _imported(_GLOBALS)
@@ -76,7 +84,8 @@ class RandomStates:
         self._states = {one: one.getstate() for one in seeded if hasattr(one, "getstate")}
 
     def diverges(self, generator: Any, workers: int) -> bool:
-        """Return whether a generator is seeded, and gives other numbers than in the program."""
+        """Return whether the program has seeded this generator, and some worker will nevertheless
+        draw other numbers from it than the program would."""
         if generator not in self._earlier_jobs:
             return False
         return workers > 1 or self._earlier_jobs[generator] > 0
@@ -93,7 +102,8 @@ class RandomStates:
 
 
 def diverge() -> None:
-    """Give the seeded generators of this worker a sequence of their own, after the job's setup."""
+    """Reseed the generators that the program has seeded, so that this worker draws other numbers
+    than the other workers. It is called after the job's `setup`."""
     while _diverging:
         generator, unique = _diverging.pop()
         if hasattr(generator, "manual_seed"):
@@ -104,7 +114,7 @@ def diverge() -> None:
 
 
 def seed_anew(generator: Any) -> None:
-    """Seed a generator from the system."""
+    """Give a random generator a new seed from the operating system."""
     _seed(generator, int.from_bytes(os.urandom(8)))
 
 

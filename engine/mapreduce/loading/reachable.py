@@ -1,4 +1,5 @@
-"""Finds the objects that a job can reach and that a copy of its program must treat specially.
+"""Finds the objects that a job can reach and that need care when its program is forked: open files,
+connections and random generators.
 
 The search follows the variables that the user's code names, and the contents of every object. It
 does not follow the code of libraries.
@@ -23,10 +24,12 @@ from engine.mapreduce.loading.random_states import generator_types
 
 _LEAVES = (type(None), bool, int, float, str, bytes, CodeType, FrameType)
 _SKIPPED_PACKAGES = ("logging", "loguru", "IPython", "ipykernel", "_pytest")
-"""Packages whose objects lead to the whole process. Loggers write whole lines, also in a fork."""
+"""Packages whose objects the search does not enter, because they refer to almost everything in the
+process. Skipping loggers is safe: they write whole lines, so forks can share their files."""
 _FILES = (io.FileIO, io.TextIOWrapper, io.BufferedWriter)
 _LARGE_LEVEL = 1000
-"""Number of objects from which on those are left out that contain only numbers and texts."""
+"""If the search meets at least this many objects at one depth, it saves time by skipping those that
+the garbage collector does not track. These contain only numbers and strings."""
 _IMMUTABLE_TYPE = 1 << 8
 
 Named = tuple[str, Any]
@@ -34,38 +37,49 @@ Named = tuple[str, Any]
 
 
 class Reachable:
-    """The result of a search from some variables. The code of `packages` counts as the user's."""
+    """The files, connections, random generators and names that can be reached from some
+    `variables`.
+
+    The constructor does the search. It follows the code of `packages` as well as the user's own
+    code.
+    """
 
     def __init__(self, variables: Iterable[Named], packages: Iterable[str] = ()) -> None:
         self.variables: list[Named] = []
-        """The variables themselves, without the objects inside them."""
+        """The name and value of each variable that the search has reached. Objects nested inside
+        the values are not listed."""
         self.handles: list[Named] = []
-        """The objects that may have a file or a connection."""
+        """The reachable objects that may hold an open file or a connection, each with the name of
+        its variable."""
         self.generators: list[Named] = []
-        """The generators of random numbers."""
+        """The reachable random generators, each with the name of its variable."""
         self.names: set[str] = set()
         """The names of the globals and attributes in the user's code."""
         self.texts: set[str] = set()
-        """The constant texts in that code."""
+        """The string constants in the user's code that the search has followed."""
         self.calls_hash = False
-        """True if that code calls `hash` outside of a method `__hash__`."""
+        """True if the user's reachable code calls the builtin `hash` anywhere but in a method
+        `__hash__`."""
         self._packages = set(packages)
         self._pending = deque(variables)
         self._seen = {id(stream) for stream in (sys.stdout, sys.stderr)}
         self._visitors: dict[int, Callable[[str, Any], bool]] = {}
-        """By the `id` of a type: handles an object, and returns whether to search its contents."""
+        """The visitor function for each type, by the type's `id`. A visitor records an object, and
+        returns whether the search must also look inside it."""
         while self._pending:
             self._search(*self._pending.popleft())
 
     @classmethod
     def from_job(cls, job: type) -> Reachable:
-        """Search from the class of a job, which may be in an installed package."""
+        """Return everything that a job's class can reach. The code of the job's own package is
+        followed even if that package is installed."""
         packages = {job.__module__.partition(".")[0]} - {"engine", "builtins"}
         return cls([(job.__name__, job)], packages)
 
     @classmethod
     def from_program(cls) -> Reachable:
-        """Search from the user's modules, and from the user's functions that are running."""
+        """Return everything that can be reached from the user's modules, and from the local
+        variables of the user's functions on the current call stack."""
         variables: list[Named] = [
             (n, m) for n, m in sys.modules.copy().items() if is_user_module(n)
         ]
@@ -77,7 +91,7 @@ class Reachable:
         return cls(variables)
 
     def _search(self, name: str, value: Any) -> None:
-        """Visit an object and its contents, level by level."""
+        """Visit the value of a variable and all objects inside it, breadth first."""
         self.variables.append((name, value))
         level = [value]
         while level:
@@ -178,7 +192,8 @@ class Reachable:
                         self._add_chain(imported, module, [name])
 
     def _add_chain(self, name: str, value: Any, attributes: list[str]) -> None:
-        """Add a variable; of a module or of parsed arguments, only the attribute that is used."""
+        """Queue a variable for the search. If it is a module or a namespace from which the code
+        reads `attributes`, as in `config.db`, queue only that attribute."""
         for attribute in attributes:
             has_variables = issubclass(type(value), ModuleType) or is_namespace(value)
             if not has_variables or attribute not in vars(value):
@@ -204,7 +219,8 @@ def _visit_dict(name: str, value: dict[Any, Any]) -> bool:
 
 
 def _is_handle(kind: type) -> bool:
-    """Return whether objects have a descriptor, or a compiled method `close`."""
+    """Return whether instances of a class may hold an open file or a connection: the class has a
+    method `fileno`, or a method `close` in compiled code."""
     if issubclass(kind, io.IOBase):
         return issubclass(kind, _FILES)  # other streams contain one of these, or are in memory
     if kind.__module__ in ("builtins", "mmap") or kind.__name__ == "generator":

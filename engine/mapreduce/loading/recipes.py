@@ -1,12 +1,14 @@
-"""Recipes: the calls with which another process makes an equal object.
+"""Recipes: descriptions of the calls with which another process re-creates an object.
 
-A recipe is one call that *makes* the object, and *steps* that complete it. For example, an instance
-is made empty and a step sets its attributes, which may therefore refer back to it.
+A recipe has one call that creates the object, and *steps*, further calls that complete it. For
+example, an instance is first created empty, and a step then sets its attributes. This lets the
+attributes refer back to the instance.
 
-Most objects provide theirs through `__reduce_ex__`, as they do for `copy.deepcopy`. This module
-adds the types of Python that lack it, and makes functions and classes from their parts.
+Most objects describe themselves through `__reduce_ex__`, as they do for `copy.deepcopy`. This
+module adds recipes for the built-in types that do not, and for functions and classes.
 
-Stored digests contain the names of the functions that recipes call, so these must not change.
+Do not rename the functions that recipes call: the digests that pipelines have stored depend on
+their names.
 """
 
 from __future__ import annotations
@@ -42,28 +44,33 @@ _CODE_FIELDS = (
     *("consts", "names", "varnames", "filename", "name", "qualname", "firstlineno", "linetable"),
     *("exceptiontable", "freevars", "cellvars"),
 )
-"""Arguments of `CodeType`. Workers have the same minor version of Python, and so its bytecode."""
+"""The arguments of `CodeType`, in order. Code can be sent as bytecode because workers run the same
+minor version of Python as the program."""
 _FUNCTION_FIELDS = ("name", "qualname", "module", "doc", "defaults", "kwdefaults", "dict")
 _LEFT_OUT = (
     *("__dict__", "__weakref__", "__slots__", "__slotnames__", "__firstlineno__", "_abc_impl"),
     *("__annotate_func__", "__annotations_cache__", "__annotations__", "_engine_earlier"),
 )
-"""Attributes of a class that each process makes itself, or that are sent in another form."""
+"""Class attributes that are not copied to a worker, because the worker creates them itself or
+receives them in another form."""
 _DERIVED = tuple(f"__pydantic_{name}__" for name in ("core_schema", "serializer", "validator"))
-"""Attributes of a class that follow from its others. Digests omit them, since they have `id`s."""
+"""Attributes that pydantic computes from the other attributes of a class. Digests leave them out,
+because they contain memory addresses."""
 
 
 class Step(Record):
-    """The call `function(made, *arguments)`, whose arguments may refer to the new object."""
+    """A call that completes a newly created object: `function(the_object, *arguments)`. The
+    arguments may refer back to that object."""
 
     function: Callable[..., Any]
     arguments: tuple[Any, ...]
     label: str = ""
-    """The user's name for the variable that it sets."""
+    """Name of the user's variable that this step sets, for error messages."""
 
 
 class Recipe(Record):
-    """The call that makes an object, and the steps that complete it."""
+    """Instructions for re-creating an object in another process: call `make(*arguments)`, and then
+    apply each of the `steps` to the result."""
 
     make: Callable[..., Any]
     arguments: tuple[Any, ...]
@@ -73,7 +80,8 @@ class Recipe(Record):
 # --- objects -------------------------------------------------------------------------------------
 
 _OF_SESSIONS = ("SparkSession", "DataFrame", "Broadcast", "Accumulator")
-"""Classes of PySpark whose copies work only in its own workers."""
+"""Names of the PySpark classes that are never sent, because their instances depend on the Spark
+session and work only in Spark's own workers."""
 _DICT_VIEWS: dict[type, Callable[[Any], Any]] = {
     types.MappingProxyType: types.MappingProxyType,
     type({}.keys()): dict.keys,
@@ -83,7 +91,11 @@ _DICT_VIEWS: dict[type, Callable[[Any], Any]] = {
 
 
 def object_recipe(value: Any) -> Recipe | str:
-    """Return the recipe of an object, or its name in its module. Raises any exception."""
+    """Return the recipe that re-creates an object, usually from its `__reduce_ex__`. For an object
+    that is pickled as a global, return its name instead.
+
+    If the object cannot be copied, this may raise any exception.
+    """
     kind: Any = type(value)
     if kind in _RECIPES:
         return _RECIPES[kind](value)
@@ -104,8 +116,12 @@ def object_recipe(value: Any) -> Recipe | str:
 
 
 def sharing_recipe(value: Any) -> Recipe | str:
-    """Return a recipe like `object_recipe`, but one that keeps the identity of the dict behind a
-    view or of an object's `__dict__`, since other variables may refer to it."""
+    """Return the recipe that re-creates an object, as `object_recipe` does, but without copying a
+    dict that the object exposes.
+
+    The object's `__dict__`, or the dict behind a view such as `d.keys()`, is sent as an object of
+    its own, because other variables may refer to it too.
+    """
     kind = type(value)
     if kind in _DICT_VIEWS:
         (viewed,) = gc.get_referents(value)
@@ -127,7 +143,8 @@ def _sets_own_dict(step: Step, value: Any) -> bool:
 
 
 def set_dict(made: Any, attributes: dict[str, Any]) -> None:
-    """Let an object use this dict for its attributes, unless its constructor has set some."""
+    """Make `attributes` the `__dict__` of a new object. If the object's constructor has already set
+    attributes, or its class forbids that, copy the items instead."""
     if not vars(made):
         with suppress(AttributeError, TypeError):  # some compiled classes do not allow it
             object.__setattr__(made, "__dict__", attributes)
@@ -135,7 +152,8 @@ def set_dict(made: Any, attributes: dict[str, Any]) -> None:
 
 
 def _has_resource(kind: type) -> bool:
-    """Return whether a class has a finalizer, but no method that defines how it is copied."""
+    """Return whether instances of a class seem to own a resource that must not be copied: the class
+    has `__del__`, but does not define how it is pickled."""
     names = ("__reduce_ex__", "__reduce__", "__getstate__")
     return hasattr(kind, "__del__") and all(getattr(kind, n) is getattr(object, n) for n in names)
 
@@ -202,8 +220,11 @@ _RECIPES: dict[type, Callable[[Any], Recipe]] = {
 
 
 def part_recipe(value: Any) -> Recipe | None:
-    """Return the recipe of a closure cell, cached function, typing construct or enum member, which
-    an import would normally create. Returns None for other objects."""
+    """Return the recipe of a closure cell, a cached function, a typing construct such as `TypeVar`,
+    or an enum member. Returns None for other objects.
+
+    A worker needs these recipes only if it does not import the module that defines the object.
+    """
     kind = type(value)
     if kind is CellType:
         return Recipe(CellType, ())  # its function fills it
@@ -223,7 +244,8 @@ def part_recipe(value: Any) -> Recipe | None:
 
 
 def lock_recipe(value: Any) -> Recipe | None:
-    """Return the recipe of a new lock or thread-local object in place of an unused one."""
+    """Return a recipe that gives a worker a new, unlocked lock in place of a lock, or a new
+    `threading.local` in place of an empty one. Returns None for other objects."""
     if type(value) is _thread.LockType:
         return Recipe(_thread.allocate_lock, ())
     if type(value) is _thread.RLock or (type(value) is _thread._local and not vars(value)):
@@ -240,7 +262,11 @@ def make_cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
 
 
 def code_recipe(code: CodeType, *, has_positions: bool) -> Recipe:
-    """Return the recipe of code, with its lines for tracebacks."""
+    """Return the recipe that re-creates a code object.
+
+    With `has_positions`, it includes the source lines, for tracebacks. Without, the file name and
+    the line numbers are removed.
+    """
     steps = []
     if has_positions:
         last = max(line or 0 for _, line, _, _ in code.co_positions())
@@ -252,7 +278,8 @@ def code_recipe(code: CodeType, *, has_positions: bool) -> Recipe:
 
 
 def add_lines(code: CodeType, source: list[str]) -> None:
-    """Give tracebacks the lines of code that has no file here, such as a notebook's cell."""
+    """Put the source lines of a code object into `linecache` if its file does not exist here, as
+    for a notebook's cell. Tracebacks can then show them."""
     name = code.co_filename
     if not os.path.isfile(name):
         lines = linecache.cache.setdefault(name, (0, None, [], name))[2]  # type: ignore[misc]
@@ -262,9 +289,10 @@ def add_lines(code: CodeType, source: list[str]) -> None:
 
 
 def function_recipe(function: FunctionType, space: Any, variables: Iterable[str]) -> Recipe:
-    """Return the recipe of a function, which sets some `variables` of its globals.
+    """Return the recipe that re-creates a function with its closure, defaults and attributes.
 
-    `space` is its module, or a dict that stands for its globals.
+    `space` is the module or dict that holds its globals in the worker. The recipe also sets the
+    globals that `variables` names.
     """
     steps = [Step(set_global, (name, function.__globals__[name]), name) for name in variables]
     code, closure = function.__code__, function.__closure__
@@ -306,7 +334,7 @@ def set_fields(function: FunctionType, fields: dict[str, Any]) -> None:
 
 
 def class_attributes(cls: type, *, for_digest: bool) -> dict[str, Any]:
-    """Return the attributes that make an empty class equal to this one."""
+    """Return the attributes that a worker must set on an empty class to re-create `cls`."""
     left_out = set(_LEFT_OUT)
     if for_digest:
         left_out.update(_DERIVED)
@@ -321,7 +349,8 @@ def class_attributes(cls: type, *, for_digest: bool) -> dict[str, Any]:
 
 
 def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
-    """Return the recipe of a class; `module` is the one that has it under its name, or None."""
+    """Return the recipe that re-creates a class. If `module` is not None, the recipe also stores
+    the class in that module, under the class's name."""
     needed_first = ("__module__", "__slots__", "__orig_bases__")
     head = {name: vars(cls)[name] for name in needed_first if name in vars(cls)}
     head["__qualname__"] = cls.__qualname__
@@ -335,8 +364,12 @@ def class_recipe(cls: type, module: Any, *, for_digest: bool) -> Recipe:
 
 
 def make_class(meta: Any, name: str, bases: tuple[type, ...], head: Any, module: Any) -> type:
-    """Return a class with only the attributes in `head`. The Python code of its metaclass and of
-    `__init_subclass__` does not run, since the attributes that follow have its results."""
+    """Create a class that has only the attributes in `head`; the later steps of its recipe set the
+    others.
+
+    The Python code of the metaclass and of `__init_subclass__` is not run. It has already run in
+    the program, and the attributes that are sent contain its results.
+    """
     ancestors = (ancestor for base in bases for ancestor in base.__mro__)
     methods = {base: vars(base).get("__init_subclass__") for base in ancestors}
     hooks = {base: hook for base, hook in methods.items() if isinstance(hook, classmethod)}

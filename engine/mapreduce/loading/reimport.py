@@ -1,8 +1,9 @@
-"""Source analysis of the user's modules: what would happen if a worker imported one again.
+"""Reads the source of the user's modules to predict what would happen if a worker imported them.
 
-The top level of a file has *definitions* (`def`, `class`), *guards* (an `if` that tests `__name__`)
-and other *statements*. An *effect* is a statement that may configure a library, such as
-`pandas.set_option(...)`. No variable shows its result, so a worker gets that only by an import.
+The top level of a file consists of *definitions* (`def`, `class`), *guards* (an `if` that tests
+`__name__`) and other *statements*. An *effect* is a statement that may configure a library, such as
+`pandas.set_option(...)`. Its result is in none of the user's variables and cannot be sent, so a
+worker gets it only by importing the file.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from engine.mapreduce.loading.job_sources import is_user_file, read_source
 
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _WITHOUT_EFFECTS = ("engine", "logging", "os", "pathlib", "shutil", "subprocess", "sys", "warnings")
-"""Modules whose calls are no effects: they act outside the process, or their settings are sent."""
+"""Modules whose calls at the top level of a script are no reason for workers to import the script.
+These calls act outside the process, or change settings that are sent to workers anyway."""
 
 
 def is_importable(module: ModuleType) -> bool:
-    """Return whether `import` would give a worker the code that this process has."""
+    """Return whether importing a module by its name would give a worker the same code as this
+    process has loaded."""
     name, spec = module.__name__, getattr(module, "__spec__", None)
     if spec is None or spec.name != name or getattr(spec, "_initializing", False):
         return False  # a script, or a module that starts its job while it is imported
@@ -61,7 +64,8 @@ def _compiled(source: bytes) -> frozenset[CodeType]:
 
 
 class Script:
-    """The top level of the file of a module, which an import runs."""
+    """Analysis of the top-level code in a module's file, which a worker would run by importing
+    it."""
 
     def __init__(self, module: ModuleType) -> None:
         self._module = module
@@ -86,7 +90,8 @@ class Script:
 
     @property
     def is_guarded(self) -> bool:
-        """Return whether a guard keeps an import from starting the job."""
+        """Return whether a worker can import the file without starting the job again, normally
+        because the job is started under `if __name__ == "__main__"`."""
         running_lines = [
             frame.f_lineno
             for frame in _all_frames()
@@ -99,11 +104,13 @@ class Script:
 
     @property
     def effects(self) -> list[ast.stmt]:
-        """Return the statements that may configure a library."""
+        """Return the top-level statements that may configure a library, such as
+        `pandas.set_option(...)`."""
         return [node for node in self._statements if any(map(self._has_effect, ast.walk(node)))]
 
     def _has_effect(self, node: ast.AST) -> bool:
-        """Return whether a node is like `a.b()` or `a.b[c] = d`, with a module or callable `a`."""
+        """Return whether a syntax node may configure a library: it is a call like `a.b()` or an
+        assignment like `a.b[c] = d`, where `a` is a module, function or class."""
         is_call = isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)
         is_store = isinstance(node, ast.Attribute | ast.Subscript) and type(node.ctx) is ast.Store
         if not is_call and not is_store:
@@ -115,7 +122,8 @@ class Script:
         return callable(root) and module.partition(".")[0] not in _WITHOUT_EFFECTS
 
     def origins_of(self, variables: Iterable[str]) -> list[ast.stmt]:
-        """Return the top-level code that makes these variables, and the variables that it uses."""
+        """Return the top-level statements that set or modify these variables and, recursively,
+        those that set or modify the variables which these statements use."""
         wanted = set(variables)
         origins: list[ast.stmt] = []
         while True:
@@ -134,7 +142,11 @@ class Script:
         return path.partition(".")[0] in classes | _names(self._statements)
 
     def names_outside_import(self, *, is_imported: bool) -> set[str]:
-        """Return the variables and attributes in the top-level code that no worker runs."""
+        """Return the variable and attribute names in the top-level code that only the program runs.
+
+        If workers import the file, that is the code under `if __name__ == "__main__"`. Otherwise it
+        is all top-level code except the definitions of functions and classes.
+        """
         skipped = self._guards if is_imported else self._guards + self._statements
         nodes = list(_walk(skipped))
         renamed = {node.name for node in nodes if isinstance(node, ast.alias) and node.asname}
@@ -145,9 +157,11 @@ class Script:
 def names_of_program(
     modules: Iterable[str], is_of_job: Callable[[Any], bool], *, imports_script: bool
 ) -> set[str]:
-    """Return the names in the code that only the program runs; it may have changed their objects.
+    """Return the names that occur in code which the program runs but workers do not. The program
+    may have modified the objects with these names.
 
-    That code is its script, the user's running functions, and the functions that these name.
+    That code consists of the script's top level, the user's functions that are running now, and the
+    functions that these refer to. Functions for which `is_of_job` returns True are not followed.
     """
     names = Script(sys.modules["__main__"]).names_outside_import(is_imported=imports_script)
     for frame in _all_frames():
@@ -167,7 +181,8 @@ def names_of_program(
 
 
 def _user_namespaces(modules: Iterable[str]) -> Iterator[Mapping[str, Any]]:
-    """Yield the variables of the user's modules among these, and those of their classes."""
+    """Yield the globals of each of these modules that is the user's, and the `__dict__` of each of
+    the user's classes in it."""
     for name in filter(is_user_module, modules):
         space = vars(sys.modules[name])
         yield space
@@ -177,7 +192,8 @@ def _user_namespaces(modules: Iterable[str]) -> Iterator[Mapping[str, Any]]:
 
 
 def _functions_named(name: str, spaces: list[Mapping[str, Any]]) -> Iterator[FunctionType]:
-    """Yield the user's functions that have this name, also those inside a decorator."""
+    """Yield the user's functions that the namespaces in `spaces` hold under `name`, including
+    functions that a decorator has wrapped."""
     for value in (space[name] for space in spaces if name in space):
         for function in (value, *wrapped_functions(value)):
             if type(function) is FunctionType and is_user_file(function.__code__.co_filename):
@@ -200,14 +216,16 @@ def _names(trees: Iterable[ast.AST]) -> set[str]:
 
 
 def _root_name(node: ast.AST) -> str:
-    """Return "a" for an expression like `a.b[0].c()`, or "" if it begins with no name."""
+    """Return the variable with which an expression begins, such as "a" for `a.b[0].c()`, or "" if
+    it does not begin with a variable."""
     while isinstance(node, ast.Expr | ast.Call | ast.Attribute | ast.Subscript):
         node = node.func if isinstance(node, ast.Call) else node.value
     return node.id if isinstance(node, ast.Name) else ""
 
 
 def _changes(statement: ast.stmt) -> set[str]:
-    """Return the variables that a statement sets, or whose method it calls."""
+    """Return the names of the variables that a statement may change, by assigning to them or by
+    calling one of their methods."""
     if isinstance(statement, _DEFINITIONS):
         return {statement.name}
     targets: list[ast.AST] = []

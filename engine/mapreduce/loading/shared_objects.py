@@ -1,13 +1,16 @@
-"""Sharing: restores the identity of objects that were encoded more than once.
+"""Makes references that lead to one object in the program also lead to one object in a worker.
 
-The bytes of a value do not show which of its strings, numbers or table rows are the same object,
-nor what it shares with a variable that another encoder has written. So an encoder lists every
-object in the order in which a decoder makes it; an index in that list is a *position*. The
-positions of one object form a *group*, and a *link* is a position with the number of its group.
-A worker uses the first object of a group for all of its positions.
+The encoded bytes of a value do not show which of its strings, numbers or table rows are the same
+object. Nor do they show what the value shares with a variable that another encoder has written.
 
-For example, `a = [1.5]` and `b = (2.5, a)` in an imported module have the lists `1.5, a` and
-`2.5, 1.5, a, b`. The group of `a` has position 1 of the first list and position 2 of the second.
+So each encoder lists all objects in the order in which the decoder will create them. An index in
+that list is a *position*. All positions that hold the same object form a *group*, and a *link* is a
+position together with the number of its group. A worker uses the first object that it creates for a
+group at all positions of that group.
+
+For example, take the variables `a = [1.5]` and `b = (2.5, a)` of an imported module. Their lists
+are `1.5, a` and `2.5, 1.5, a, b`. The group of `a` consists of position 1 in the first list and
+position 2 in the second.
 
 A string or number that occurs only in very large tables gets no group. The job has no name for it,
 so it cannot be a sentinel, and finding such groups would take ten times as long as the encoding.
@@ -30,37 +33,45 @@ from engine.mapreduce.loading.plain_trees import ATOMS
 from engine.record import Record
 
 BULK_ITEMS_MIN = 100_000
-"""Number of cells from which a table is very large."""
+"""A container with at least this many items counts as a very large table. To save time, the
+identity of strings and numbers that occur only in such tables is not preserved."""
 _SINGLETONS = frozenset(map(id, (None, True, False, "", b"", (), *range(-5, 257))))
-"""Objects that Python has only once."""
+"""The `id`s of the objects that exist only once in any Python process, so that their identity needs
+no restoring."""
 _UNSHARED_REFERENCES = next(map(sys.getrefcount, [object()])) + 1
-"""Reference count of an object that has one position, and one owner in the program."""
+"""The reference count that `ObjectList.candidates` sees for an object which only one container
+holds. An object with a higher count may be shared."""
 _INTERNED = 1
-"""The group of all interned strings. A worker interns them too, as Python does those in code."""
+"""The group number that marks an interned string. The worker interns it too, so that it is the same
+object as an equal constant in the worker's code."""
 
 
 class ObjectList:
-    """The objects of one encoder by position; None for those that a worker must not share."""
+    """All objects that one encoder has written, in the order in which the decoder will create them.
+    None takes the place of an object whose identity a worker must not restore."""
 
     def __init__(self, *objects: Any) -> None:
         self.items = list(objects)
         self._bulk: list[range] = []
-        """The positions of the cells of very large tables."""
+        """The ranges of `items` that hold the contents of very large tables (see
+        `BULK_ITEMS_MIN`)."""
 
     def add_cells(self, cells: Collection[Any]) -> None:
-        """Add the contents of a container, or of one level of a table."""
+        """Append the items of a container, or all objects at one depth of a nested table."""
         if len(cells) >= BULK_ITEMS_MIN:
             self._bulk.append(range(len(self.items), len(self.items) + len(cells)))
         self.items += cells
 
     def truncate(self, size: int) -> None:
-        """Keep only the first objects."""
+        """Remove all objects after the first `size`."""
         del self.items[size:]
         self._bulk = [span for span in self._bulk if span.start < size]
 
     def candidates(self) -> tuple[list[int], list[int]]:
-        """Return the positions that may need a group, since their objects have several references:
-        those outside of very large tables, and those inside."""
+        """Return the indexes of the objects that may be shared, judging by their reference counts.
+
+        The first list has those outside of very large tables, and the second those inside.
+        """
         is_shared = map(gt, map(sys.getrefcount, self.items), repeat(_UNSHARED_REFERENCES))
         outside = list(compress(count(), is_shared))
         inside = []
@@ -77,16 +88,20 @@ class ObjectList:
 
 
 class Sharing(Record):
-    """The groups of all values of a program."""
+    """Tells a worker which of the objects that it decodes were one and the same object in the
+    program. Each such object has a group number."""
 
     links: Mapping[str, tuple[bytes, bytes]] = {}
-    """The links of each encoder, as two arrays: the positions, and their groups."""
+    """For each encoder, two packed arrays of equal length: the indexes of its shared objects in
+    decoding order, and the group number of each."""
     views: array_views.Views = {}  # noqa: RUF012
-    """The base and layout of each group that is a view of an array."""
+    """For each group whose object is a NumPy view, the number of its base array and its position in
+    that base."""
 
 
 def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
-    """Return the groups in the objects of several encoders."""
+    """Find the objects that occur more than once in the lists of these encoders, and give each a
+    group number. Interned strings and NumPy views with a common base are recorded too."""
     arrays = {key: array_views.array_positions(lists[key].items) for key in lists}
     views = array_views.find_views(view for key in lists for view in lists[key].at(arrays[key]))
     outside, inside = {}, {}
@@ -108,8 +123,12 @@ def find_sharing(lists: Mapping[str, ObjectList]) -> Sharing:
 
 
 def _cells_with_identity(objects: ObjectList, cells: list[int], named: dict[int, Any]) -> list[int]:
-    """Return the cells of very large tables whose identity matters: those with a container, with
-    NaN, or with an object that also occurs outside of such tables (`named`, by `id`)."""
+    """Return those indexes in `cells`, the items of very large tables, whose identity a worker must
+    restore.
+
+    These are containers, NaN, and objects that also occur outside of such tables. `named` has the
+    latter, by `id`.
+    """
     return [
         position
         for position, value in zip(cells, objects.at(cells), strict=True)
@@ -126,13 +145,15 @@ def _is_interned(value: Any) -> bool:
 
 
 def _links(positions: list[int], groups: list[int | None]) -> tuple[bytes, bytes]:
-    """Return the positions that have a group, and their groups."""
+    """Drop the positions whose group is None, and return the other positions and their groups as
+    two packed arrays."""
     linked = array("I", compress(positions, groups))
     return linked.tobytes(), array("I", filter(None, groups)).tobytes()
 
 
 class SharedObjects:
-    """The object of each group in a worker."""
+    """A worker's table of the objects that several references share, by group number. It is filled
+    while the program's variables are decoded."""
 
     def __init__(self, sharing: Sharing) -> None:
         self._sharing = sharing
@@ -141,12 +162,14 @@ class SharedObjects:
         """The arrays that hold the memory of views, by their number in `Sharing.views`."""
 
     def links(self, key: str) -> tuple[array[int], array[int]]:
-        """Return the positions of one encoder that have a group, and those groups."""
+        """Return the indexes of the shared objects in the output of the encoder `key`, and the
+        group number of each."""
         positions, groups = self._sharing.links.get(key, (b"", b""))
         return array("I", positions), array("I", groups)
 
     def resolve(self, group: int, made: Any) -> Any:
-        """Return the object of a group. The first object that is `made` for it becomes that."""
+        """Return the one object that this worker uses for a group of shared references. If the
+        group has none yet, the newly decoded object `made` becomes it."""
         if group == _INTERNED:
             return sys.intern(made)
         if group in self._sharing.views and group not in self.by_group:
@@ -157,9 +180,12 @@ class SharedObjects:
         return self.by_group.setdefault(group, made)
 
     def adopt(self, key: str, objects: list[Any]) -> bool:
-        """Use the `objects` of the worker's own, equal value for the groups of a variable.
+        """Register the `objects` in the worker's own value of the variable `key` as the shared
+        ones, so that variables decoded later refer to them. That value must be equal to the
+        program's.
 
-        Returns False, and changes nothing, if that value lacks some of the program's sharing.
+        Returns False, and changes nothing, if the worker has separate objects where the program has
+        one.
         """
         try:
             with self.undone_on_error():
@@ -170,9 +196,11 @@ class SharedObjects:
         return True
 
     def _adopt(self, group: int, own: Any, *, is_whole: bool) -> None:
-        """Use the worker's own object for a group; `is_whole` if it is the variable's value.
+        """Register the worker's own object as the shared object of a group. `is_whole` is True if
+        it is the variable's value itself, and not nested in it.
 
-        Raises _NotShared if the group already has another object, or its view another base.
+        Raises _NotShared if the group already has a different object, or if the object is a NumPy
+        view that does not share its base as it does in the program.
         """
         if group == _INTERNED:
             return
@@ -191,7 +219,8 @@ class SharedObjects:
 
     @contextmanager
     def undone_on_error(self) -> Iterator[None]:
-        """Forget the objects that a block has added if it raises, since they may be incomplete."""
+        """If the `with` block raises, forget the shared objects that it has registered, since they
+        may be only partly decoded."""
         sizes = [(table, len(table)) for table in (self.by_group, self._bases)]
         try:
             yield
@@ -203,23 +232,26 @@ class SharedObjects:
 
 
 class _NotShared(Exception):
-    """Two positions of a group have different objects in the worker."""
+    """Raised if the worker has two separate objects where the program has a single one."""
 
 
 class Linker:
-    """Counts the positions of one decoder, and replaces its objects by those of their groups."""
+    """Restores shared references for one decoder. It counts the objects that the decoder creates,
+    and replaces each duplicate by the object that the worker already has."""
 
     def __init__(self, shared: SharedObjects | None = None, key: str = "") -> None:
         self.complete: set[int] = set()
-        """The `id`s of the groups' objects that were reused, which must not be filled again."""
+        """The `id`s of existing objects that have replaced a newly decoded duplicate. The decoder
+        must not add their contents a second time."""
         self._shared = shared or SharedObjects(Sharing())
         self._positions, self._groups = self._shared.links(key)
         self._position = 0
         self._next_link = 0
-        """Index of the first link at or after `_position`."""
+        """Index into `_positions` of the next shared object that the decoder will create."""
 
     def link(self, made: Any) -> Any:
-        """Return the object for the next position: that of its group, or else the one `made`."""
+        """Take the next object that the decoder has created, and return the object to use for it:
+        the existing one if it is shared, and otherwise `made` itself."""
         position = self._position
         self._position += 1
         if self._next_link == len(self._positions) or self._positions[self._next_link] != position:
@@ -231,7 +263,8 @@ class Linker:
         return self._shared.resolve(group, made)
 
     def link_all(self, items: list[Any]) -> bool:
-        """Replace the objects for the next positions in place; return whether any has changed."""
+        """Take the next objects that the decoder has created, and replace the shared ones in
+        `items` by the existing objects. Return whether any was replaced."""
         start, first = self._position, self._next_link
         self._position += len(items)
         self._next_link = bisect_left(self._positions, self._position, first)

@@ -1,4 +1,5 @@
-"""Recipes for digests: without the addresses, times and orders that differ between runs."""
+"""Describes objects for hashing. It leaves out memory addresses, timestamps and the order of sets,
+which differ between two runs of the same program."""
 
 from __future__ import annotations
 
@@ -15,7 +16,8 @@ _VOLATILE_ATTRIBUTES = {
     "pydantic": ("cls_ref",),
     "joblib": ("timestamp", "_func_code_id"),
 }
-"""Attributes of the objects of each package that hold an address or a time."""
+"""For each package, the attributes of its objects that hold a memory address or a time. They differ
+in every run, so they are not hashed."""
 
 
 def _vocabulary_parts(vocabulary: Any) -> tuple[Any, ...]:
@@ -33,11 +35,16 @@ _PARTS: dict[tuple[str, str], Callable[[Any], tuple[Any, ...]]] = {
     ("multiprocessing.shared_memory", "SharedMemory"): lambda block: (sha256(block.buf).digest(),),
     ("loguru._logger", "Logger"): lambda logger: (),
 }
-"""Functions that return the state of an object whose own recipe differs between runs, by class."""
+"""Special cases for classes whose pickled form differs between runs. Maps (module, class name) to a
+function that returns the parts of an object to hash instead."""
 
 
 def stable_recipe(value: Any, regions: Regions) -> Recipe | str:
-    """Return a recipe that describes an object, but cannot make it. Raises any exception."""
+    """Return a description of an object that is the same in every run, in the form of a `Recipe`.
+    It is only for hashing, and may not suffice to re-create the object.
+
+    If the object cannot be described, this may raise any exception.
+    """
     kind = type(value)
     if parts := _PARTS.get((kind.__module__, kind.__name__)):
         return Recipe(kind, parts(value))

@@ -1,4 +1,5 @@
-"""Makes a class for each step of a pipeline, with the records and options that it has there."""
+"""Derives a subclass for each step of a pipeline. The subclass has the record type, options and
+output settings that the step needs at its position in the pipeline."""
 
 from __future__ import annotations
 
@@ -19,24 +20,30 @@ from engine.static_typing import Any, Sequence
 STEP_MARK = "#"
 """Separates the name of a pipeline from the number of one of its steps."""
 INPUT_ATTRIBUTES = ("records", "record_bytes", "csv_delimiter", *TABLE_SETTINGS)
-"""Attributes of a pipeline that the steps inherit which read its input."""
+"""The attributes that describe a pipeline's input. They are copied to each step that reads this
+input."""
 _OUTPUT_ATTRIBUTES = ("output_format", "output_columns", "parquet_structs", "total_order")
 """Attributes of a pipeline that its last step inherits."""
 
 
 class Place(Record):
-    """The place of a step in its pipeline; the attribute `_engine_place` of its class."""
+    """The position of a step in its pipeline. It is stored in the attribute `_engine_place` of the
+    step's class."""
 
     written: tuple[type[Job], ...]
-    """All steps as the pipeline names them, with those of its loops."""
+    """The classes of all steps as the user has listed them, with each loop replaced by the steps
+    inside it."""
     loop: type[Loop] | None = None
-    """The loop that the step is in; a class of its own for each time that it is named."""
+    """The loop that contains the step, or None. If a pipeline lists one loop twice, each occurrence
+    has a separate subclass here."""
     loop_steps: range = range(0)
-    """Indexes of the steps of that loop."""
+    """The indexes, among all steps of the pipeline, of the steps in the loop that contains this
+    step."""
     reads_input: bool = False
     """True if the step reads the pipeline's input, and not the pairs of another step."""
     further: Any = None
-    """The `left_input` of a join with a further input, or with an earlier step."""
+    """For a join whose left side is an earlier step or an additional input of the pipeline, the
+    `left_input` that the user has declared. None for other steps."""
 
 
 def place_of(job: Job | type[Job]) -> Place | None:
@@ -45,7 +52,8 @@ def place_of(job: Job | type[Job]) -> Place | None:
 
 
 def step_classes(pipeline: type[Job], app: str) -> list[type[Job]]:
-    """Return a subclass of each step. After a final loop, one more copies its result."""
+    """Return one subclass for each step of a pipeline, in order. If the pipeline ends with a loop,
+    an extra step is appended, which copies the loop's result to the output."""
     assert issubclass(pipeline, Pipeline), pipeline
     parts = [pipeline] if issubclass(pipeline, Loop) else _steps_of(pipeline, app)
     inner = [_steps_of(part, app) if issubclass(part, Loop) else [part] for part in parts]
@@ -137,7 +145,8 @@ def _make_copy(pipeline: type[Pipeline], written: tuple[type[Job], ...]) -> type
 
 
 def _check_first_round(app: str, steps: Sequence[type[Job]]) -> None:
-    """Refuse steps of a loop that would get records in the first round, and pairs in the others."""
+    """Raise UsageError if a step in a loop expects the records of the pipeline's input. It would
+    get them only in the first round, and pairs in all later rounds."""
     if wrong := [step for step in steps if step.records != "pairs"]:
         raise UsageError(
             f"{app}: {wrong[0].__name__} is in a loop, so it reads pairs, and not the input; "
@@ -151,5 +160,5 @@ def _options(pipeline: type[Pipeline], step: type[Job], part: type[Job] = Job) -
 
 
 def _declared(cls: type[Job], names: tuple[str, ...]) -> dict[str, Any]:
-    """Return those of these attributes that differ from the defaults of `Job`."""
+    """Return the attributes of `cls` that are in `names` and differ from the defaults of `Job`."""
     return {name: getattr(cls, name) for name in names if getattr(cls, name) != getattr(Job, name)}

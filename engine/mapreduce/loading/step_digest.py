@@ -1,7 +1,9 @@
-"""Digest of the code, values and options that one step of a pipeline uses.
+"""Hashes the code, values and options that one step of a pipeline uses, to detect whether the step
+has changed.
 
-Of a file that defines steps, only the code that this step uses counts, without its line numbers. So
-an edit of one step keeps the digests of the others. The user's other modules count as a whole.
+In a file that defines steps, only the code that this step uses is hashed, without its line numbers.
+Editing one step therefore leaves the hashes of the other steps unchanged. The user's other modules
+are hashed as whole files.
 """
 
 from __future__ import annotations
@@ -25,13 +27,19 @@ from engine.mapreduce.loading.reimport import Script
 from engine.mapreduce.loading.step_classes import place_of
 
 _ARGUMENTS_KEY = " "
-"""Key of the program's arguments among the hashed options. No option has this name."""
+"""The key under which the program's command-line arguments are hashed together with a step's
+options. No real option can have this name."""
 _OF_ALL_STEPS = ("options", "_engine_place", "_engine_earlier")
-"""Attributes of a step that also describe other steps, and so are left out."""
+"""Attributes of a step's class that also describe other steps. They are not hashed, so that a
+change to one step does not invalidate the others."""
 
 
 def step_digest(pipeline: type[Pipeline], step: type[Job], given: Mapping[str, str]) -> str:
-    """Return the digest of a class of `step_classes`; `given` has the options of the request."""
+    """Return a hash of the code, values and options that one step of a pipeline uses.
+
+    `step` is one of the classes that `step_classes` returns. `given` has the options with which the
+    user has started the pipeline.
+    """
     place = place_of(step)
     assert place is not None
     homes = {cls.__module__ for cls in (pipeline, *place.written)}
@@ -64,7 +72,8 @@ def _written_class(step: type[Job]) -> type:
 def _used_options(
     pipeline: type[Pipeline], step: type[Job], given: Mapping[str, str], code: list[bytes]
 ) -> dict[str, Any]:
-    """Return the options of a step, without those of other steps that its code does not name."""
+    """Return the options that can affect a step. An option that only other steps declare is left
+    out, unless its name occurs in `code`, this step's encoded code."""
     place = place_of(step)
     assert place is not None
     declared = {*step.options} - {name for cls in place.written for name in cls.options}
@@ -79,7 +88,8 @@ def _used_options(
 
 
 def _statements(collector: Collector) -> Iterator[ast.stmt]:
-    """Yield the statements that configure libraries, or make objects that cannot be encoded."""
+    """Yield the top-level statements of the user's scripts that must be hashed as source code:
+    those that configure libraries, and those that create objects which cannot be encoded."""
     for name in filter(collector.is_rebuilt, collector.modules):
         script = Script(sys.modules[name])
         if script.is_guarded:

@@ -1,7 +1,7 @@
-"""Digest of a large container, column by column, which is far faster than object by object.
+"""Hashes a large container column by column, which is far faster than object by object.
 
-A *column* lists objects at the same depth. The rows `[{"a": 1}, {"a": 2}]` form one column, their
-keys `"a", "a"` a second, and their values `1, 2` a third.
+A *column* is a list of corresponding objects at the same depth. In `[{"a": 1}, {"a": 2}]`, the two
+dicts form one column, their keys `"a", "a"` a second, and their values `1, 2` a third.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from engine.mapreduce.loading.plain_trees import ATOMS, sorted_set
 
 _SLICE_ITEMS = 1024
 _PRINTED_MODULES = ("datetime", "decimal", "fractions", "ipaddress", "pathlib", "uuid")
-"""Modules whose objects show their whole value in their `repr`."""
+"""Modules whose objects are hashed by their `repr`, because it shows their whole value."""
 _COPY_METHODS = ("__reduce_ex__", "__reduce__", "__new__")
 
 
 class TableDigest:
-    """Digest of one container, which the constructor computes."""
+    """Hash of one large container. The constructor computes it, and leaves the result in `hash`."""
 
     def __init__(self, table: Any) -> None:
         self.hash = sha256()
@@ -34,9 +34,10 @@ class TableDigest:
         """The classes and objects that the hash does not cover, which the caller must encode."""
         self._pack = msgpack.Packer(default=hex, unicode_errors="surrogatepass").pack
         self._numbers: dict[int, int] = {}
-        """Number of the first occurrence of each mutable object, by `id`."""
+        """For each mutable object that was hashed, the sequence number of its first occurrence, by
+        `id`."""
         self._numbered: list[Any] = []
-        """Keeps those objects alive, so that no `id` is used again."""
+        """References to the objects in `_numbers`, which keep their `id`s from being reused."""
         self._columns = deque([[table]])
         while self._columns:
             self._add_column(self._columns.popleft())
@@ -85,13 +86,15 @@ class TableDigest:
             self._columns.append(states)
 
     def _add_items(self, containers: list[Any], *readers: Callable[[Any], Iterable[Any]]) -> None:
-        """Hash the lengths of containers, and queue one column of their items for each reader."""
+        """Hash the length of each container, and queue their contents for hashing. Each of the
+        `readers`, such as `dict.keys`, yields one list of contents from all containers."""
         self._add_atoms(list(map(len, containers)))
         for read in readers:
             self._columns.append(list(chain.from_iterable(map(read, containers))))
 
     def _unseen(self, objects: list[Any]) -> list[Any]:
-        """Hash which of these objects have occurred before, and return the others."""
+        """Return the objects that occur for the first time. Repeated objects are hashed here as
+        references to their first occurrence."""
         start = len(self._numbered)
         self._numbered += objects
         numbers = list(map(self._numbers.setdefault, map(id, objects), count(start)))
@@ -104,7 +107,8 @@ def _is_named_tuple(kind: type) -> bool:
 
 
 def _has_time_zones(objects: list[Any]) -> bool:
-    """Return whether there is a time zone of another library, whose `repr` may have an address."""
+    """Return whether any of these objects has a `tzinfo` from a third-party library. The `repr` of
+    such a time zone may contain a memory address."""
     kinds = {type(getattr(value, "tzinfo", None)) for value in objects}
     return any(kind.__module__ not in ("builtins", "datetime", "zoneinfo") for kind in kinds)
 

@@ -1,7 +1,9 @@
-"""Digests of the variables, functions and classes that a job uses, for `resume`.
+"""Hashes the variables, functions and classes that a job uses, so that `resume` can tell whether
+they have changed.
 
-They are equal in two runs of an unchanged program. Each variable is encoded on its own, and refers
-to functions and classes by name, so a change shows in the digest of the changed variable alone.
+The hashes are equal in two runs of an unchanged program. Each variable is encoded on its own, and
+refers to functions and classes only by name. A change therefore alters only the hash of the changed
+variable, which lets a message name it.
 """
 
 from __future__ import annotations
@@ -38,22 +40,27 @@ from engine.mapreduce.loading.recipes import Recipe, Step
 from engine.mapreduce.loading.table_digest import TableDigest
 
 UNREADABLE = "?"
-"""First character of the digest of a variable whose state cannot be read completely."""
+"""Prefix that marks the hash of a variable whose state could not be read completely, so that a
+change to it may go unnoticed."""
 _DIGITS = 16
 _SLICE_BYTES = 1 << 20
 _IGNORED_ATTRIBUTES = (
     *("_engine_place", "__module__", "__signature__", "_value2member_map_"),
     *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__"),
 )
-"""Attributes of a class that are caches, or describe its surroundings."""
+"""Class attributes that are not hashed, because they are caches, or describe where the class is
+defined and not what it does."""
 _STATELESS_PACKAGES = ("logging", "threading", "_thread")
-"""Packages whose objects do not affect results."""
+"""Packages whose objects, such as loggers and locks, do not affect a job's results. Only their type
+is hashed."""
 
 
 def variable_digests(cls: type[Job]) -> dict[str, str]:
-    """Return the digests by the user's names, such as `LIMIT`, `settings.LEAST` or `Count.least`.
+    """Return a hash for each variable that a job uses, under a name such as `LIMIT`,
+    `settings.LEAST` or `Count.least`.
 
-    Variables with the same name have one digest together. Those of the environment begin with `$`.
+    Variables that have the same name share one hash. The names of environment variables begin with
+    `$`.
     """
     collector = _DigestCollector(cls.__module__)
     try:
@@ -69,7 +76,8 @@ def variable_digests(cls: type[Job]) -> dict[str, str]:
 
 
 def _is_of_program(name: str) -> bool:
-    """Return whether a module is the user's own: a file, a notebook, or one made by hand."""
+    """Return whether a module is the user's own: a source file, a notebook, or a module that the
+    program has created with `ModuleType`."""
     module = sys.modules.get(name)
     if module is None:
         return False
@@ -80,13 +88,15 @@ def _is_of_program(name: str) -> bool:
 
 
 def _qualified(module: str, path: str, own_module: str) -> str:
-    """Return a name as the job's own module would write it."""
+    """Return a variable's name for messages: `module.path`, or only `path` if the variable is in
+    the job's own module or the main script."""
     is_foreign = module not in (own_module, "__main__", "builtins", "")
     return f"{module}.{path}" if is_foreign else path
 
 
 class _DigestCollector(Collector):
-    """Hashes each variable instead of keeping its bytes. The user's modules count as rebuilt."""
+    """Collector that hashes each variable of a job instead of keeping its encoded bytes. It also
+    hashes the functions and classes of all the user's modules."""
 
     encoder: _VariableEncoder
 
@@ -96,7 +106,8 @@ class _DigestCollector(Collector):
         self.encoder = _VariableEncoder(own_module, self._pending.append, self.is_rebuilt)
 
     def add_digest(self, name: str, value: Any) -> None:
-        """Hash a variable, and the definitions, attributes and closure variables it leads to."""
+        """Hash a variable into `digests`. The functions, classes, class attributes and closure
+        variables that it refers to get entries of their own."""
         self.encoder.variables.append((name, value))
         while self.encoder.variables:
             name, value = self.encoder.variables.popleft()
@@ -128,7 +139,8 @@ class _DigestCollector(Collector):
 
 
 class _VariableEncoder(DefinitionEncoder):
-    """Encodes one variable at a time. The parts that have names of their own are left out."""
+    """Encoder that hashes one variable at a time. A function, class or closure variable inside the
+    value is written only as a name, and is queued to be hashed separately."""
 
     def __init__(
         self,
@@ -138,9 +150,11 @@ class _VariableEncoder(DefinitionEncoder):
     ) -> None:
         super().__init__(own_module, on_reference, is_rebuilt, Purpose.DIGEST)
         self.variables: deque[tuple[str, Any]] = deque()
-        """Names and values of the parts that were left out, and are still to be hashed."""
+        """Queue of the variables, functions, classes and closure variables that are still to be
+        hashed, as (name, value)."""
         self._named: dict[str, dict[int, tuple[int, Any]]] = {}
-        """Maps a name to its definitions and closure cells, as {`id`: (number, object)}."""
+        """The functions, classes and closure cells that were met under each name, as {`id`:
+        (number, object)}. The number tells apart objects that have the same name."""
         self._functions: set[FunctionType] = set()
         self._is_in_table = False
 
@@ -162,7 +176,8 @@ class _VariableEncoder(DefinitionEncoder):
     # --- definitions ---
 
     def _reference(self, name: str, key: Any, content: Callable[[], Any]) -> tuple[str, str]:
-        """Return the name and number of a definition or cell. The first call queues its content."""
+        """Return a name and a number that stand for `key`, a function, class or closure cell. The
+        first time that `key` is met, `content()` is queued to be hashed under that name."""
         namesakes = self._named.setdefault(name, {})
         if id(key) not in namesakes:
             namesakes[id(key)] = len(namesakes), key
@@ -194,7 +209,8 @@ class _VariableEncoder(DefinitionEncoder):
         return self._is_rebuilt(module.__name__)
 
     def _without_cell(self, step: Step) -> Step:
-        """Return a step in which a closure variable is only named; its value is queued."""
+        """If a step of a function's recipe sets a closure variable, return a step that only names
+        the variable, and queue its value to be hashed separately. Return other steps unchanged."""
         if step.function is not recipes.set_cell or step.label == "__class__":
             return step
         cell, value = step.arguments
@@ -205,7 +221,8 @@ class _VariableEncoder(DefinitionEncoder):
         return self._reference(name, cls, lambda: self._split_class(cls, name))
 
     def _split_class(self, cls: type, name: str) -> Any:
-        """Queue the attributes of a class, and return the rest of it."""
+        """Queue each attribute of a class to be hashed separately. Return what remains to be
+        hashed: the metaclass and the base classes."""
         for attribute, value in recipes.class_attributes(cls, for_digest=True).items():
             if attribute not in _IGNORED_ATTRIBUTES:
                 is_special = attribute.startswith("__")
@@ -215,8 +232,11 @@ class _VariableEncoder(DefinitionEncoder):
     # --- data ---
 
     def _is_table(self, container: Any) -> bool:
-        """Return whether a container gets a `TableDigest`. Inside a table none does, since the
-        objects there may refer back to it, and would each hash it again."""
+        """Return whether a container is large enough to be hashed by `TableDigest`.
+
+        Containers nested in such a table never are. Their items may refer back to the table, which
+        would then be hashed again for each of them.
+        """
         return len(container) >= ITEMS_MIN and not self._is_in_table
 
     def _write_flat(self, value: Any) -> bool:
@@ -252,7 +272,8 @@ class _VariableEncoder(DefinitionEncoder):
         return super()._copy(value)
 
     def _array_content(self, array: Any) -> Any:
-        """Return the place of an array in its file, or else a hash of its items."""
+        """Return the data that represent a NumPy array in a digest: its location in its file if it
+        is memory-mapped, and otherwise a hash of its items."""
         attributes = {} if hasattr(array, "_mmap") else instance_attributes(array)
         region, offset = self._regions.find(array)
         if region is None or not region.has_lasting_name:
@@ -265,7 +286,8 @@ class _VariableEncoder(DefinitionEncoder):
 
 
 def _hash_items(array: Any) -> bytes:
-    """Return a hash of the items of an array, of which only a slice is copied at a time."""
+    """Return a hash of the items of an array. A large array is read in slices, so that it is never
+    copied as a whole."""
     numpy, digest = sys.modules["numpy"], sha256()
     array = numpy.asarray(array)
     if array.dtype.names:  # the padding between fields has arbitrary bytes
@@ -281,6 +303,8 @@ def _hash_items(array: Any) -> bytes:
 
 
 def _is_unreadable(value: Any) -> bool:
-    """Return whether an object that cannot be encoded has state that is not in a file."""
+    """Return whether an object that cannot be encoded may hold state which the digest misses. Open
+    files and SQLite databases on disk do not count, since the contents of files are never compared.
+    """
     is_file = isinstance(value, io.IOBase) or bool(database_path(value))
     return not is_file and has_unknown_state(value)

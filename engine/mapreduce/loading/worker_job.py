@@ -1,4 +1,5 @@
-"""Creates the job in a worker: from a copy of its program, from the sent state, or by an import."""
+"""Creates the job's instance in a worker. The class comes from the forked program, from the state
+that the program has sent, or from an import of the job's file."""
 
 from __future__ import annotations
 
@@ -14,15 +15,18 @@ _enter_copy: Callable[[int], type[Job]] | None = None
 
 
 def use_copied_class(enter: Callable[[int], type[Job]]) -> None:
-    """Let the workers that this process forks get the class of their job from `enter(node)`."""
+    """Make the workers that are forked from this process call `enter(node)` to get their job's
+    class, instead of loading it by name. `node` is the worker's number."""
     global _enter_copy
     _enter_copy = enter
 
 
 def create_in_worker(config: JobConfig, node: int, own_folder: str = "") -> Job:
-    """Return the job that its program has created before. Raises an EngineError.
+    """Create this worker's own instance of the job that `config` describes. Raises an EngineError
+    if that fails.
 
-    `own_folder` has files that only workers use, so that the import of the job may change them.
+    `node` is the worker's number. `own_folder` is a folder that only workers use, so importing the
+    job may change the files in it.
     """
     if config.app in BUILT_IN:
         return create_job(load_class(config.app), config.app, config.options)

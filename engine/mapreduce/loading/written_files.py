@@ -1,6 +1,7 @@
-"""Keeps a worker that creates a job from emptying a file that the job's program is writing.
+"""Keeps a job's `__init__` in a worker from truncating a file that the user's program is writing.
 
-While a job runs, `.job/written` has the program's host and these files, separated by null bytes.
+While a job runs, `.job/written` lists the program's host name and the paths of these files,
+separated by null bytes.
 """
 
 from __future__ import annotations
@@ -22,14 +23,16 @@ def is_engine_file(path: str) -> bool:
 
 
 def save_written_files(folder: str) -> None:
-    """List the files that this process is writing, in the `.job` folder of its job."""
+    """Save the paths of the files that this process has open for writing in `folder`, the job's
+    `.job` folder, so that workers can avoid truncating them."""
     paths = [one.path for one in list_descriptors() if one.is_written_file]
     with open(os.path.join(folder, _NAME), "wb") as file:
         file.write(os.fsencode("\0".join([os.uname().nodename, *paths])))
 
 
 def read_written_files(folder: str) -> tuple[bool, list[str]]:
-    """Return whether the program runs on this host, and the files that it is writing."""
+    """Return whether the user's program runs on this host, and the paths of the files that it has
+    open for writing. `folder` is the job's `.job` folder."""
     try:
         with open(os.path.join(folder, _NAME), "rb") as file:
             host, *paths = os.fsdecode(file.read()).split("\0")
@@ -40,7 +43,8 @@ def read_written_files(folder: str) -> tuple[bool, list[str]]:
 
 @contextmanager
 def protected(paths: Iterable[str]) -> Iterator[None]:
-    """Let a call of `open` fail that would empty one of these files."""
+    """Inside the `with` block, make `open` raise PermissionError if it would truncate one of these
+    files."""
 
     def check(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "open" and arguments[2] & os.O_TRUNC and not isinstance(arguments[0], int):
