@@ -1,8 +1,8 @@
 """Documents, their blocks of whole records, and the base class of the readers of record formats.
 
-A *document* is a file, a member of an archive or a page of a dump. A *block* is what an executor
-gets at a time: some records of one document, decoded but not parsed. Where a block ends depends
-only on the document and on the size that was asked for, so every process cuts the same blocks.
+A *document* is a file, a member of an archive or a page of a dump. A *block* is the unit that a map
+task processes at a time: some records of one document, decoded but not parsed. Where a block ends
+depends only on the document and on the requested block size, so every process cuts the same blocks.
 """
 
 from __future__ import annotations
@@ -44,21 +44,23 @@ if TYPE_CHECKING:
 NO_END = 1 << 62
 BYTE_ORDER_MARK = "\ufeff"
 _SLACK_BYTES = 4096
-"""Bytes beyond the size of a block in which its end is searched first."""
+"""How many bytes past the target size of a block are read at first, to find the end of its last
+record."""
 
 OnUnreadable = Callable[[int, str], None]
-"""Gets the index of a record that cannot be parsed, and the reason."""
+"""Callback for a record that cannot be parsed. Its arguments are the record's index in its block,
+and the reason."""
 
 
 class RecordTooLong(JobFailed):
-    """A record of a stream has more than `RECORD_BYTES_MAX` bytes."""
+    """Raised if a single record of an input has more than `RECORD_BYTES_MAX` bytes."""
 
 
 class Reading(Record):
     """Settings with which a job reads its inputs."""
 
     records: str
-    """A key of `FORMATS`, or "auto"."""
+    """The format of the records: a key of `FORMATS`, or "auto" to choose one for each file."""
     record_bytes: int = 0
     csv: CsvSettings | None = None
     encoding: str = ""
@@ -66,34 +68,42 @@ class Reading(Record):
     """The values of `--field`, separated by newlines."""
     strip_gutenberg: bool = False
     ngram: tuple[int, str, bool] = (1, "", False)
-    """(words of an n-gram, rule for words, whether it stops at each line end)"""
+    """How n-grams are counted: (words per n-gram, name of the rule that defines a word, True if an
+    n-gram must not cross a line end)."""
     split_bytes: int = 0
-    """Size of a task in a large job."""
+    """Bytes of input for each map task, unless the job is so small that smaller tasks are used."""
     parquet_columns: Sequence[str] = ()
     partition_columns: bool = False
     batches: bool = False
-    """Each block becomes a batch of `map_batch`, so none may depend on earlier tasks."""
+    """True if the job has `map_batch`. Each block is then passed to it as one batch, so block
+    boundaries must not depend on which tasks the worker has read before."""
     has_step_files: bool = False
-    """Besides its own records, the job reads the pairs of an earlier step."""
+    """True if the job also reads the `.pairs` files of an earlier pipeline step, whatever the
+    format of its other inputs is."""
     own_attributes: tuple[str, ...] = ()
-    """Settings that do not apply, because the job uses their names itself."""
+    """Names of the CSV and Parquet settings that are ignored, because the job uses attributes with
+    these names for its own data."""
     extracts: bool = False
-    """Read the text of documents such as HTML and PDF, in place of their bytes."""
+    """True if the job reads the extracted text of documents such as HTML and PDF, and not their raw
+    bytes."""
     has_text_options: bool = False
-    """The job is a built-in one that takes `--extract`, for advice."""
+    """True if the job accepts the flag `--extract`, so that error messages can suggest it."""
     selection: Selection = Selection()
     named_inputs: frozenset[str] | None = None
-    """Paths of the files that were named as INPUTs, and not found in a folder; None if all were."""
+    """Paths of the files that the user has named directly, as opposed to those found in a folder.
+    None means that all files were named directly."""
     group_field: str = ""
-    """Field by whose value the words are counted."""
+    """The field that `--by` names: words are counted separately for each of its values."""
     word_rule: Any = None
     """The `WordRule` of a word count that finds its words with a tokenizer."""
     scratch: str | None = None
-    """Directory for data that must be read out of order, and is not in a file."""
+    """Directory for temporary copies of data that needs random access, such as a zip file inside a
+    tar archive."""
     beat: Callable[[], None] = type(None)
     """Called regularly while data is read, to show that the process does not hang."""
     note: Callable[[InputNote], object] = id
-    """Gets the causes of warnings while records are parsed."""
+    """Callback that receives each `InputNote`, the raw material of a warning, while records are
+    read."""
 
 
 def reading_of(job: Job, encoding: str) -> Reading:
@@ -127,42 +137,55 @@ class Document(Record):
     """A file, a member of an archive, or a page of a dump."""
 
     path: str
-    """Path of the input; for a member, followed by "/" and its name, for a page by its number."""
+    """Path of the input file. For a member of an archive, "/" and the member's name follow. For a
+    page of a dump, "/" and the page's number follow."""
     name: str
-    """First argument of `map`: the base name of a file, the name of a member, a title or a URL."""
+    """The name that `map` gets as its first argument: the base name of a file, the name of an
+    archive's member, or the title or URL of a page."""
     display_name: str
-    """Name in outputs, if that is not `name`."""
+    """The name to show in the output instead of `name`, as when two inputs have the same base name;
+    otherwise ""."""
     format: str
     encoding: str = "utf-8"
     location: str = ""
-    """Local file to which the offsets of its blocks refer, if it is read in ranges."""
+    """Path of the local file, if the document is read in byte ranges. The offsets of its blocks
+    refer to this file."""
     layout: tuple[Any, ...] = ()
-    """Facts from the beginning of the document, such as the header of CSV."""
+    """Data that the format's reader needs for every block of the document, such as the header and
+    delimiter of a CSV file."""
     kind: str = PLAIN
-    """Its kind in the counts of documents, such as "HTML"."""
+    """The type of document, such as "HTML", under which the job's summary counts it."""
 
 
 class Block(Record):
-    """Whole records of a document."""
+    """Consecutive whole records of one document, decoded but not yet parsed."""
 
     document: Document
     data: bytes
     offset: int
-    """Position in the decoded document: in bytes, or in rows for Parquet."""
+    """Where the block starts in the decoded document: a byte offset, or a row number for
+    Parquet."""
     size: int
-    """Bytes of the decoded document that it stands for."""
+    """How many bytes of the decoded document this block accounts for. This can differ from
+    `len(data)`, as for Parquet."""
     line: int
     """Number of its first line, or 0 if that is unknown."""
     context: int = 0
-    """Bytes at the beginning of `data` that only show what came before, for n-grams."""
+    """Number of bytes at the start of `data` that repeat the words before the block, so that
+    n-grams can span two blocks."""
 
 
 class RecordReader:
-    """Cuts documents of one format, and reads and locates their records, which are lines here."""
+    """Base class of the readers of record formats. A reader cuts documents into blocks, parses the
+    records of a block, and locates a record for error messages.
+
+    The default methods treat each line as one record.
+    """
 
     counts_lines = True
     needs_file = False
-    """The reader needs a document out of order: it has `read_file` instead of `read_stream`."""
+    """True if the format needs random access, as Parquet does. Such a reader implements `read_file`
+    instead of `read_stream`."""
 
     def __init__(self, reading: Reading) -> None:
         self.reading = reading
@@ -170,31 +193,37 @@ class RecordReader:
     # --- cutting ---
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Return the ends of ranges about `step` bytes apart; None if the file is a stream."""
+        """Cut a file into byte ranges of about `step` bytes for separate map tasks, and return
+        their end offsets. Returns None if the file can only be read from its beginning."""
         return even_ends(size, step)
 
     def prefers_stream(self, file: BinaryIO, size: int) -> bool:
-        """Return whether each range of a file would decode most of what precedes it again."""
+        """Return whether one worker should decode the whole file for all tasks, because a task that
+        read a byte range would have to decode most of the preceding data again."""
         return False
 
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the records that begin in bytes [start, end) of a plain file."""
+        """Yield blocks with the records that begin in bytes [start, end) of an uncompressed
+        file."""
         first = self.first_record(document, file, start, end)
         source = self.read_from(file, first, end)
         return self.cut(document, source, block_bytes, first, end, int(not first))
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
-        """Yield all records of a document."""
+        """Yield all records of a document in blocks of about `block_bytes`, reading it from start
+        to end."""
         return self.cut(document, source, block_bytes, 0, NO_END, 1)
 
     def read_file(self, document: Document, file: BinaryIO, block_bytes: int) -> Iterator[Block]:
-        """Yield all records of a document, if the reader `needs_file`."""
+        """Yield all records of a document in blocks, from a seekable file. Only readers that set
+        `needs_file` implement this."""
         raise NotImplementedError
 
     def uses_returns(self, source: Source) -> bool:
-        """Return whether carriage returns end the lines of a text, which then has no newline."""
+        """Return whether the lines of a text end with carriage returns alone, as on the classic Mac
+        OS."""
         size = _SLACK_BYTES
         while (data := source.fill(size)).find(b"\n", 0, size) < 0:
             if len(data) < size or size > RECORD_BYTES_MAX:
@@ -203,13 +232,18 @@ class RecordReader:
         return False
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the first end of a record at or after `size`, or 0 if `data` has none."""
+        """Return the first offset in `data` that is at least `size` and at which a record ends, or
+        0 if there is none."""
         return data.find(b"\n", size - 1) + 1
 
     def cut(
         self, document: Document, source: Source, block_bytes: int, offset: int, end: int, line: int
     ) -> Iterator[Block]:
-        """Yield the records that begin before `end`, from a source that is at `offset`."""
+        """Yield blocks of about `block_bytes` with the records that begin before the offset `end`.
+
+        `source` must be positioned at `offset`. `line` is the line number there, or 0 if it is
+        unknown.
+        """
         while offset < end:
             size = min(block_bytes, end - offset)
             data = source.fill(size + _SLACK_BYTES)
@@ -235,7 +269,7 @@ class RecordReader:
             slack = min(8 * slack, RECORD_BYTES_MAX + 1)
 
     def too_long(self, offset: int) -> str:
-        """Return the message for a record above the limit."""
+        """Return the error message for a record near `offset` that is longer than 64 MiB."""
         return (
             f"the line around byte {offset} is longer than 64 MiB; "
             'is this a text file? A job can read whole files with records = "files".'
@@ -252,7 +286,8 @@ class RecordReader:
         return end
 
     def read_from(self, file: BinaryIO, offset: int, end: int) -> Source:
-        """Return a file from `offset` on, of which little more than up to `end` will be read."""
+        """Return a `Source` that reads a file from `offset` on. It can read past `end`, but sizes
+        its reads so that little beyond `end` is fetched needlessly."""
 
         def pieces(at: int) -> Iterator[bytes]:
             while piece := os.pread(file.fileno(), min(abs(end - at), most) + _SLACK_BYTES, at):
@@ -266,17 +301,20 @@ class RecordReader:
     # --- reading ---
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the records of a block, with the text of those that cannot be parsed."""
+        """Parse a block and return its records. A record that cannot be parsed is reported to
+        `on_unreadable`, and its raw text takes its place in the list."""
         raise NotImplementedError
 
     def field_values(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the value of the field for each of the `records`, or None where it is missing."""
+        """Return the value of `--field` in each record of a block, or None for a record that lacks
+        it."""
         return [None] * len(self.records(block, on_unreadable))
 
     # --- locating ---
 
     def position(self, block: Block, index: int) -> int:
-        """Return where a record begins in its block, after any byte-order mark."""
+        """Return the byte offset in a block at which record number `index` begins, after any
+        byte-order mark."""
         before = block.data.split(b"\n", index)[:-1]
         start, mark = sum(map(len, before)) + index, BYTE_ORDER_MARK.encode()
         while block.data.startswith(mark, start):
@@ -284,11 +322,13 @@ class RecordReader:
         return start
 
     def place(self, block: Block, position: int) -> str:
-        """Return a position in a block for messages, such as "byte 120" or "row 7"."""
+        """Describe a position in a block for an error message, such as "byte 120" or "row 7" of the
+        document."""
         return f"byte {block.offset + position}"
 
     def line(self, block: Block, position: int) -> int:
-        """Return the line of a position in a block, or 0. May read the file up to the block."""
+        """Return the line number in the document of a position in a block, or 0 if the format does
+        not count lines. This may read the file from its start up to the block."""
         if not self.counts_lines:
             return 0
         line, left = block.line or 1, 0 if block.line else block.offset

@@ -1,9 +1,14 @@
-"""Files of the buffer through which the worker that decodes a stream passes chunks to the others.
+"""Temporary files through which the worker that decompresses a large input passes chunks of it to
+other workers.
 
-A file lives for the moment between its two workers, and is never synced. It is a series of frames:
-the sizes of an index and of data and their CRC32C (3 x 8 bytes), the index, the data. The index is
-the msgpack of the blocks, each with the size of its data in place of that. In the last frame it is
-a map with the `input_bytes` and `is_last` of the chunk.
+One worker writes a file, and another reads and deletes it. It is never synced. A file is a series
+of frames, each of which has three parts:
+
+* a header of 3 x 8 bytes: the size of the index, the size of the data, and the CRC32C of both;
+* the index, a msgpack list of `Block`s, in which the length of the data replaces the data;
+* the data of these blocks.
+
+The index of the last frame is instead a map with the chunk's `input_bytes` and `is_last`.
 """
 
 from __future__ import annotations
@@ -21,12 +26,12 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES
 from engine.storage.files import unlink_if_exists, write_all
 
 PREFIX = "chunk-"
-"""Beginning of the names of the files in the scratch directory."""
+"""Prefix of the names of chunk files in the scratch directory."""
 _HEADER = struct.Struct("<QQQ")
 
 
 def write_blocks(fd: int, blocks: Iterable[Block]) -> None:
-    """Write blocks; small ones share a frame."""
+    """Write blocks of records to a chunk file. Consecutive small blocks share one frame."""
     index: list[tuple[Any, ...]] = []
     parts: list[bytes] = []
     size = 0
@@ -42,7 +47,8 @@ def write_blocks(fd: int, blocks: Iterable[Block]) -> None:
 
 
 def write_end(fd: int, input_bytes: int, is_last: bool) -> None:
-    """Write the last frame."""
+    """Write the frame that ends a chunk file. It says how many bytes of the input file the chunk
+    covers, and whether it is the input's last chunk."""
     _write_frame(fd, {"input_bytes": input_bytes, "is_last": is_last}, b"")
 
 
@@ -53,7 +59,10 @@ def _write_frame(fd: int, index: Any, data: bytes) -> None:
 
 
 def take_blocks(path: str) -> Iterator[Block | tuple[int, bool]]:
-    """Delete a file; yield its blocks and then (input_bytes, is_last), or as much as is intact."""
+    """Read and delete a chunk file. Yield its blocks, and finally the tuple (input_bytes, is_last).
+
+    If the file is missing or damaged, the iteration ends early, without that tuple.
+    """
     try:
         file = open(path, "rb", buffering=0)
     except FileNotFoundError:
@@ -78,7 +87,7 @@ def take_blocks(path: str) -> Iterator[Block | tuple[int, bool]]:
 
 
 def remove_all(scratch: str) -> None:
-    """Delete the files that a killed job has left."""
+    """Delete all chunk files in a scratch directory, such as those that a killed job has left."""
     for name in os.listdir(scratch):
         if name.startswith(PREFIX):
             unlink_if_exists(os.path.join(scratch, name))

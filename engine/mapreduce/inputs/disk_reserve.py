@@ -1,4 +1,5 @@
-"""`DiskReserve`: free space that the copy of an input leaves to other programs, such as a store."""
+"""`DiskReserve`: stops the copying of an input before it fills the disk, which other programs may
+need."""
 
 from __future__ import annotations
 
@@ -8,12 +9,14 @@ from engine.errors import JobFailed
 
 RESERVE_BYTES_MAX = 1 << 30
 RESERVE_DIVISOR = 10
-"""A disk with little space keeps this part of it, so that a small input can always be saved."""
+"""The space that must stay free is the disk's initial free space divided by this, up to
+`RESERVE_BYTES_MAX`. So a small input can be saved even on a nearly full disk."""
 _CHECK_BYTES = 256 << 10
 
 
 class DiskReserve:
-    """The reserve in `folder` for a copy of the input `name`; `flag` chooses another disk."""
+    """Watches the free space while the input `name` is copied into `folder`. `flag` is the
+    command-line flag that the error message suggests for choosing another disk."""
 
     def __init__(self, folder: str, name: str, flag: str) -> None:
         self._folder, self._name, self._flag = folder, name, flag
@@ -21,7 +24,8 @@ class DiskReserve:
         self._checked = 0
 
     def check(self, size: int) -> None:
-        """Raise JobFailed if the copy, which has `size` bytes now, has reached the reserve."""
+        """Raise JobFailed if the disk's free space has fallen below the reserve. `size` is the
+        number of bytes copied so far."""
         if size < self._checked + _CHECK_BYTES:
             return
         self._checked, disk = size, os.statvfs(self._folder)

@@ -1,4 +1,5 @@
-"""Numbers of documents by their kind and outcome, which travel as notes."""
+"""Counts a job's documents by kind (such as PDF) and outcome (such as skipped). Workers report the
+counts as `InputNote`s."""
 
 from __future__ import annotations
 
@@ -7,14 +8,18 @@ from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable
 
 DOCUMENTS = "documents"
-"""Kind of the notes that count. Their `path` is a kind of document and an outcome."""
+"""Kind of the `InputNote`s that count documents. Their `path` holds the kind of document and the
+outcome, as in "PDF read"."""
 READ, STRIPPED, SKIPPED, EMPTY = OUTCOMES = "read", "stripped", "skipped", "empty"
-"""A document is read, skipped or empty. One that is read may also be stripped of its licence."""
+"""The outcomes by which documents are counted. Each document is read, skipped or empty. One that is
+read also counts as stripped if `--strip-gutenberg` has found a licence in it."""
 PLAIN, BINARY_FILE, OTHER = "text", "binary", "other"
-"""Kinds of documents beside those of `extraction.kinds`."""
+"""The kinds under which documents are counted if no text is extracted from them: plain text, binary
+files, and unreadable files of other kinds."""
 REFUSED = "refused"
-"""Kind of a note without a path, which counts the documents that were left out without
-`--skip-unreadable`. Its `detail` is the error of the first one."""
+"""Kind of the `InputNote` that counts the unreadable documents which were left out although
+`--skip-unreadable` was not given. Its `path` is empty, and its `detail` is the error of the first
+such document."""
 _SHOWN_MAX = 3
 _WARNINGS = {
     UNREADABLE: "left out {} that cannot be read",
@@ -25,12 +30,14 @@ _WARNINGS = {
 
 
 def count_note(kind: str, outcome: str, amount: int = 1) -> InputNote:
-    """Return the note that counts documents."""
+    """Return an `InputNote` that adds `amount` to the count of documents with this kind and
+    outcome."""
     return InputNote(DOCUMENTS, f"{kind} {outcome}", amount)
 
 
 def unreadable_notes(path: str, reason: str, kind: str = OTHER) -> tuple[InputNote, InputNote]:
-    """Return the notes that count and name a file that cannot be read."""
+    """Return two `InputNote`s for a file that cannot be read: one counts it as skipped, and the
+    other names it with the reason."""
     return count_note(kind, SKIPPED), InputNote(UNREADABLE, path, 1, detail=reason)
 
 
@@ -45,7 +52,8 @@ def document_counts(notes: Iterable[InputNote]) -> dict[str, dict[str, int]]:
 
 
 def named_documents(notes: Iterable[InputNote]) -> list[dict[str, str]]:
-    """Return the documents that were left out or are doubtful, sorted, as `--json` has them."""
+    """Return the name, problem and reason of each document that was left out or whose text is
+    doubtful. This is the sorted list that `--json` prints."""
     rows = {(one.path, one.kind, one.detail) for one in notes if one.kind in _WARNINGS and one.path}
     return [{"name": name, "problem": kind, "reason": why} for name, kind, why in sorted(rows)]
 

@@ -1,4 +1,5 @@
-"""Reads a file as blocks: unpacks it, decodes each of its documents, and cuts them."""
+"""Reads an input file as blocks of records: unpacks it, decodes each document in it, and cuts these
+into blocks."""
 
 from __future__ import annotations
 
@@ -57,17 +58,28 @@ if TYPE_CHECKING:
     from engine.mapreduce.inputs.extraction.extractor import Extractor
 
 BUNDLE, RAW_DOCUMENT, NOTES = "bundle", "raw document", "notes"
-"""Format names of the blocks that `expand` replaces: members of a tar archive, a document whose
-text is not extracted yet, and notes in the `layout`. A stream may be decoded by another worker, and
-more than once, so its notes only count where its blocks do."""
+"""Format names of the special blocks that hold no records yet, and that `DocumentReader.expand`
+processes:
+
+* `BUNDLE`: a raw part of a tar archive, with several small members.
+* `RAW_DOCUMENT`: a document whose text is not extracted yet.
+* `NOTES`: `InputNote`s, stored in the document's `layout`. They travel as a block so that they are
+  counted once, by the task that maps it, however often and wherever the file is decoded.
+"""
 FOUND_DOCUMENT = "found document"
-"""Like `RAW_DOCUMENT`, for one that was not named as an INPUT, but found in a folder or archive."""
+"""Format name of a block that holds a document whose text is not extracted yet, if the document was
+found in a folder or archive. Unlike a `RAW_DOCUMENT`, which the user has named, it is skipped if it
+is unreadable."""
 BUNDLE_BYTES_MAX = 512 << 10
 _UNREADABLE = (UnreadableFile, DamagedFile, DamagedInput)
 
 
 class DocumentReader:
-    """Reads the inputs of one job. `several`: it has more than one. `memory` is a worker's."""
+    """Reads the input files of one job as blocks of records.
+
+    `several` is True if the job has more than one input file. `memory` is a worker's memory budget,
+    which limits the threads that decompress.
+    """
 
     def __init__(self, reading: Reading, several: bool = False, memory: int = 0) -> None:
         self.reading, self.several = reading, several
@@ -119,9 +131,11 @@ class DocumentReader:
     def cut(
         self, entry: InputFile, step: int, *, shares_chunks: bool = False
     ) -> Sequence[int] | None:
-        """Return the ends of the ranges of a file, or None if it is read as a stream.
+        """Cut a large file into byte ranges of about `step` bytes, and return their end offsets.
+        Returns None if the file must be read from its beginning, as a stream.
 
-        `shares_chunks`: the reader of a stream can pass its chunks to other workers.
+        `shares_chunks` is True if the worker that decodes a stream can pass its chunks to other
+        workers.
         """
         if is_url(entry.source):
             return None
@@ -137,7 +151,8 @@ class DocumentReader:
         return None
 
     def plain_format(self, entry: InputFile, file: BinaryIO) -> str:
-        """Return the format of a local file, or "" if it may need to be unpacked or decoded."""
+        """Return the record format of a local file that can be read directly, at any offset.
+        Returns "" if the file may have to be decompressed, converted or extracted first."""
         head = os.pread(file.fileno(), HEAD_BYTES, 0)
         name = self.format_of(entry.source or entry.path, head)
         content = FORMATS[name].content
@@ -162,7 +177,8 @@ class DocumentReader:
     def read_range(
         self, entry: InputFile, display_name: str, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the records that begin in bytes [start, end) of a plain file."""
+        """Yield blocks with the records that begin in bytes [start, end) of an uncompressed local
+        file."""
         location = entry.source or entry.path
         with open(location, "rb") as file:
             name = self.format_of(location, os.pread(file.fileno(), HEAD_BYTES, 0))
@@ -183,8 +199,9 @@ class DocumentReader:
     ) -> Generator[Block, None, None]:
         """Yield all records of a file, in blocks of about `size` bytes.
 
-        `open_file` may be called twice. With `bundles`, the blocks must be passed to `expand`.
-        Raises UsageError for files without plain text, JobFailed for damaged ones, and OSError.
+        `open_file` may be called twice. With `bundles`, some of the work is left undone, so that
+        another worker can do it: the blocks must then be passed through `expand`. Raises UsageError
+        for files without plain text, JobFailed for damaged ones, and OSError.
         """
         path, _, location, is_spooled = entry
         names, notes = (path, path.rpartition("/")[2], display_name), _Notes()
@@ -209,7 +226,11 @@ class DocumentReader:
         return blocks if bundles else self.expand(blocks, size)
 
     def expand(self, blocks: Iterable[Block], size: int) -> Generator[Block, None, None]:
-        """Yield the blocks of records for blocks of any format, and pass on the notes."""
+        """Turn the blocks from `read(..., bundles=True)` into blocks of records.
+
+        Bundles of tar members are unpacked, the text of raw documents is extracted, and the
+        `InputNote`s in a `NOTES` block are passed to `Reading.note`.
+        """
         for block in blocks:
             name = block.document.format
             if name in FORMATS:
@@ -240,7 +261,8 @@ class DocumentReader:
         size: int,
         read_input: Callable[[OpenInput], Iterable[Block]] | None,
     ) -> Generator[Block, None, None]:
-        """Yield the blocks of what an input or a bundle unpacks to, and those of its notes."""
+        """Yield the blocks of each of the unpacked `files`. The `InputNote`s that arise follow each
+        file in a `NOTES` block."""
         has_begun = read_input is None
         try:
             for found in files:
@@ -272,14 +294,17 @@ class DocumentReader:
     # --- files that cannot be read ---
 
     def _is_named(self, path: str) -> bool:
-        """Return whether an input file was named as an INPUT."""
+        """Return whether the user has named this input file directly, and not only its folder or a
+        pattern."""
         return self.reading.named_inputs is None or path in self.reading.named_inputs
 
     def _leaves_out(self, error: Exception, *, is_named: bool, has_begun: bool = False) -> bool:
-        """Return whether the job goes on without a file; `has_begun`: some of it has been read.
+        """Return whether the job skips a file with this error, instead of failing. `has_begun` is
+        True if some of its records were already yielded.
 
-        A job that extracts text leaves out what a folder or an archive holds, but only as a whole:
-        how much is read before an error depends on the number of workers.
+        With `--skip-unreadable` it always does. Without that flag, a job that extracts text skips
+        an unreadable file that it has found in a folder or archive. It must not have read any of it
+        yet, since how much is read before an error depends on the number of workers.
         """
         if self._skips:
             return True
@@ -290,7 +315,8 @@ class DocumentReader:
     def _skipping(
         self, found: OpenInput, blocks: Iterable[Block], notes: _Notes
     ) -> Iterator[Block]:
-        """Yield the blocks of a document, up to an error that the job passes over."""
+        """Yield the blocks of a document. If reading it fails and the job may skip the document,
+        stop, and add the reason to `notes`."""
         has_begun = False
         try:
             for block in blocks:
@@ -303,13 +329,15 @@ class DocumentReader:
             notes += self._notes_of(found.path, error, has_begun=has_begun)
 
     def _skip_member(self, notes: _Notes, path: str, error: Exception) -> None:
-        """Add the notes for a member of an archive that cannot be opened, or raise its error."""
+        """Record in `notes` that an unreadable member of an archive is skipped, or raise its error
+        if the job may not skip it."""
         if not self._leaves_out(error, is_named=False):
             raise error
         notes += self._notes_of(path, error)
 
     def _notes_of(self, path: str, error: Exception, *, has_begun: bool = False) -> list[InputNote]:
-        """Return the notes for a file that is left out."""
+        """Return the `InputNote`s which report that a file was skipped, or only partly read,
+        because of `error`."""
         reason, kind, message = "damaged", "", f"{path} is damaged ({error}); copy it again."
         if isinstance(error, UnreadableFile):
             path, reason, kind = error.name or path, error.reason, error.kind
@@ -320,7 +348,8 @@ class DocumentReader:
         return [*unreadable_notes(path, reason, kind or OTHER), *refused]
 
     def _with_advice(self, error: UnreadableFile) -> str:
-        """Return the message for a file, with the options of this job that help."""
+        """Return the message of the error for an unreadable file, extended by the flags or settings
+        with which this job could read or skip the file."""
         if error.name:  # the extractor has added them
             return str(error)
         text = str(error).removesuffix(".")
@@ -350,9 +379,11 @@ class DocumentReader:
         return self._read_document(found, names, found.member, None, size, notes)
 
     def as_block(self, names: tuple[str, str, str], data: bytes, size: int) -> Block | None:
-        """Return the only block of a small, plain text; None if the text may need any other step.
+        """Return a small, plain UTF-8 text as a single block. Returns None if the file may need
+        more work, such as decompression or conversion.
 
-        This shortcut halves the cost of a file. `names` are the first fields of its `Document`.
+        This fast path halves the cost of a small file. `names` are the `path`, `name` and
+        `display_name` of its `Document`.
         """
         name = self._plain_format
         if not name or not 0 < len(data) <= size or 0 in data or not is_plain_file(names[0], data):
@@ -433,7 +464,8 @@ class DocumentReader:
     def _decode(
         self, found: OpenInput, head: bytes, open_again: Callable[[], OpenInput] | None
     ) -> tuple[Source, str]:
-        """Return a text as UTF-8, and the encoding in which it is read."""
+        """Detect the encoding of a text. Return a source that yields the text as UTF-8, and the
+        name of the detected encoding."""
         from engine.mapreduce.inputs.decoding import text_encodings
 
         file_types.check_supported(found.path, head)
@@ -446,7 +478,8 @@ class DocumentReader:
         return Source(b"", text_encodings.transcode(found.source, encoding)), encoding
 
     def _is_utf8(self, found: OpenInput, open_again: Callable[[], OpenInput] | None) -> bool:
-        """Return whether all of a file is UTF-8, or the first 64 MiB of a member."""
+        """Return whether a file is valid UTF-8. Of an archive's member, which cannot be opened a
+        second time, only the first 64 MiB are checked."""
         from engine.mapreduce.inputs.decoding.text_encodings import is_all_utf8
 
         size = 1 << 20
@@ -471,7 +504,8 @@ class DocumentReader:
         return Extractor(self.reading)
 
     def check_packages(self, inputs: Iterable[InputFile]) -> None:
-        """Raise UsageError if the name or the head of an input shows that a package is missing."""
+        """Raise UsageError if extracting the text of an input needs a package that is not
+        installed. Inputs are judged by their names and first bytes."""
         if self._kind_of:
             from engine.mapreduce.inputs.extraction import kinds
 
@@ -481,7 +515,8 @@ class DocumentReader:
                         kinds.check_installed(path, kind)
 
     def close(self) -> None:
-        """End the process that extracts documents, until it is needed again."""
+        """Stop the helper process that extracts text from documents. It starts again when it is
+        needed."""
         if "_extractor" in vars(self):
             self._extractor.close()
 
@@ -512,10 +547,11 @@ class DocumentReader:
 
 
 class _Notes(list[InputNote]):
-    """Notes that wait for the end of a document, the same place in each reading of a stream."""
+    """The `InputNote`s that are held back until the end of a document. This puts them at the same
+    position among the blocks each time that a file is decoded."""
 
     def take(self) -> Block:
-        """Return the notes as a block, and forget them."""
+        """Return the collected notes as a block of the format `NOTES`, and clear the list."""
         block = Block(Document("", "", "", NOTES, "", "", tuple(self)), b"", 0, 0, 0)
         self.clear()
         return block

@@ -1,4 +1,5 @@
-"""Notices the editions of a book of Project Gutenberg: `98.txt`, `98-0.txt` and `98-8.txt`."""
+"""Detects when a job reads one Project Gutenberg book in several editions, such as `98.txt`,
+`98-0.txt` and `98-8.txt`."""
 
 from __future__ import annotations
 
@@ -9,13 +10,16 @@ _edition = re.compile(
     r"((?:.*/)?)([1-9]\d{0,5})-[08](\.txt(?:\.[a-z0-9-]+)?|\.zip)", re.DOTALL
 ).fullmatch
 _KEPT_FIRST = ("-0", "-8", "")
-"""UTF-8, Latin-1 and ASCII."""
+"""The endings of the names of a book's editions, the best first: "-0" is UTF-8, "-8" is Latin-1,
+and no ending is ASCII."""
 _SERIES = ("-1", "-2", "-7", "-9")
-"""Neighbors that show numbered parts or months."""
+"""If a file with one of these endings exists too, then "-0" and "-8" just number parts or months,
+and do not mark editions."""
 
 
 def find_editions(paths: Iterable[str], is_read: Callable[[str], bool]) -> dict[str, list[str]]:
-    """Return the names of the other editions by the path of the best, for the books in `paths`."""
+    """Find the books of which the job reads several editions. Return a dict from the path of each
+    book's best edition to the file names of its other editions."""
     books = {}
     for folder, number, suffix in dict.fromkeys(
         one.groups() for one in map(_edition, paths) if one
@@ -28,7 +32,8 @@ def find_editions(paths: Iterable[str], is_read: Callable[[str], bool]) -> dict[
 
 
 def describe_editions(books: dict[str, list[str]]) -> str:
-    """Return the warning for a result of `find_editions`, without a full stop."""
+    """Return the warning that some books were read in several editions, without a final full stop.
+    `books` is a result of `find_editions`."""
     kept, names = min(books.items())
     flags = " ".join(f"--exclude {name}" for name in names)
     text = f"{kept} and {' and '.join(names)} seem to be editions of one book, and each was read"

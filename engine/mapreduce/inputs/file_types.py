@@ -29,7 +29,8 @@ COMPRESSED: dict[str, tuple[bytes, ...]] = {
 """First bytes of compressed files."""
 HADOOP_SNAPPY, HADOOP_LZ4 = "Hadoop's Snappy", "Hadoop's lz4"
 HADOOP_CHUNK_MAX = 4 << 20
-"""Limit of a chunk of these two codecs, for which Hadoop's default is 256 KiB."""
+"""Maximum size of one compressed chunk in Hadoop's Snappy and lz4 formats. Hadoop's default size is
+256 KiB."""
 UNSIGNED = {
     ".deflate": "zlib",
     ".zz": "zlib",
@@ -40,7 +41,7 @@ UNSIGNED = {
     ".lzo": "LZO",
     ".lzo_deflate": "LZO",
 }
-"""Compressions without a signature, by the suffix of their files."""
+"""The compressions that have no magic number, and so are recognized by the file's suffix."""
 TAR_SUFFIXES = (".tar", ".tgz", ".tbz2", ".txz", ".tzst")
 ZIP = (b"PK\x03\x04", b"PK\x05\x06", b"PK\x07\x08")
 ZIPPED_DOCUMENTS = (".docx", ".pptx", ".xlsx", ".odt", ".odp", ".ods", ".epub")
@@ -63,7 +64,8 @@ PARQUET = "a Parquet file"
 _PDF, _DOCX, _EPUB = "a PDF document", "a Word document", "an e-book (EPUB)"
 _ODT, _PPTX = "an OpenDocument text", "a PowerPoint presentation"
 _EXTRACTED = {_PDF: "PDF", _DOCX: "docx", _EPUB: "EPUB", _ODT: "odt", _PPTX: "pptx"}
-"""Names of these files in `extraction.kinds`."""
+"""Maps the description of a file type, as messages give it, to its key in
+`extraction.kinds.KINDS`."""
 
 UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"%PDF-",), _PDF, AS_TEXT),
@@ -84,15 +86,19 @@ UNSUPPORTED: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"Obj\x01",), "an Avro file", AS_CSV),
     ((b"SQLite format 3\0",), "an SQLite database", "export its tables as CSV"),
 )
-"""First bytes of formats whose text is not plain, their description, and advice. Images and
-programs are not among them: a directory of web pages has some of them, and they add few words."""
+"""The formats that cannot be read as plain text, as (magic numbers, description, advice).
+
+Images and executables are not listed, and so cause no error: a directory of web pages usually has
+some, and they add few words.
+"""
 UNSUPPORTED_IF_BINARY: tuple[tuple[tuple[bytes, ...], str, str], ...] = (
     ((b"ORC",), "an ORC file", TO_PARQUET.format("pyarrow.orc.read_table")),
     ((b"FEA1",), "a Feather (Arrow) file", TO_PARQUET.format("pyarrow.feather.read_table")),
     ((b"PAR1",), PARQUET, AS_PARQUET),
     ((b"PARE",), "an encrypted Parquet file", "write it again without encryption"),
 )
-"""The same for first bytes with which a text may begin too."""
+"""More formats that cannot be read as plain text, as (magic numbers, description, advice). A text
+could begin with these letters too, so they count only in a file that has binary data."""
 
 OFFICE = (
     ("word/", _DOCX, AS_TEXT),
@@ -100,7 +106,8 @@ OFFICE = (
     ("ppt/", _PPTX, AS_TEXT),
     ("", "an Office document", AS_TEXT),
 )
-"""Folders inside Office Open XML files."""
+"""The types of Office Open XML documents, as (folder in the zip file that identifies the type,
+description, advice)."""
 MIME_TYPES = (
     ("application/epub+zip", _EPUB, AS_TEXT),
     ("application/vnd.oasis.opendocument.text", _ODT, AS_TEXT),
@@ -108,7 +115,8 @@ MIME_TYPES = (
     ("application/vnd.oasis.opendocument.presentation", "an OpenDocument presentation", _AS_PPTX),
     ("application/vnd.oasis.opendocument", "an OpenDocument file", AS_TEXT),
 )
-"""Beginnings of the member `mimetype`."""
+"""The types of zip-based documents that have a member `mimetype`, as (beginning of that member,
+description, advice)."""
 
 _PACKED = (*ZIP, *(prefix for prefixes in COMPRESSED.values() for prefix in prefixes))
 _NOT_TEXT = (*_PACKED, *UTF16_MARKS, *(prefix for row in UNSUPPORTED for prefix in row[0]))
@@ -117,23 +125,27 @@ _MARKUP_SUFFIXES = frozenset((*MARKDOWN_SUFFIXES, *LATEX_SUFFIXES))
 _ARCHIVE_SUFFIXES = (".zip", *TAR_SUFFIXES)
 _PACKED_SUFFIXES = frozenset((*COMPRESSED_SUFFIXES, *TAR_SUFFIXES, *UNSIGNED))
 _PACKED_ENDS = frozenset(suffix[-3:] for suffix in _PACKED_SUFFIXES)
-"""A quicker first test, since it is made for each small file."""
+"""The last three characters of each suffix of a compressed file or archive. They allow a quick
+first test, which matters because it runs for every small file."""
 _CONTROLS = bytes((*range(1, 9), *range(14, 27), *range(28, 32)))
 _STAND_INS = (
     ((b"<!doctype html", b"<html", b"<head"), "a web page"),
     ((b"<error>",), "the error message of a server"),
     ((b"version https://git-lfs",), "a pointer of Git LFS"),
 )
-"""Beginnings of texts that are saved in place of a file, in lower case."""
+"""What a failed download may contain instead of the expected file, as (beginnings in lower case,
+description)."""
 _REPLIES = (b"{", b"400", b"401", b"403", b"404", b"not found", b"forbidden", b"unauthorized")
-"""More of them, which are only trusted in place of an archive: data may begin like this too."""
+"""Beginnings of a server's error messages, in lower case. Real data can begin like this too, so
+they indicate a failed download only in a file that should be an archive."""
 
 
 class UnreadableFile(UsageError):
-    """A file that `--skip-unreadable` leaves out: unsupported, encrypted or over a limit.
+    """Raised for a file that is unsupported, encrypted or over a limit. With `--skip-unreadable`,
+    the job skips the file instead of failing.
 
-    `reason` is a few words for the warning. `kind` is set for the kinds of documents that are
-    extracted, and `name` if the warning should not show the path.
+    `reason` is a few words for the warning. `kind` is the kind of document, if its text can be
+    extracted. `name`, if given, replaces the path in the warning.
     """
 
     def __init__(
@@ -144,22 +156,29 @@ class UnreadableFile(UsageError):
 
 
 class PartlyUnreadable(UnreadableFile):
-    """An unreadable file of which a part may already be counted."""
+    """Raised for a file that turns out to be unreadable after the job may already have processed
+    some of its records."""
 
 
 class DamagedFile(JobFailed):
-    """A damaged file, which `--skip-unreadable` leaves out too."""
+    """Raised for a damaged or incomplete file. With `--skip-unreadable`, the job skips the file
+    instead of failing."""
 
 
 def is_plain_text(data: bytes) -> bool:
-    """Return whether a file that begins with `data` is neither packed, a document nor UTF-16."""
+    """Return whether a file that begins with `data` can be read as text directly: it is not
+    compressed, an archive, a document such as PDF, or UTF-16."""
     if data[:2] in _NOT_TEXT_STARTS and data.startswith(_NOT_TEXT):
         return False
     return data.find(0, 0, HEAD_BYTES) < 0
 
 
 def is_plain_file(path: str, data: bytes) -> bool:
-    """Return whether a file that begins with `data` is a plain text, also in view of its name."""
+    """Return whether a file that begins with `data` can be read as text directly.
+
+    Unlike `is_plain_text`, this also checks the file's suffix, which can reveal a compression
+    without a magic number, or a failed download.
+    """
     if path[-3:].lower() not in _PACKED_ENDS and "#" not in path:
         return is_plain_text(data)
     is_plain = is_plain_text(data) and not compression_of(path, data)
@@ -171,7 +190,8 @@ def _suffix(path: str) -> str:
 
 
 def has_name_of_markup(path: str) -> bool:
-    """Return whether the name of a file shows markup that may begin like prose."""
+    """Return whether a file has the suffix of Markdown or LaTeX, two formats whose content may
+    begin like plain prose."""
     return not path.endswith(".txt") and _suffix(without_compression(path)) in _MARKUP_SUFFIXES
 
 
@@ -182,9 +202,11 @@ def _has_controls(data: bytes) -> bool:
 
 
 def failed_download(path: str, data: bytes) -> str:
-    """Return why a plain text cannot be the compressed file or archive that its name shows, or "".
+    """Check a file that is named like a compressed file or archive, but contains text. If it looks
+    like a failed download, return why, such as "it is a web page". Otherwise return "".
 
-    Other texts are accepted, since browsers and servers decompress files and keep their names.
+    Other text under such a name is accepted, since browsers and servers may decompress a file and
+    keep its name.
     """
     suffix = _suffix(path)
     if suffix not in _PACKED_SUFFIXES or suffix in UNSIGNED:
@@ -203,7 +225,8 @@ def failed_download(path: str, data: bytes) -> str:
 
 
 def is_unknown_binary(data: bytes) -> bool:
-    """Return whether a file that begins with `data` has NUL bytes, and no known first bytes."""
+    """Return whether a file that begins with `data` has NUL bytes, but no magic number of a known
+    format."""
     return not is_plain_text(data) and not data.startswith(_NOT_TEXT) and not _identify(data)
 
 
@@ -219,7 +242,8 @@ def is_packed(path: str, data: bytes) -> bool:
 
 
 def compression_of(path: str, data: bytes) -> str:
-    """Return the name in `COMPRESSED` or `UNSIGNED` for a file that begins with `data`, or ""."""
+    """Return the name of the compression, such as "gzip", of a file that begins with `data`, or ""
+    if it is not compressed."""
     for name, prefixes in COMPRESSED.items():
         if data.startswith(prefixes):
             return name
@@ -231,12 +255,14 @@ def compression_of(path: str, data: bytes) -> str:
 
 
 def without_compression(path: str) -> str:
-    """Return the name of the file that a compressed file contains."""
+    """Return a path without its last suffix if that is the suffix of a compression or archive, such
+    as `a.csv` for `a.csv.gz`."""
     return path[: path.rfind(".")] if _suffix(path) in _PACKED_SUFFIXES else path
 
 
 def is_tar_header(header: bytes) -> bool:
-    """Return whether these bytes are a tar header, which contains the sum of its own bytes."""
+    """Return whether 512 bytes are a tar header, by verifying the checksum that such a header
+    contains."""
     field = header[148:156]
     digits = field.strip(b" \0")
     if len(header) < TAR_HEADER_BYTES or not digits or digits.strip(b"01234567") or 0 not in header:
@@ -255,7 +281,8 @@ def looks_like_json_lines(data: bytes) -> bool:
 
 
 def _identify(data: bytes) -> tuple[str, str] | None:
-    """Return the description and the advice for a file that begins with `data`, if it has any."""
+    """Return (description, advice) if a file that begins with `data` is in a known format that is
+    not plain text, and otherwise None."""
     for prefixes, what, advice in UNSUPPORTED:
         if data.startswith(prefixes):
             return what, advice
@@ -305,6 +332,7 @@ def check_zip_supported(path: str, names: Sequence[str], read: Callable[[str], b
 
 
 def unsupported(path: str, what: str, advice: str) -> UnreadableFile:
-    """Return the error for a file that is `what` instead of a text."""
+    """Return the error for a file that is not plain text. `what` says what it is instead, such as
+    "a PDF document"."""
     message = f"{path} is {what}, not a text file; {advice}."
     return UnreadableFile(message, what, _EXTRACTED.get(what, ""))

@@ -1,7 +1,8 @@
-"""Rules for the names in a folder, which local folders, URLs and archives have in common.
+"""Refuses input folders that would give wrong results if their files were simply read. The rules
+apply to local folders, URLs and archives.
 
-Some folders are more than a list of files. A Delta, Iceberg or Hudi table keeps the files of
-deleted and replaced rows, and the unfinished output of a job lacks some of its files.
+A Delta, Iceberg or Hudi table keeps the files of deleted and replaced rows. The output folder of an
+unfinished job lacks some of its files.
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ _HUDI_DATA = r"_\d+-\d+-\d+_\d{14,17}\.parquet(?:/|$)"
 
 
 class _TableFormat(Record):
-    """A format of tables, recognised by the names in its folder of metadata."""
+    """A table format such as Delta or Iceberg. It is recognised by the file names in the table's
+    metadata folder."""
 
     what: str
     log_name: str
-    """Pattern of a name in the folder of metadata."""
+    """Regular expression for the names of the files in such a table's metadata folder."""
     export: str
     """Python code that writes the current rows of the table as plain Parquet."""
 
@@ -51,21 +53,23 @@ _TABLES = {
         'polars.scan_iceberg("{table}/metadata/{version}").sink_parquet("rows.parquet")',
     ),
 }
-"""Formats by the name of their folder of metadata, which is proof enough if it is hidden."""
+"""The table formats, by the name of their metadata folder. A hidden name such as `_delta_log`
+proves that there is a table. For the common name `metadata`, the files inside are checked too."""
 _MARKERS = (*_TABLES, UPLOADING)
 
 
 class Table(Record):
-    """A table that was found."""
+    """A Delta, Iceberg or Hudi table that was found among a job's inputs."""
 
     folder: str
     marker: str
-    """Name of its folder of metadata."""
+    """Name of the table's metadata folder, such as `_delta_log`."""
     log: Collection[str] = ()
-    """Names in that folder, if they are known."""
+    """The names of the files in the table's metadata folder, if that was listed."""
 
     def describe(self, archive: str = "") -> str:
-        """Return what the folder is, and how to export it; `archive` may contain it."""
+        """Return the message that says which kind of table this is, and how to export its current
+        rows. `archive` is the path of the archive that contains it, if any."""
         form, name = _TABLES[self.marker], public_name(self.folder)
         path = f".{self.folder.removeprefix(archive)}" if archive else name
         versions = filter(None, (re.fullmatch(_ICEBERG_VERSION, one) for one in self.log))
@@ -80,11 +84,12 @@ class Table(Record):
 
 
 class FolderRules:
-    """Checks the folders of a job's inputs, which are absolute paths or whole URLs.
+    """Checks that the folders of a job's inputs are neither tables (Delta, Iceberg, Hudi) nor
+    unfinished outputs. Folders are given as absolute paths or full URLs.
 
-    `list_folder` returns the names in a folder, hidden ones too, and none if it is missing or may
-    not be listed. It is used for metadata, also above an input that has Parquet files. `warn` gets
-    the warnings.
+    `list_folder` must return all names in a folder, including hidden ones, or an empty list if it
+    cannot be listed. It is used to look for a table's metadata, also in the parent folders of
+    Parquet files. `warn` is called with each warning.
     """
 
     def __init__(
@@ -92,17 +97,19 @@ class FolderRules:
     ) -> None:
         self._list_folder, self._warn = list_folder, warn
         self._listed: set[str] = set()
-        """Folders whose names show no table."""
+        """The folders whose listing `check_folder` has seen, so that they need not be probed for a
+        table again."""
         self._probed: dict[str, Table | None] = {}
         self._finished: set[str] = set()
         self._named: dict[str, str] = {}
-        """The file that was named of each table."""
+        """For each table, by its folder, the one file in it that the user has named directly.
+        Naming a second one is an error."""
 
     def check_folder(self, folder: str, names: list[str]) -> list[str]:
-        """Return those of a folder's names that are not hidden.
+        """Check a folder that contains `names`, and return those names that are not hidden.
 
-        Raises UsageError for a table, a part of one, and an unfinished output. Check a folder
-        before those in it, which saves requests.
+        Raises UsageError if the folder is a table, lies inside one, or is an unfinished output.
+        Checking a folder before its subfolders saves requests.
         """
         folder, text = folder.rstrip("/"), "/".join([*names, ""])
         self._check_finished(folder, names)
@@ -122,10 +129,11 @@ class FolderRules:
         return visible_names(names)
 
     def check_file(self, path: str, *, is_named: bool = False) -> None:
-        """Check a file whose folder is not read as a whole, such as the match of a pattern.
+        """Check a single file whose folder is not read as a whole, such as the match of a pattern.
 
-        Raises UsageError as `check_folder` does. One file of a table that `is_named` is only
-        warned of; several are mostly a pattern that the shell has expanded.
+        Raises UsageError if it belongs to a table or to an unfinished output. If the user has named
+        just one file of a table (`is_named`), that only causes a warning. Several named files are
+        an error, since they usually come from a pattern that the shell has expanded.
         """
         folder, _, name = path.rpartition("/")
         if name.startswith(OUTPUT_PREFIX) and folder not in self._finished:
@@ -145,7 +153,8 @@ class FolderRules:
         self._finished.add(folder)
 
     def _find_above(self, folder: str, files: str) -> Table | None:
-        """Return the table that contains a folder with these Parquet files."""
+        """Search `folder` and its parents for a Delta, Iceberg or Hudi table, and return it, or
+        None. `files` has the names of the Parquet files in `folder`."""
         # Index pages leave out names that begin with a dot.
         listed = () if re.search(_HUDI_DATA, files) else self._listed
         if folder not in self._probed and not is_url(folder):
@@ -168,13 +177,15 @@ class FolderRules:
 
 
 def is_written_by_job(name: str) -> bool:
-    """Return whether a file is named like those of an output, or like the data files of tables."""
+    """Return whether a file is named like a job's output file (`mr-out-…`), or like a data file of
+    a Delta, Iceberg or Hudi table."""
     pattern = rf"{OUTPUT_PREFIX}|.*{_UUID}.*\.parquet$|.*{_HUDI_DATA}"
     return re.match(pattern, name) is not None
 
 
 def check_member(archive: str, member: str) -> None:
-    """Raise UsageError if the name of a member shows a table or an unfinished upload."""
+    """Raise UsageError if the path of an archive's member shows that it belongs to a Delta, Iceberg
+    or Hudi table, or to an unfinished upload."""
     if not any(map(member.__contains__, _MARKERS)):
         return
     folder, parts = archive, [part for part in member.split("/") if part not in ("", ".")]

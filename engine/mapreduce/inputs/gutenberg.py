@@ -1,12 +1,12 @@
 """Removes the licence that Project Gutenberg puts around a book, and the credits of its producers.
 
-A *start marker* such as `*** START OF THE PROJECT GUTENBERG EBOOK … ***` ends a header, and an *end
-marker* begins a footer. Real files have misplaced markers, and prefaces after them. So the text
-outside the markers is removed only as far as it reads like a licence: one of `_LICENCE_WORDS` comes
-every few lines.
+A *start marker* such as `*** START OF THE PROJECT GUTENBERG EBOOK … ***` ends the header, and an
+*end marker* begins the footer. In real files, markers can be misplaced, and prefaces can follow
+them. So the text outside the markers is removed only as far as it reads like a licence, which means
+that one of `_LICENCE_WORDS` occurs every few lines.
 
-Up to 256 bytes of other text after the licence, and 2 KiB in the header, are removed with it. This
-applies to HTML editions too, and after any extraction of text.
+Up to 256 bytes of other text after the licence, and 2 KiB in the header, are removed with it. All
+this also applies to HTML editions, and to text that was extracted from other formats.
 """
 
 from __future__ import annotations
@@ -20,17 +20,21 @@ from engine.mapreduce.inputs.input_warnings import MARKER_DISTRUSTED, UNMARKED
 from engine.mapreduce.messages import InputNote
 
 HEADER_BYTES = 64 << 10
-"""Limit of a header or footer, which has up to 30 KB in HTML."""
+"""Maximum size of Project Gutenberg's header or footer. Real ones have up to 30 KB in HTML
+editions."""
 _MARKER_BYTES = 1024
-"""Limit of the lines of a marker."""
+"""Maximum size of a start or end marker, including the book's title, which may span several
+lines."""
 _GAP_BYTES = 1024
-"""The longest part of a licence without any of its words."""
+"""A licence is assumed to have ended if none of `_LICENCE_WORDS` occurs within this many bytes."""
 _LICENCE_BYTES = range(4 << 10, 48 << 10)
-"""Sizes of a licence that is removed although other text is beside it."""
+"""The plausible sizes of a licence. If licence-like text adjoins text that must be kept, it is
+removed only if its size is in this range."""
 _TITLE_BYTES, _REMARK_BYTES = 2048, 256
-"""Other text that a header and a footer may have."""
+"""How many bytes of text other than the licence are removed with a header (such as the title), and
+with a footer."""
 _CREDITS_BYTES = 1536
-"""Credits begin this close to a marker."""
+"""The credits of a book's producers are looked for only within this many bytes after a marker."""
 _CREDIT_LINES = 8
 _LICENCE_WORDS = (
     b"gutenberg", b"etext", b"ebook", b"electronic", b"licen", b"copyright", b"donat", b"refund",
@@ -39,7 +43,8 @@ _LICENCE_WORDS = (
 
 _HINTS = (b"Project Gutenberg", b"PROJECT GUTENBERG")
 _SMALL_PRINT = b"SMALL PRINT"
-"""Parts of the markers, which `bytes.find` finds far sooner than a pattern finds them."""
+"""A phrase in the start marker of old books. Like `_HINTS`, it is searched with `bytes.find` first,
+which is far faster than the full pattern."""
 _NAME = rb" OF (?:THE |THIS )?(?:COPYRIGHTED )?PROJECT GUTENBERG"
 # The title may go on in further lines, the last of which then has the closing stars.
 _TITLE = rb"(?:[^\n*<]{0,300}(?:\n[^\n*<]{2,200}){1,2}\*\*\*)?"
@@ -73,7 +78,12 @@ _paragraph = re.compile(rb"(?:[ \t]*+\S.*+\n?)++")
 def strip_licence(
     source: Source, path: str = "", note: Callable[[InputNote], object] = id
 ) -> Iterator[bytes]:
-    """Yield the text of the books in a document, and send notes on what was done."""
+    """Yield the text of a document without Project Gutenberg's headers, footers and credits. The
+    document may hold several books.
+
+    `note` receives `InputNote`s that say whether markers were found, and whether text outside them
+    had to be kept.
+    """
     data, marker = _look_ahead(source)
     is_marked = is_distrusted = False
     if marker and marker["start"]:
@@ -100,12 +110,14 @@ def strip_licence(
 
 
 def may_have_marker(text: bytes) -> bool:
-    """Return False if a text certainly has no marker."""
+    """Return whether a text may contain a start or end marker of Project Gutenberg. False is
+    certain, and True only possible."""
     return any(hint in text for hint in (*_HINTS, _SMALL_PRINT))
 
 
 def unmarked_note(path: str) -> InputNote:
-    """Return the note for a text without markers."""
+    """Return the `InputNote` which reports that a document has no start or end marker of Project
+    Gutenberg."""
     return InputNote(UNMARKED, path, 1)
 
 
@@ -113,15 +125,18 @@ def unmarked_note(path: str) -> InputNote:
 
 
 def _look_ahead(source: Source) -> tuple[bytes, re.Match[bytes] | None]:
-    """Return the next bytes, and the first marker that is as close as the end of a header."""
+    """Return the next bytes of a source without consuming them, and the first start or end marker
+    within `HEADER_BYTES`, or None."""
     data = source.fill(HEADER_BYTES + 2 * _MARKER_BYTES)
     return data, _find(data, 0, HEADER_BYTES, True)
 
 
 def _until_marker(source: Source, is_book: bool) -> Generator[bytes, None, re.Match[bytes] | None]:
-    """Yield text up to the next marker, except as much as a header before it; return the marker.
+    """Yield the text before the next start or end marker, and return the marker's match.
 
-    Its positions count from where the source then is. Without a marker, all text is yielded.
+    The last `HEADER_BYTES` or more before the marker stay unread, since they may be a header. The
+    match's positions are relative to the first unread byte. If there is no marker, all text is
+    yielded, and None is returned.
     """
     searched, size = 0, PIECE_BYTES + HEADER_BYTES
     while True:
@@ -139,7 +154,8 @@ def _until_marker(source: Source, is_book: bool) -> Generator[bytes, None, re.Ma
 
 
 def _find(data: bytes, start: int, end: int, expects_licence: bool) -> re.Match[bytes] | None:
-    """Return the first marker whose hint begins in bytes [start, end)."""
+    """Return the first start or end marker whose key phrase, such as "PROJECT GUTENBERG", begins in
+    bytes [start, end) of `data`, or None."""
     found = None
     for hint in (*_HINTS, _SMALL_PRINT):
         if hint == _SMALL_PRINT and not expects_licence:  # which saves a pass over most text
@@ -159,7 +175,8 @@ def _find(data: bytes, start: int, end: int, expects_licence: bool) -> re.Match[
 
 
 def _remove_footer(source: Source, marker: re.Match[bytes]) -> bool:
-    """Consume the licence after an end marker; return False if other text follows."""
+    """Skip the licence that follows an end marker. Return True if the whole footer was removed, and
+    False if it has other text, which stays in the source."""
     data, following = _look_ahead(source)
     if not following and len(data) > HEADER_BYTES:
         source.read(_evident(_licence_size(data[:HEADER_BYTES])))
@@ -176,7 +193,8 @@ def _remove_footer(source: Source, marker: re.Match[bytes]) -> bool:
 
 
 def _without_licence(text: bytes, slack: int) -> bytes:
-    """Return what is not licence in a header or footer; nothing if that is at most `slack`."""
+    """Return a header or footer without the licence at its beginning and end. If at most `slack`
+    bytes of other text remain, these are dropped too, and b"" is returned."""
     first, last = _licence_ends(text, slack)
     is_licence = len(text[first : len(text) - last].strip()) <= slack
     if not is_licence and b"</" in text:
@@ -193,7 +211,8 @@ def _licence_ends(text: bytes, slack: int) -> tuple[int, int]:
 
 
 def _evident(size: int) -> int:
-    """Return the size of a licence beside other text, or 0 if its words may be that text's own."""
+    """Return `size` if licence-like text of that size is certainly a licence, and otherwise 0. A
+    shorter or longer passage may be part of the book."""
     return size if size in _LICENCE_BYTES else 0
 
 
@@ -219,7 +238,8 @@ def _is_header(text: bytes) -> bool:
 
 
 def _without_credits(text: bytes) -> bytes:
-    """Return the beginning of a book without the paragraphs of its producers."""
+    """Return the first bytes of a book without the paragraphs that credit its producers, such as
+    "Produced by …"."""
     lower, kept, done = text.lower(), [], 0
     hints = (lower.rfind(hint, 0, _CREDITS_BYTES) for hint in _CREDIT_HINTS)
     last_hint, is_first = max(hints), True
@@ -237,20 +257,23 @@ def _without_credits(text: bytes) -> bytes:
 
 
 def _is_credit(paragraph: bytes) -> bool:
-    """Return whether the first two lines of a paragraph in lower case are about its producers."""
+    """Return whether a paragraph credits the producers of the e-book, judging by its first two
+    lines. The paragraph must be in lower case."""
     lines = paragraph.split(b"\n", 2)[:2]
     text = b"\n".join(lines if _is_wrapped(lines[0]) else lines[:1])
     return len(text) < 400 and bool(_credit.search(text))
 
 
 def _is_wrapped(line: bytes) -> bool:
-    """Return whether a line seems to end within a sentence, because it is full."""
+    """Return whether a line seems to continue on the next one: it has the usual full length, and
+    does not end a sentence."""
     line = line.rstrip()
     return 50 <= len(line) <= 80 and not line.endswith((b".", b")", b"]", b">"))
 
 
 def _credit_size(paragraph: bytes) -> int:
-    """Return the size of the credit that begins a paragraph; the book may follow without a gap."""
+    """Return how many bytes at the start of a paragraph belong to the producers' credit. The book's
+    own text may follow in the same paragraph."""
     size, previous, lines = 0, b"", paragraph.splitlines(keepends=True)
     for line in lines[:_CREDIT_LINES]:
         is_open = _is_wrapped(previous) or previous.rstrip().endswith((b",", b":", b" and"))

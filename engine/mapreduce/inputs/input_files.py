@@ -1,7 +1,8 @@
-"""`InputFile`, one input of a job, and the rules that local and remote folders have in common.
+"""`InputFile`, one input of a job, and the rules for names that apply to both local and remote
+folders.
 
-An input is a local file, a file at a URL, standard input or the keys of a store. Those that cannot
-be read twice are saved before the job starts (`spooling`).
+An input is a local file, a file at a URL, standard input, or the keys of a store. Inputs that
+cannot be read twice are saved to a file before the job starts; see `spooling`.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from engine.static_typing import Any, Callable, Iterable, Mapping
 HEAD_BYTES = 4096
 """Number of bytes that are read to detect a format."""
 STDIN = "<stdin>"
-"""Path of the INPUT `-` in messages and for `map`."""
+"""The path under which standard input (the INPUT `-`) appears in messages and is passed to
+`map`."""
 UNKNOWN_SIZE = 1 << 30
-"""Size that is assumed for a stream before it is read, so that its job gets all workers."""
+"""The size that is assumed for an input such as standard input before it is read. It is large, so
+that the job is given all workers."""
 COMPRESSED_SUFFIXES = (
     *(".gz", ".bz2", ".xz", ".lzma", ".zst", ".zip"),
     *(".deflate", ".zz", ".snappy", ".lz4", ".br"),
@@ -28,35 +31,45 @@ SYSTEM_FILES = ("desktop.ini", "thumbs.db")
 """Files that Windows adds to directories, in lower case."""
 FOLDER_MARKER = "_$folder$"
 UPLOADING = "_uploading.json"
-"""File that exists while the output of a job is uploaded."""
+"""Name of the marker file that exists in a remote output folder while a job is still uploading to
+it."""
 FOLDER_MARKS = ("_delta_log", ".hoodie", "metadata", ".parquet", "mr-out-", "_temporary", UPLOADING)
-"""Parts of all the names to which `folder_rules` applies, so that most jobs need not import it."""
+"""Substrings of all file names that `folder_rules` cares about. That module is imported only if a
+name contains one, which saves most jobs the import."""
 EDITION_MARKS = ("-0.txt", "-8.txt", "-0.zip", "-8.zip")
-"""The same for `editions`."""
+"""Substrings of the file names of Project Gutenberg's editions. The module `editions` is imported
+only if a name contains one."""
 PART_MARKS = (".z", ".7z", ".rar", ".tar", ".tgz", ".txz", ".tbz", ".tzst", ".gz", ".bz2", ".xz")
-"""The same for `split_archives`."""
+"""Substrings of the file names of split archives. The module `split_archives` is imported only if a
+name contains one."""
 
 EDITIONS, AFTER_END, NO_BYTES = "editions", "after end", "no bytes"
-"""Kinds of notes about an archive, whose `detail` is the text of the warning."""
+"""Kinds of `InputNote` about an archive or compressed file: it has several editions of a book, has
+data after its end, or is empty. Their `detail` is the text of the warning."""
 NOT_SELECTED = "not selected"
-"""Kind of a note about an input of which the patterns select nothing. Its `subject` is the number
-of all inputs, and its `detail` the error if that holds for all."""
+"""Kind of the `InputNote` for an archive or compressed input in which `--include` and `--exclude`
+select nothing.
+
+Its `subject` is the number of the job's inputs. Its `detail` is the error to raise if every input
+has such a note.
+"""
 
 Identity = tuple[int, int, int]
 
 
 class InputFile(Record):
-    """An input file and its identity."""
+    """An input file, with the size and version by which a change to it is detected."""
 
     path: str
     """Absolute path, URL without credentials, or `STDIN`."""
     identity: Identity
     """(size, mtime in ns, inode), or (size, hash of the version, 0) of a remote file."""
     source: str = ""
-    """Location of the data if that is not `path`: the whole URL, which may contain credentials,
-    or the path of a spooled stream."""
+    """Where the data is read from, if that differs from `path`: the full URL, which may contain
+    credentials, or the local file to which an input such as standard input was saved."""
     is_stream: bool = False
-    """A second read may give other data, so the input is spooled before the job starts."""
+    """True if reading the input again may give other data, as with standard input. Such an input is
+    saved to a file before the job starts."""
 
     @property
     def size(self) -> int:
@@ -65,7 +78,8 @@ class InputFile(Record):
 
 
 def stream_input(path: str, source: str = "") -> InputFile:
-    """Return an input that has not been spooled yet."""
+    """Return an `InputFile` for data that cannot be read twice, such as standard input, before that
+    data is saved to a file."""
     return InputFile(path, (UNKNOWN_SIZE, 0, 0), source, True)
 
 
@@ -128,11 +142,14 @@ def public_name(text: str) -> str:
 
 
 def is_hidden(name: str) -> bool:
-    """Return whether a file or directory is left out of a directory that is an input.
+    """Return whether a file or directory is skipped when the directory that contains it is an
+    input.
 
-    These are names that begin with "." or "_", as for Hadoop and Spark, backup copies of editors
-    ("notes.txt~"), lock files of Office ("~$notes.docx") and the files that Windows adds. As in
-    Spark, the name of a partition ("_day=1") is not hidden. Hadoop's marker of a folder in S3 is.
+    These names are skipped:
+
+    * those that begin with "." or "_", as in Hadoop and Spark, except partitions such as "_day=1";
+    * backup copies of editors ("notes.txt~"), and lock files of Office ("~$notes.docx");
+    * the files that Windows adds, and Hadoop's markers of folders in S3.
     """
     if name[:1] == "_" and "=" not in name:
         return True
@@ -144,7 +161,7 @@ def is_hidden(name: str) -> bool:
 
 
 def visible_names(names: list[str]) -> list[str]:
-    """Return the names that are not hidden; mostly one search in all of them shows that."""
+    """Return those of a directory's `names` that are not hidden (see `is_hidden`)."""
     text = "/".join(["", *names]).lower()
     if not any(mark in text for mark in ("/.", "/_", "~", FOLDER_MARKER, *SYSTEM_FILES)):
         return names
@@ -152,7 +169,8 @@ def visible_names(names: list[str]) -> list[str]:
 
 
 def is_hidden_match(relative: str, pattern: str) -> bool:
-    """Return whether a match of a pattern has a hidden part that the pattern does not ask for."""
+    """Return whether a path that matches a glob pattern must still be skipped, because it has a
+    hidden component that the pattern does not name explicitly, as `.*` would."""
     from fnmatch import fnmatchcase
 
     asked = [part for part in pattern.split("/") if is_hidden(part)]
@@ -161,7 +179,10 @@ def is_hidden_match(relative: str, pattern: str) -> bool:
 
 
 def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) -> None:
-    """Warn of the subfolders of an INPUT that are outputs of jobs, if "" stands for other files."""
+    """Warn if an input folder contains both ordinary files and the output folders of other jobs.
+
+    The keys of `outputs` are the paths of these output folders, and "" if there are ordinary files.
+    """
     for output in filter(None, outputs if "" in outputs else ()):
         warn(
             f"{output} is the output of another job, and was read like the other files of its "
@@ -170,10 +191,11 @@ def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) ->
 
 
 def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]]) -> list[str]:
-    """Return the paths without manifests, and with the files of a job's output in their order.
+    """Remove the manifests from a list of input paths, and put the files of another job's output in
+    numeric order.
 
-    `manifests` has the content of each by its path. Plain outputs that are not sorted as a whole
-    stay in the order of their names (mr-out-10 before mr-out-2), as released versions read them.
+    `manifests` maps the path of each manifest to its content. The files of a plain, unsorted output
+    stay in alphabetical order (mr-out-10 before mr-out-2), as earlier releases read them.
     """
     ordered = [path for path in paths if path not in manifests]
     numbered = {
@@ -197,38 +219,45 @@ def order_outputs(paths: Iterable[str], manifests: Mapping[str, dict[str, Any]])
 
 
 SELECTION_OPTIONS = ("input-include", "input-exclude", "input-skip-unreadable")
-"""Options that any job takes for the flags of a `Selection`; patterns are separated by newlines."""
+"""The job options that carry `--include`, `--exclude` and `--skip-unreadable`. Every job accepts
+them. Several patterns are separated by newlines."""
 TWO_PASSES = "input-two-passes"
-"""Option with which tar archives are read twice from the start."""
+"""Name of the job option that makes workers read each tar archive twice: first its names, and then
+its files."""
 INPUT_OPTIONS = (*SELECTION_OPTIONS, TWO_PASSES, "input-roots", "input-count")
-"""The option for each field of a `Selection`; the planner adds the last three for workers."""
+"""The names of the job options that encode a `Selection`, in the order of its fields. The planner
+adds the last three for workers."""
 
 
 class Selection(Record):
-    """Values of `--include`, `--exclude` and `--skip-unreadable`, and their context."""
+    """Which input files a job reads: the values of `--include`, `--exclude` and
+    `--skip-unreadable`, and the data that workers need to apply them."""
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     skips_unreadable: bool = False
     has_two_passes: bool = False
-    """The names in a tar archive are read before its files; see `decoding.member_plan`."""
+    """True if each tar archive is read twice, first for its names and then for its files. See
+    `decoding.member_plan` for when that is needed."""
     roots: tuple[str, ...] = ()
-    """Paths of the INPUTs, above which patterns do not match; see `path_filter.roots_of`."""
+    """Absolute paths of the job's INPUTs. Patterns never match the folders above these. See
+    `path_filter.roots_of`."""
     input_count: int = 1
 
     @property
     def has_patterns(self) -> bool:
-        """Return whether files are chosen by their names."""
+        """Return whether the user has given `--include` or `--exclude`."""
         return bool(self.include or self.exclude)
 
     def describe_empty(self) -> str:
-        """Return the message for patterns that leave nothing to read."""
+        """Return the error message for when `--include` and `--exclude` select no file at all."""
         flags = [f"--include {text!r}" for text in self.include]
         flags += [f"--exclude {text!r}" for text in self.exclude]
         return f"No file of the inputs is selected by {' '.join(flags)}; check the patterns."
 
     def options_for_workers(self) -> tuple[tuple[str, str], ...]:
-        """Return the options that a request lacks."""
+        """Return the job options that workers need, in addition to the user's own, to rebuild this
+        selection with `selection_of`."""
         options = [(TWO_PASSES, "yes")] if self.has_two_passes else []
         if self.has_patterns:
             options += [("input-roots", "\0".join(self.roots))]
@@ -237,7 +266,7 @@ class Selection(Record):
 
 
 def selection_of(options: tuple[tuple[str, str], ...]) -> Selection:
-    """Return the selection in the options of a request or of a worker."""
+    """Build a `Selection` from a job's options, such as `input-include`."""
     given = dict(options)
     include, exclude, skips, twice, roots, count = (given.get(name, "") for name in INPUT_OPTIONS)
     patterns = [tuple(text.split("\n")) if text else () for text in (include, exclude)]

@@ -1,7 +1,7 @@
 """`InputList`: the files of a job in their order, in about 20 bytes of memory for each.
 
-The coordinator needs about 30 bytes for each file in all, and more for the names of a pattern, a
-zip file or the largest folder.
+Including this list, the coordinator needs about 30 bytes for each file. It needs more while it
+holds all names of one glob pattern, one zip file or one folder.
 """
 
 from __future__ import annotations
@@ -17,24 +17,28 @@ if TYPE_CHECKING:
 
 PAGE_FILES = 4096
 OPEN_PAGES = 8
-"""Pages that stay lists, since the time to pack them would show in a short job."""
+"""Number of pages, each of `PAGE_FILES` files, that are kept uncompressed. Compressing the first
+ones would noticeably slow down a short job."""
 
 
 class InputList:
-    """A list of `InputFile` that only grows. All but its first pages are compressed."""
+    """Append-only list of a job's `InputFile`s. To save memory it is stored in pages of 4,096
+    files, and all but the first few pages are compressed."""
 
     def __init__(self) -> None:
         self.bytes = 0
-        """Sum of the sizes."""
+        """Total size of all files in the list."""
         self.has_streams = False
         self.roots: list[tuple[str, str]] = []
-        """Absolute path of each file or folder that was named or matched, and that name."""
+        """For each file or folder that the user has named, or that a pattern has matched: its
+        absolute path, and its name as given or matched."""
         self.named: list[str] = []
         """Paths of the files that were named as INPUTs, and not only found in a folder."""
         self.unfinished: list[str] = []
-        """Output folders among the inputs that have no files yet, perhaps that of this job."""
+        """The folders among the inputs that are outputs of unfinished jobs and have no files yet.
+        This job's own output folder may be one of them."""
         self.queries: dict[str, str] = {}
-        """Digest of the query of each URL that has one, by its path."""
+        """For each input whose URL has a query, a hash of that query, by the input's path."""
         self.notes: list[InputNote] = []
         """Notes about the files that `--skip-unreadable` has left out of the list."""
         self._warnings: list[str] = []
@@ -71,12 +75,12 @@ class InputList:
             yield from page
 
     def pages(self) -> Iterator[list[InputFile]]:
-        """Yield all files in lists."""
+        """Yield all files, one list for each page."""
         for page in (*self._pages, self._last):
             yield _unpack(page) if isinstance(page, bytes) else page
 
     def between(self, first: int, end: int) -> list[InputFile]:
-        """Return the files with the numbers [first, end)."""
+        """Return the files with the indexes from `first` up to, but not including, `end`."""
         found: list[InputFile] = []
         while (left := end - first - len(found)) > 0:
             number, at = divmod(first + len(found), PAGE_FILES)
@@ -101,7 +105,8 @@ class InputList:
             self._warnings.append(text)
 
     def warnings(self) -> list[str]:
-        """Return the first warnings, and the number of the others."""
+        """Return the warnings about the inputs. If there are too many, a last line says how many
+        were left out."""
         more = [f"and {self._more_warnings} more such inputs."] if self._more_warnings else []
         return self._warnings + more
 
@@ -124,10 +129,11 @@ def _unpack(data: bytes) -> list[InputFile]:
 
 
 class DisplayNames:
-    """Names of the inputs that have the same base name as another one.
+    """Chooses longer names for inputs whose base names are ambiguous, such as `a/x.txt` and
+    `b/x.txt`.
 
-    The names are the paths as given, which `grep -r` prints too; `roots` is as in `InputList`.
-    With `always`, all inputs have such a name.
+    The longer name is the path as the user has given it, as `grep -r` prints it. `roots` is
+    `InputList.roots`. With `always`, every input gets such a name.
     """
 
     def __init__(
@@ -148,11 +154,12 @@ class DisplayNames:
             self._roots.setdefault(path, (number, name))
 
     def roots(self) -> list[tuple[str, str]]:
-        """Return the roots on which the names depend."""
+        """Return the (absolute path, given name) of each INPUT from which the longer names are
+        built. The list is empty if no input needs a longer name."""
         return [(path, name) for path, (_, name) in self._roots.items()]
 
     def name_of(self, path: str) -> str:
-        """Return the name of an input, or "" if its base name is enough."""
+        """Return the longer name of an input file, or "" if its base name is unambiguous."""
         if not self.has_names:
             return ""
         if not self._always and hash(path.rpartition(os.sep)[2]) not in self._repeated:

@@ -1,4 +1,4 @@
-"""Warnings and errors about the inputs of a job, from the notes of its workers."""
+"""Turns the `InputNote`s that workers report about a job's inputs into warnings and errors."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from engine.mapreduce.request import WARNINGS_MAX
 
 MALFORMED, NO_FIELD, NO_GROUP, JSON_PARTS = "malformed", "field", "group", "json parts"
 UNMARKED, MARKER_DISTRUSTED, GROUP_LIST = "gutenberg unmarked", "gutenberg kept", "group list"
-"""Kinds of notes."""
+"""Kinds of `InputNote`: a book has no marker of Project Gutenberg, text outside a marker was kept,
+or the field of `--by` has several values."""
 MEANINGLESS = "seems"
-"""First word of the kinds of notes about a text that seems to be `subject`; `detail` goes on."""
+"""Prefix of the kinds of `InputNote` for a text whose word counts probably mean little, such as raw
+HTML. The warning reads "FILE seems to be `subject`, `detail`"."""
 _OLD_JSON_LINES = "json"
-"""Such a kind in the runs of earlier releases."""
+"""The kind of `InputNote` with which earlier releases reported that JSON lines were read as plain
+text. A resumed job may still have it in its run files."""
 CSV_HEADER, CSV_COMMENT, CSV_MERGED = "csv header", "csv comment", "csv merged"
 _DETAILED = (CSV_HEADER, CSV_COMMENT, CSV_MERGED, EDITIONS, AFTER_END, NO_BYTES)
-"""Kinds of notes whose `detail` is the text of the warning."""
+"""The kinds of `InputNote` that carry the text of their warning in `detail`."""
 _FIXED = {
     GROUP_LIST: "a record has several values in the field of --by, which together name its group; "
     "to count the items of a list apart, write each as a record",
@@ -29,24 +32,37 @@ _FIXED = {
     MARKER_DISTRUSTED: "a marker of Project Gutenberg would have removed more than a licence, so "
     "that text was kept; check the beginning and the end of the book",
 }
-"""Texts of the warnings of further kinds."""
+"""The texts of the warnings for those kinds of `InputNote` whose warning is always the same."""
 FIELD_FOUND, GROUP_FOUND = "field found", "group found"
-"""Kinds of notes whose `path` is the name of a field, and whose amount counts its records."""
+"""Kinds of `InputNote` that count the records which have a field of `--field` or of `--by`. Their
+`path` is the field's name."""
 FIELD_ABSENT = "field absent"
-"""Kind of a note that describes a record of the document `subject`. Its `path` is the format, one
-of the two kinds above, and the name of a field that no record of a block has."""
+"""Kind of the `InputNote` which says that no record of a block has a field of `--field` or `--by`,
+and describes one of these records.
+
+Its `path` holds three things, separated by spaces: the record format, `FIELD_FOUND` or
+`GROUP_FOUND`, and the field's name. Its `subject` is the document.
+"""
 PLAIN_TEXT = "plain text"
-"""The `names` of such a note for a text that is no known kind of document."""
+"""What a message calls an input that has no fields and is no known kind of document. It is stored
+in `names` of a `FIELD_ABSENT` note."""
 CSV_FLAGS, OWN_ATTRIBUTE = "csv flags", "own attribute"
-"""Kinds of notes about the job. The amount of the first counts the blocks that the flags met."""
+"""Kinds of `InputNote` about the job's settings.
+
+`CSV_FLAGS` counts the blocks that were read with `--csv-…` flags; a total of 0 causes a warning.
+`OWN_ATTRIBUTE` has the warning about an attribute that is named like a setting.
+"""
 LEMMA_FOUND = "lemma found"
-"""Kind of a note whose amount is 0 as long as no word was in the list of `--lemmas`."""
+"""Kind of the `InputNote` that tracks whether any word was found in the list of `--lemmas`. A total
+amount of 0 causes a warning."""
 BATCH_FIELD = "batch field"
-"""Kind of a note whose `path` is a name in `batch_columns`, and whose amount counts its values."""
+"""Kind of the `InputNote` that counts the non-null values of one column of `batch_columns` in JSON
+input. Its `path` is the column's name."""
 
 
 def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]:
-    """Return the warnings for the notes of all runs, which are in the order of the input."""
+    """Return the warnings about a job's inputs. `notes` has the `InputNote`s of all map tasks, in
+    the order of the input."""
     by_kind = _by_kind(notes)
     named, others = _documents(by_kind[MALFORMED], WARNINGS_MAX)
     warnings = [_malformed(note) for note in named]
@@ -107,7 +123,8 @@ def input_warnings(notes: Iterable[InputNote], has_malformed: bool) -> list[str]
 
 
 def check_inputs(notes: Iterable[InputNote]) -> None:
-    """Raise JobFailed or UsageError if the notes of all runs show a meaningless result."""
+    """Raise JobFailed or UsageError if the `InputNote`s of all map tasks show that the job's result
+    is meaningless, for example because no document could be read."""
     by_kind = _by_kind(notes)
     refused = by_kind[REFUSED].get("")
     if refused and not any(path.endswith(f" {READ}") for path in by_kind[DOCUMENTS]):
@@ -125,7 +142,8 @@ def check_inputs(notes: Iterable[InputNote]) -> None:
 
 
 def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
-    """Describe a field of `--field` or `--by` that no record has, or return ""."""
+    """If no record of the job has one of the fields of `--field` or `--by`, return the part of a
+    message that says so. Otherwise return ""."""
     what, flag = ("text", "--field") if kind == FIELD_FOUND else ("a value", "--by")
     for name, count in by_kind[kind].items():
         absent = by_kind[FIELD_ABSENT].items()
@@ -136,7 +154,8 @@ def _absent_field(by_kind: dict[str, dict[str, InputNote]], kind: str) -> str:
 
 
 def _found_instead(notes: list[InputNote], flag: str) -> str:
-    """Describe one of the records that lack a field, if possible one that has other fields."""
+    """Return the part of a message that says what the input has instead of a missing field. A
+    record with other fields is preferred as the example over plain text."""
     note = min(notes, key=lambda note: note.path.startswith("lines "))
     if not note.path.startswith("lines "):
         return f"the record at {note.detail} of {note.subject} has {note.names}; correct {flag}"
@@ -158,12 +177,14 @@ def _more_files(count: int, frame: str) -> str:
 
 
 def add_notes(first: InputNote | None, note: InputNote) -> InputNote:
-    """Return the first note of a kind about a document, with the sum of both counts."""
+    """Merge two `InputNote`s of one kind about one document: return `first` with the amount of
+    `note` added, or `note` itself if `first` is None."""
     return note if first is None else first._replace(amount=first.amount + note.amount)
 
 
 def _documents(notes: dict[str, InputNote], limit: int) -> tuple[list[InputNote], int]:
-    """Return the first notes that name a document, and the number of the other documents."""
+    """Return at most `limit` of the notes that name a document, and the number of further documents
+    that the notes concern."""
     named = [note for note in notes.values() if note.path]
     unnamed = notes[""].amount if "" in notes else 0
     return named[:limit], len(named[limit:]) + unnamed

@@ -1,7 +1,9 @@
-"""Finds the left documents of a join: those that `left_input` names, and all below them.
+"""Decides which input documents form the left side of a join: those that `left_input` names, and
+all below them.
 
-A name can also be that of a folder that only happens to lie above the inputs, and a path can lead
-through links. So the planner looks at all inputs once, and gives the workers a `Sides`.
+Matching names is not enough. A folder with that name may merely happen to lie above all inputs, and
+a path may lead through links. So the planner examines all inputs once, and sends the result to the
+workers as a `Sides`.
 """
 
 from __future__ import annotations
@@ -20,24 +22,29 @@ from engine.mapreduce.job import path_to_text
 from engine.record import Record
 
 OPENED_INPUTS_MAX = 100
-"""Among more inputs, only those with the name of an archive are searched for members."""
+"""Up to this many inputs, every one is opened to look for archive members that belong to a side of
+the join. With more inputs, only those named like archives are opened."""
 _ARCHIVE_NAME = re.compile(r"\.(zip|tar|tgz)[^/]*$", re.IGNORECASE)
 
 
 class Sides(Record):
-    """The rule for the side of a document. It can be converted to JSON and back."""
+    """The rule that says whether a document belongs to the left side of a join. It can be converted
+    to JSON and back."""
 
     name: str = ""
-    """Pattern of the last parts of a path."""
+    """Glob pattern that is matched against the last components of a path, such as `users.csv`."""
     path: str = ""
-    """Pattern of a whole path or URL."""
+    """Glob pattern that is matched against a whole absolute path or URL."""
     aliases: Collection[str] = ()
-    """Paths that lead to the left input, although no pattern shows that."""
+    """Further paths that belong to the left side although the patterns do not match them, such as
+    paths through a symbolic link."""
     ignored: Sequence[str] = ()
-    """Folders that match, and are not meant."""
+    """Folders that the patterns match only by accident, such as a parent of all inputs. They do not
+    put a document on the left side."""
 
     def matches(self, document: str) -> Iterator[str]:
-        """Yield the path of a document, and those of the folders above it, if they are left."""
+        """Yield each path that puts a document on the left side: its own path, or that of a folder
+        above it. Nothing is yielded for a document of the right side."""
         depth = self.path.count("/")
         for path in _with_folders(document):
             is_named = (
@@ -64,7 +71,8 @@ def _with_folders(path: str) -> Iterator[str]:
 
 
 def sides_by_name(left_input: str) -> Sides:
-    """Return the rule that needs no look at the inputs."""
+    """Return the rule for the left side of a join from the text of `left_input` alone, without
+    examining the inputs."""
     if left_input == "-" or is_url(left_input):
         return Sides(path=_absolute(left_input))
     name = os.path.normpath(os.path.expanduser(left_input))
@@ -74,7 +82,8 @@ def sides_by_name(left_input: str) -> Sides:
 
 
 def _absolute(name: str) -> str:
-    """Return an INPUT as the paths of its files begin."""
+    """Convert an INPUT, as the user has given it, to the absolute path or public URL with which the
+    paths of its files begin."""
     if name.startswith("file://"):
         from urllib.parse import unquote
 
@@ -93,11 +102,12 @@ def find_sides(
     inputs: InputList,
     members_of: Callable[[InputFile], list[str]],
 ) -> Sides:
-    """Return the rule for these inputs, and refuse a side without any.
+    """Examine a join's inputs, and return the rule for its left side. Raises UsageError if either
+    side would have no documents.
 
-    `given` has the names of each INPUT, which are several for a list in a program. `members_of`
-    returns the paths of the members of an archive. It is only called if the names of
-    the inputs do not show two sides.
+    `given` has one list of names for each INPUT, since a program may pass a list as one INPUT.
+    `members_of` returns the paths of an archive's members. It is called only if the paths of the
+    input files alone do not give two sides.
     """
     if isinstance(left_input, str):
         sides = _with_aliases(sides_by_name(left_input), left_input, inputs)
@@ -124,7 +134,7 @@ def find_sides(
 
 
 def _sides_of_names(names: Sequence[str], inputs: InputList) -> Sides:
-    """Return the rule for the files of these INPUTs."""
+    """Return the rule that puts the files of these INPUTs on the left side of the join."""
     if len(names) == 1:
         return _with_aliases(Sides(path=_absolute(names[0])), names[0], inputs)
     paths = set(map(_absolute, names))
@@ -134,7 +144,9 @@ def _sides_of_names(names: Sequence[str], inputs: InputList) -> Sides:
 
 
 def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
-    """Add the inputs that reach the left one through a link, or differ only in their queries."""
+    """Extend a rule by the inputs that lead to `written`, the job's `left_input`, through a
+    symbolic link. If `written` is a URL with a query or credentials, the rule instead matches only
+    the input with exactly that URL."""
     if is_url(written) and written != public_name(written):
         same = [entry.path for entry in inputs if entry.source == written]
         return Sides(aliases=same) if same else sides
@@ -152,7 +164,8 @@ def _with_aliases(sides: Sides, written: str, inputs: InputList) -> Sides:
 
 
 def _accidental_matches(sides: Sides, documents: Iterable[str], roots: set[str]) -> list[str]:
-    """Return the folders that match only because the inputs, or the project, lie in them."""
+    """Return the folders whose names match `left_input` by accident: they contain all inputs, or
+    are distant parents of the inputs or of the working directory."""
     counts, total, has_file = Counter[str](), 0, False
     parents, outer = set(), set(_with_folders(_absolute(".")))
     for document in documents:

@@ -44,16 +44,19 @@ if TYPE_CHECKING:
 
 _TYPE_AND_ACCESS, _PUBLIC_FILE = 0o170000 | S_IROTH, S_IFREG | S_IROTH
 _MANY_FILES = 200
-"""A directory with more files is examined by a kernel, which takes time to load."""
+"""In a directory with more files than this, a compiled kernel calls `stat` instead of Python. For
+fewer files, loading the kernel would take longer than it saves."""
 _Status = tuple[int, int, tuple[int, int, int]]
-"""(mode, device, identity)"""
+"""What the listing keeps of a `stat` result: (mode, device, (size, mtime in ns, inode))."""
 _Found = tuple[str, _Status, str]
-"""(path, status, the subdirectory that has the file as the output of a job or "")"""
+"""A file that the listing has found: (path, status, output folder). The last is the subdirectory
+that holds the file if that is another job's output, and otherwise ""."""
 _ALL = Selection()
 
 
 def selection_for(request: Request) -> Selection:
-    """Return the selection of a request, with the paths of its INPUTs."""
+    """Return the `--include` and `--exclude` settings of a request as a `Selection`, completed with
+    the absolute paths of its INPUTs."""
     selection: Selection = request.selection or selection_of(request.options)
     if not selection.has_patterns or selection.roots:
         return selection
@@ -65,12 +68,15 @@ def selection_for(request: Request) -> Selection:
 def find_inputs(
     names: Iterable[str], selection: Selection = _ALL, *, may_be_empty: bool = False
 ) -> InputList:
-    """Return all files of the inputs: in the given order, directories and patterns sorted by path.
+    """Return all files of a job's INPUTs. The INPUTs keep their order, and the files of a directory
+    or pattern are sorted by path.
 
     In directories, hidden files are left out (`is_hidden`), and so is the manifest of another job's
-    output. A file that can be reached in several ways (links, nested directories) is read once.
-    Errors name the file, or the folder that `folder_rules` refuses. Neither standard input nor the
-    data at a URL is read. Unless the list `may_be_empty`, the selection must leave a file.
+    output. A file that can be reached in several ways, as through links, is listed once. Neither
+    standard input nor the data at a URL is read.
+
+    An error names the file or folder that cannot be used. It is also an error if `selection` leaves
+    no file, unless `may_be_empty` is set.
     """
     inputs = InputList()
     inputs.extend(_Finder(inputs, selection).find(names, may_be_empty=may_be_empty))
@@ -80,7 +86,8 @@ def find_inputs(
 def find_small_inputs(
     names: Iterable[str], bytes_max: int, files_max: int, selection: Selection = _ALL
 ) -> InputList | None:
-    """Return what `find_inputs` returns, or None as soon as that reaches a limit."""
+    """Return all files of a job's INPUTs, as `find_inputs` does, if they are few and small. Stops
+    and returns None as soon as they reach `bytes_max` or `files_max`."""
     inputs = InputList()
     for entry in _Finder(inputs, selection).find(names):
         inputs.extend([entry])
@@ -90,7 +97,8 @@ def find_small_inputs(
 
 
 class _Finder:
-    """Yields the files of INPUTs, and adds their roots and warnings to the list that gets them."""
+    """Finds the files of a job's INPUTs. It yields the files, and records warnings and other
+    details in the `InputList` to which the caller adds them."""
 
     def __init__(self, inputs: InputList, selection: Selection) -> None:
         self._inputs, self._selection = inputs, selection
@@ -104,7 +112,8 @@ class _Finder:
         self._skipped: set[str] = set()
         self._editions: dict[str, list[str]] = {}
         self._inodes: dict[int, int] = {}
-        """The files so far: a bit for each inode, in sets of 64 neighbors."""
+        """Bit set of the inodes that were already listed, so that no file is read twice. Each value
+        has the bits of 64 consecutive inodes of one device."""
         self._sources: dict[str, str] = {}
         """Paths of the inputs that are not local, by their whole URLs."""
         self._urls: dict[str, int] = {}
@@ -131,7 +140,8 @@ class _Finder:
         raise UsageError("No inputs: name at least one file or directory.")
 
     def _find_other(self, name: str) -> Iterator[InputFile]:
-        """Yield the inputs of `-` or a URL."""
+        """Yield the input files for an INPUT that is not local: `-` for standard input, a store or
+        a URL."""
         from engine.mapreduce.inputs.remote.url_names import canonical_url, query_digest
 
         if name == "-":
@@ -194,7 +204,8 @@ class _Finder:
         warn_of_outputs(outputs, self._inputs.warn)
 
     def _list(self, name: str, *, is_named: bool = False) -> Iterable[_Found]:
-        """Return a file, or the files below a directory."""
+        """Return the file `name` itself, or all files below it if it is a directory. `is_named` is
+        True if the user has given this name, and not a pattern that matches it."""
         path = os.path.abspath(name)
         self._inputs.roots.append((path, name))
         # The name of a part ends with a number, or like "ab"; this test is quicker than `_choose`.
@@ -218,7 +229,8 @@ class _Finder:
         return [(path, status, "")]
 
     def _choose(self, prefix: str, names: list[str], *, is_named: bool = False) -> list[str]:
-        """Return the folders, and the files that are selected and no parts of split archives."""
+        """Filter the `names` in the directory `prefix`. Keep the folders, and the files that
+        `--include` and `--exclude` select, except parts of split archives."""
         chosen = names
         if paths := self._paths:
             chosen = [name for name in names if _is_chosen(paths, prefix + name, is_named)]
@@ -241,7 +253,8 @@ class _Finder:
         return False
 
     def _skip(self, path: str, error: EngineError, reason: str) -> None:
-        """Count a file or folder that cannot be read, or raise the error."""
+        """Handle a file or folder that cannot be read: record it as skipped if the job has
+        `--skip-unreadable`, and otherwise raise `error`."""
         if not self._selection.skips_unreadable:
             raise error
         from engine.mapreduce.inputs.document_counts import unreadable_notes
@@ -273,7 +286,8 @@ class _Finder:
         return path not in self._skipped
 
     def _rules_for(self, names: str) -> FolderRules | None:
-        """Return the rules for folders, if they may apply to one of the joined names."""
+        """Return the checker for tables and unfinished outputs, or None if no name in `names`
+        suggests either. `names` are file names joined by "/"."""
         if not any(mark in names for mark in FOLDER_MARKS):
             return None
         if self._folder_rules is None:
@@ -354,7 +368,8 @@ class _Finder:
             self._editions |= {prefix + path: others for path, others in books.items()}
 
     def _warn_of_copies(self, prefix: str, names: list[str]) -> None:
-        """Warn of compressed files that may be copies of others among the sorted names."""
+        """Warn of each compressed file that lies beside an uncompressed file of the same name, such
+        as `a.txt.gz` beside `a.txt`. `names` must be sorted."""
         self._find_editions(prefix, names)
         text = "/".join(names).lower()
         for name in names if any(suffix in text for suffix in COMPRESSED_SUFFIXES) else ():
@@ -390,7 +405,8 @@ def _stat(path: str) -> _Status:
 
 
 def _head(path: str) -> bytes:
-    """Return the first bytes of a regular file; none after an error, which is reported later."""
+    """Return the first bytes of a regular file, or b"" if it is not readable. That problem is
+    reported later, when the file is listed."""
     if os.path.isfile(path) and os.access(path, os.R_OK):
         with open(path, "rb") as file:
             return file.read(HEAD_BYTES)
@@ -398,9 +414,10 @@ def _head(path: str) -> bytes:
 
 
 def _is_chosen(paths: PathFilter, path: str, is_named: bool) -> bool:
-    """Return whether a path is selected, or may have files in it that are.
+    """Return whether `--include` and `--exclude` select a path, or may select files inside it.
 
-    A file that `is_named` may be an archive whatever its name is.
+    If the user has named the file directly (`is_named`), its content is checked to see whether it
+    is an archive.
     """
     if paths.admits(path):
         return True
@@ -412,7 +429,8 @@ def _is_chosen(paths: PathFilter, path: str, is_named: bool) -> bool:
 
 
 def _check_outside_archives(name: str) -> None:
-    """Raise UsageError for a path or pattern that goes on into an archive."""
+    """Raise UsageError with advice if a path or pattern continues inside an archive, as
+    `books.zip/a.txt` does."""
     from glob import iglob
 
     from engine.mapreduce.inputs.path_filter import is_archive_name
@@ -444,7 +462,8 @@ def _path_of_file_url(name: str) -> str:
 
 
 def _match_pattern(pattern: str) -> list[str]:
-    """Return the paths that match. Existing folders at its beginning are not taken as patterns."""
+    """Return the sorted paths that match a glob pattern. Leading components that are existing
+    folders are taken literally, even if their names have brackets or other wildcards."""
     import glob
 
     root, rest = "", pattern
@@ -455,7 +474,8 @@ def _match_pattern(pattern: str) -> list[str]:
 
 
 def _read_manifests(paths: list[str]) -> dict[str, dict[str, Any]]:
-    """Return the manifests beside those files that may belong to an output, by their paths."""
+    """Read the manifest of each folder in which one of `paths` is named like a job's output file.
+    Return the manifests by their own paths."""
     marks = (f"{os.sep}mr-out-", f"{os.sep}{MANIFEST}")
     folders = {os.path.dirname(path) for path in paths if marks[0] in path or marks[1] in path}
     found = {os.path.join(folder, MANIFEST): read_manifest(folder) for folder in folders}
@@ -473,10 +493,11 @@ def is_excluded(path: str, inputs: Iterable[str]) -> bool:
 
 
 def check_outside_output(inputs: InputList, out: str, url: str = "") -> None:
-    """Raise UsageError if an input lies in the output directory, except in the job's own files.
+    """Raise UsageError if an input lies inside the output directory `out`. The job's own work files
+    there, such as those of earlier steps, are allowed.
 
-    Adds a warning for each unfinished output among the inputs that is not this job's, which
-    is `url` if executors write there.
+    This also adds a warning for each input folder that is the unfinished output of another job.
+    `url` is this job's remote output folder, if workers write there directly.
     """
     inodes = set()
     for folder, folders, names in os.walk(out):

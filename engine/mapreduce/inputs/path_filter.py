@@ -1,7 +1,8 @@
-"""`PathFilter`: applies `--include` and `--exclude` to the paths of files and of members.
+"""`PathFilter`: applies `--include` and `--exclude` to the paths of files and of archive members.
 
-A pattern matches the last names of a path, and an archive is a folder. Folders above an INPUT never
-match. An exclusion wins, and covers everything below a folder that it matches.
+A pattern is matched against the last components of a path, and an archive counts as a folder. The
+folders above an INPUT never match. `--exclude` wins over `--include`, and covers everything below a
+folder that it matches.
 """
 
 from __future__ import annotations
@@ -19,36 +20,45 @@ from engine.mapreduce.outputs.output_committer import STEPS
 from engine.record import Record
 
 ALTERNATIVES_MAX = 1000
-"""Limit of the patterns that one with braces stands for."""
+"""Maximum number of patterns into which one pattern with braces, such as `*.{txt,md}`, may
+expand."""
 _CACHED_FOLDERS, _CACHED_PATH_MAX = 256, 4096
 _has_wildcard = re.compile(r"[*?[]").search
 
 
 class _Pattern(Record):
-    """A pattern without braces."""
+    """One compiled pattern of `--include` or `--exclude`, after its braces were expanded."""
 
     excludes: bool
     parts: tuple[Callable[[str], object] | None, ...]
-    """The test of each name; None stands for any number of folders."""
+    """One matching function for each component of the pattern. None stands for `**`, which matches
+    any number of folders."""
     is_anchored: bool
     names_files: bool
     names_folders: bool
-    """The pattern is evidently meant for folders or archives, which `*.txt` and `a*` are not."""
+    """True if the pattern is clearly meant for folders or archives, like `docs/` or `docs`. It is
+    False for `*.txt` and `a*`."""
 
 
 class Folder(Record):
-    """The result of matching the path of a folder."""
+    """The state of the `--include` and `--exclude` matching at one folder. Matching continues from
+    here for the names inside the folder."""
 
     partial: frozenset[tuple[int, int]]
-    """(pattern, number of its parts that match the end of the path)"""
+    """The patterns that have matched partly so far, each as (index of the pattern, number of its
+    components that match the end of the folder's path)."""
     is_inside: bool = False
-    """The folder is an INPUT, or lies below one."""
+    """True if the folder is one of the job's INPUTs, or lies below one."""
     is_included: bool = False
     is_excluded: bool = False
 
 
 class PathFilter:
-    """Matches absolute paths and URLs, which may go on into archives. Raises UsageError."""
+    """Matches absolute paths and URLs against `--include` and `--exclude`. A path may continue
+    inside an archive, as in `/a.zip/b.txt`.
+
+    The constructor raises UsageError for an invalid pattern.
+    """
 
     def __init__(self, selection: Selection) -> None:
         given = ((False, selection.include), (True, selection.exclude))
@@ -65,11 +75,13 @@ class PathFilter:
         self._folders: dict[str, Folder] = {}
 
     def admits(self, path: str) -> bool:
-        """Return whether a file is selected, or is named like an archive that is not excluded."""
+        """Return whether a file must be opened: either the patterns select it, or it is named like
+        an archive that is not excluded, and so may have selected members."""
         return not self.folder(path).is_excluded if is_archive_name(path) else self.selects(path)
 
     def selects(self, *paths: str) -> bool:
-        """Return whether a file is selected. If it has several paths, each of them can decide."""
+        """Return whether the patterns select a file. If it has several paths, such as before and
+        after decompression, one of them must be included, and none excluded."""
         found = [self._match(path) for path in paths]
         is_selected = any(one[0] for one in found) and not any(one[1] for one in found)
         return is_selected or self._is_of_step(paths[0])
@@ -93,7 +105,8 @@ class PathFilter:
         return f"/{STEPS}/" in path
 
     def folder(self, path: str) -> Folder:
-        """Return the result for a folder or an archive."""
+        """Return the state of the matching at a folder or archive, which says for example whether
+        it is excluded."""
         if found := self._folders.get(path):
             return found
         above, _, name = path.rpartition("/")
@@ -111,7 +124,8 @@ class PathFilter:
         return found
 
     def _enter(self, above: Folder, name: str, path: str) -> Folder:
-        """Return the result for a folder in `above`. `path` is only needed outside the INPUTs."""
+        """Return the state of the matching at the folder `name`, given the state `above` of its
+        parent. The folder's full `path` is needed only if the parent is not yet inside an INPUT."""
         partial, found = self._advance(above, name)
         is_named = not above.is_inside and path in self._roots
         if above.is_inside:
@@ -136,7 +150,8 @@ class PathFilter:
     def _advance(
         self, above: Folder, name: str
     ) -> tuple[frozenset[tuple[int, int]], list[_Pattern]]:
-        """Return the partial matches after one more name, and the patterns that end with it."""
+        """Match the next component of a path. Return the patterns that are now partly matched, and
+        those that are completely matched."""
         partial, found = set(), []
         for number, at in above.partial | self._free:
             pattern = self._patterns[number]
@@ -160,12 +175,13 @@ def is_archive_name(path: str) -> bool:
 
 @lru_cache(1)
 def path_filter(selection: Selection) -> PathFilter:
-    """Return the filter of a selection, which all inputs of a job share."""
+    """Return the `PathFilter` for a selection. It is cached, so that all inputs of a job share
+    one."""
     return PathFilter(selection)
 
 
 def _alternatives(text: str) -> list[str]:
-    """Return the patterns that one such as `*.{txt,md}` stands for."""
+    """Expand the braces in a pattern: return `*.txt` and `*.md` for `*.{txt,md}`."""
     found, rest = [], [text]
     while rest:
         if braces := re.search(r"\{([^{}]*,[^{}]*)\}", one := rest.pop()):
@@ -196,7 +212,12 @@ def _compile(text: str, excludes: bool) -> _Pattern:
 
 
 def roots_of(names: Iterable[str]) -> Iterator[str]:
-    """Yield the path of each INPUT; with a final slash if its last name was not written."""
+    """Yield the absolute path of each INPUT, or for a glob pattern the folder before its first
+    wildcard.
+
+    The path ends with a slash if the user has not written that folder's name as the end of the
+    INPUT, as with `.` or a pattern. `--include` and `--exclude` then do not match that name.
+    """
     for name in names:
         if is_url(name):
             from engine.mapreduce.inputs.remote.url_names import path_of_url

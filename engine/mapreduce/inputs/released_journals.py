@@ -1,8 +1,10 @@
-"""Journals of releases 0.1 (e89d710) and 0.2 (bbe4c5b), which list a range for each split.
+"""Resumes jobs from the journals of releases 0.1 (e89d710) and 0.2 (bbe4c5b), which list the byte
+range of every split.
 
-0.1 read all inputs as they were, and 0.2 read some through decoded copies. The ranges of a copy are
-useless without it, so such a job starts over. So does one with Parquet, whose runs may have
-wrong dates, and maps and structs in other types. Any other keeps its finished work.
+Release 0.1 read all inputs as they were, but 0.2 read some through decoded copies. The ranges of a
+copy are useless without the copy, so such a job starts over. So does a job of 0.2 with Parquet
+inputs, since its saved results may have wrong dates, and other types for maps and structs. Any
+other job keeps its finished work.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ def is_from_e89d710(planned: JobPlanned) -> bool:
 
 
 def add_hidden_files(inputs: InputList, planned: JobPlanned, arguments: Iterable[str]) -> None:
-    """Add the files in `arguments` that 0.1 has read, and that `find_inputs` leaves out."""
+    """Add to `inputs` the hidden files that a job of release 0.1 has read from the folders in
+    `arguments`. `find_inputs` leaves such files out, but the resumed job needs the same inputs."""
     found = {entry.path for entry in inputs}
     for path in dict.fromkeys(path for path, *_ in planned.splits):
         if path not in found and is_excluded(path, arguments) and os.path.exists(path):
@@ -32,7 +35,8 @@ def add_hidden_files(inputs: InputList, planned: JobPlanned, arguments: Iterable
 
 
 def has_same_inputs(planned: JobPlanned, inputs: InputList, documents: DocumentReader) -> bool:
-    """Return whether the journal has these inputs; it lacks those whose text is empty."""
+    """Return whether an old journal lists the same files as `inputs`, unchanged. Files that are
+    empty, or may be empty once decoded, can be missing from the journal."""
     before = {(decode_path(path), identity) for path, _, _, identity in planned.splits}
     added = [entry for entry in inputs if entry[:2] not in before]
     may_be_empty = all(not entry.size or not _plain_format(entry, documents) for entry in added)
@@ -42,7 +46,8 @@ def has_same_inputs(planned: JobPlanned, inputs: InputList, documents: DocumentR
 def ranges_of(
     planned: JobPlanned, inputs: InputList, documents: DocumentReader, name_of: Callable[[str], str]
 ) -> tuple[Split, ...] | None:
-    """Return the splits of the journal, or None if the job has to start over."""
+    """Return the splits that a journal of release 0.1 or 0.2 lists, or None if they cannot be
+    reused and the job must start over."""
     formats = (_plain_format(entry, documents) for entry in inputs)
     if not is_from_e89d710(planned) and any(name in ("", "parquet") for name in formats):
         return None

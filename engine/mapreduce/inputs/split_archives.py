@@ -1,7 +1,9 @@
-"""Recognises the parts of split archives, which only mean something when they are joined.
+"""Recognises the parts of a split archive, such as `a.zip.002`, which cannot be read until they are
+joined.
 
-Copies may be numbered in the same way, so a file that begins like an archive is read as one. If it
-is the first part, it then turns out to be incomplete.
+Complete copies of an archive may be numbered in the same way. So a file that begins like an archive
+is read as one. If it is really a first part, reading it fails as incomplete, and the message
+suggests joining the parts.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ _piece = re.compile(rf"(?i)(.+{_PACKED}{_PART})(0\d+|a[a-z]|aa[a-z]{{1,2}}|(?<=p
 _first_piece = re.compile(r"(x|.*(?:[._-]|part))(0+[01]|a{2,})").fullmatch
 _zip_part = re.compile(r"(?i)(.+)\.z0\d+").fullmatch
 _ZIP_END = struct.Struct("<4sHH12xH")
-"""Signature, number of this part and of the one where the directory begins, size of the comment."""
+"""Layout of the record at the end of a zip file: its signature, the number of this part, the number
+of the part in which the directory begins, and the length of the comment."""
 _NAME_MAX = 255
 
 
@@ -28,7 +31,8 @@ def has_name_of_part(path: str) -> bool:
 
 
 def check_part(path: str, head: bytes, tail: bytes = b"") -> None:
-    """Raise UnreadableFile if the name, or the first and last bytes, show that a file is a part."""
+    """Raise UnreadableFile, with advice on joining, if a file is one part of a split archive. That
+    is judged by its name and by its first and last bytes."""
     name, message = _name(path), ""
     if found := _zip_part(name):
         message = _zip_message(path, f"{found[1]}.zip")
@@ -44,7 +48,8 @@ def check_part(path: str, head: bytes, tail: bytes = b"") -> None:
 
 
 def first_part_message(path: str) -> str:
-    """Return the message for an incomplete archive that is named like a piece of `split`, or ""."""
+    """Return advice on joining the parts if an incomplete archive is named like a file that `split`
+    writes, such as `xaa`. Otherwise return ""."""
     found = _piece(name := _name(path)) or _first_piece(name)
     return _piece_message(path, found[1]) if found else ""
 

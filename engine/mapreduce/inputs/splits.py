@@ -1,11 +1,16 @@
-"""Cuts the inputs into the splits of map tasks, in their order. There are three kinds.
+"""Cuts a job's inputs into splits, one for each map task, in the order of the inputs.
+
+There are three kinds of splits:
 
 * A *batch* is one or more whole files that are too small to be cut. They are not opened here.
-* A *range* of bytes of a large, plain file stands for the records that begin in it.
-* A *chunk* is a part of what is decoded from any other large file, a *stream*: compressed, an
-  archive, in another encoding, at a URL, or one large row group of Parquet. How many chunks a
-  stream has is known only at its end, so it gets more splits than it is likely to need. Those after
-  its end are empty, and the last one has all that is left.
+* A *range* of bytes of a large, plain file covers the records that begin in it.
+* A *chunk* is a part of the decoded data of a *stream*: a large file that can only be read from its
+  beginning. Such a file is compressed, an archive, in another encoding, at a URL, or mostly one row
+  group of Parquet.
+
+The number of a stream's chunks is known only once it is decoded, so a stream gets more splits than
+it is likely to need. The splits after its end are empty. If there are too few, the last one takes
+all that is left.
 """
 
 from __future__ import annotations
@@ -17,38 +22,50 @@ from engine.record import Record
 from engine.static_typing import Any, Callable, Iterator, Sequence
 
 SMALL_INPUT_BYTES = 16 << 20
-"""A kernel reads less than this sooner than workers start."""
+"""An input below this size counts as small: a compiled kernel processes it in less time than
+starting workers would take."""
 SMALL_INPUT_FILES = 2000
-"""The same for the number of files."""
+"""An input counts as small, and so not worth starting workers for, only if it has fewer files than
+this."""
 SMALL_PACKED_BYTES, SLOW_SUFFIXES = 2 << 20, (".bz2", ".tbz2", ".xz", ".txz")
-"""The same for files with these suffixes, which take long to decode."""
+"""Files with these suffixes are slow to decompress. An input does not count as small, and so gets
+workers, if they add up to `SMALL_PACKED_BYTES` or more."""
 SPLITS_PER_WORKER = 4
 """Minimum number of splits per worker for small inputs, so that workers finish together."""
 SPLIT_BYTES_MIN = 64 << 10
 SPLITS_MAX = 1 << 20
-"""Limit of the journal and of attempt numbers; with 8 MB each it is 8 TB."""
+"""Maximum number of map tasks in a job, which the journal and the numbering of attempts impose.
+With splits of 8 MB, that is 8 TB of input."""
 BATCH_FILES_MAX = 1000
 BATCHES_MIN = 64
-"""Files are only put together if there are more batches than this, since `map` may be slow."""
+"""Small files are grouped into one task only as far as the job still has at least this many tasks,
+since `map` may be slow even for a small file."""
 EXPANSION_MAX, EXPANSION_MIN = 1024, 16
-"""Streams get splits for this many times their size, depending on `STREAM_SPLITS`."""
+"""A compressed file is given enough splits for this many times its size, since its decoded size is
+unknown. The factor is chosen between these bounds so that all such files together get about
+`STREAM_SPLITS` splits."""
 STREAM_SPLITS = 1 << 14
-"""Splits of all streams together, unless they need more for `EXPANSION_MIN`."""
+"""Target for the total number of splits that are reserved for files of unknown decoded size. It is
+exceeded if these files need more to allow for an expansion by `EXPANSION_MIN`."""
 DOUBLING_CHUNKS = 8
 REST = 1 << 40
-"""End of the last split of a stream."""
+"""The `end` of the last split of a file that is read sequentially. It is so large that this split
+takes all remaining chunks."""
 VERSION = 2
-"""Changes whenever chunks end at other places, so that a resumed job with streams starts over."""
+"""Version of the way in which sequentially read files are cut into chunks. Raise it whenever chunk
+boundaries change, so that a resumed job with such inputs starts over."""
 
 Cutter = Callable[[InputFile, int], Sequence[int] | None]
-"""(large file, size of a split) -> ends of its ranges, or None for a stream"""
+"""Function that cuts a large file into byte ranges. It takes the file and the size of a split, and
+returns the end offsets of the ranges, or None if the file can only be read sequentially."""
 
 
 class _Group(Record):
-    """Consecutive splits: one batch, or all those of a large file."""
+    """Consecutive splits that come from the same files: either one batch of small files, or all
+    splits of one large file."""
 
     first: int
-    """Number of its first file."""
+    """Index of the group's first file in the job's list of inputs."""
     files: int
     size: int
     large_file: InputFile | None
@@ -60,13 +77,18 @@ class _Group(Record):
 
 
 def split_size(total: int, wanted: int, workers: int) -> int:
-    """Return the size of the splits for `total` bytes, which is at most the `wanted` one."""
+    """Return the size of one split for an input of `total` bytes. That is `wanted`, or less if the
+    input is too small to give each worker several splits, but at least `SPLIT_BYTES_MIN`."""
     share = -(-total // (SPLITS_PER_WORKER * max(workers, 1)))
     return max(SPLIT_BYTES_MIN, min(wanted, share))
 
 
 def chunk_size(number: int, first: int, limit: int) -> int:
-    """Return the size of a chunk. Small ones grow, since a small file may hold a large text."""
+    """Return the decoded size of chunk `number` of a sequentially read file.
+
+    It starts at `first`, and doubles every few chunks up to `limit`, because a small compressed
+    file may hold a very large text.
+    """
     return max(first, min(first << min(number // DOUBLING_CHUNKS, 20), limit))
 
 
@@ -76,7 +98,8 @@ def even_ends(size: int, step: int) -> Sequence[int]:
 
 
 class Splits(Sequence[tuple[Any, ...]]):
-    """The splits of a job, each as the fields of a `messages.Split`. Made when they are needed."""
+    """The sequence of a job's splits, indexed by map task. Each item is a tuple with the fields of
+    `messages.Split`, and is computed on demand."""
 
     def __init__(
         self,
@@ -92,9 +115,10 @@ class Splits(Sequence[tuple[Any, ...]]):
         files = len(inputs) // max(BATCHES_MIN, SPLITS_PER_WORKER * workers)
         self._groups = list(self._find_groups(cut, min(files, BATCH_FILES_MAX)))
         self._starts = [0]
-        """Number of the first split of each group, and the number of all splits."""
+        """The task number of the first split of each entry of `_groups`. A last item gives the
+        total number of splits."""
         self.streams: list[tuple[int, int]] = []
-        """The splits [first, end) of each stream."""
+        """For each file that is read sequentially, the range [first, end) of its task numbers."""
         expansion = self._expansion()
         for group in self._groups:
             first = self._starts[-1]
@@ -122,7 +146,8 @@ class Splits(Sequence[tuple[Any, ...]]):
             yield _Group(first, files, filled, None, None)
 
     def _expansion(self) -> int:
-        """Return the factor between the size of a stream and that of its splits."""
+        """Return the factor by which sequentially read files may grow when they are decoded, which
+        decides how many splits they get."""
         needed = 1 + sum(group.size for group in self._groups if group.is_stream) // self._step
         least = max(1, min(EXPANSION_MIN, SPLITS_MAX // 2 // needed))
         return max(least, min(EXPANSION_MAX, STREAM_SPLITS // needed))
@@ -150,9 +175,11 @@ class Splits(Sequence[tuple[Any, ...]]):
         return path, start, group.ends[number], identity, source, name_of(path), (), 0
 
     def first_tasks(self, parts: int) -> list[int]:
-        """Return the first split of each part but the first, for parts of about equal sizes.
+        """Divide the tasks into `parts` consecutive runs with about equal input sizes. Return the
+        first task of each run, except for the first run.
 
-        A stream is not divided, since its size is not known. Parts at the end may be missing.
+        A file that is read sequentially is never divided, since its decoded size is unknown. The
+        list is shorter if the last runs would be empty.
         """
         total, before, firsts = sum(group.size for group in self._groups) + 1, 0, list[int]()
         for group, first in zip(self._groups, self._starts, strict=False):
@@ -162,7 +189,8 @@ class Splits(Sequence[tuple[Any, ...]]):
         return firsts
 
     def shape(self) -> str:
-        """Return a text that is equal if the splits of the same files are."""
+        """Return a text that describes how the inputs were cut. For the same files, it is equal in
+        two runs of a job exactly if their splits are equal."""
         groups = [(group.files, group.ends and list(group.ends)) for group in self._groups]
         version = VERSION if self.streams else 1
         return repr((version, self._wanted, self._step, self._starts, groups))

@@ -1,6 +1,6 @@
-"""Spools inputs that cannot be read twice: standard input, stores, and URLs without a version.
+"""Saves the inputs that cannot be read twice: standard input, stores, and URLs without a version.
 
-Each is written to a file in the job's directory and synced before the journal exists. Repeated
+Each is written to a file in the job's directory, and synced before the journal is created. Retried
 tasks and a resumed job read that file, so all of them see the same data.
 """
 
@@ -28,7 +28,8 @@ _CHUNK_BYTES = 1 << 20
 
 
 class _SpoolFile(io.BufferedWriter):
-    """A new file whose writes leave a reserve of free space."""
+    """A new file for the saved copy of an input. Writing raises JobFailed before the disk is
+    completely full."""
 
     def __init__(self, path: str, reserve: DiskReserve) -> None:
         super().__init__(io.FileIO(path, "wb"))
@@ -43,9 +44,11 @@ class _SpoolFile(io.BufferedWriter):
 def spool_streams(
     inputs: InputList, job: Job, folder: str, *, planned: bool, resume: bool
 ) -> InputList:
-    """Return the inputs with the paths and identities of their streams' files in `folder`.
+    """Save each input that cannot be read twice, such as standard input, to a file in `folder`.
+    Return a new list of inputs in which these are read from their files.
 
-    `planned`: the job has a journal. `resume`: the user has asked to resume it.
+    `planned` is True if the job already has a journal, so that the files must exist. `resume` is
+    True if the user has asked to resume the job.
     """
     spooled = inputs.without_files()
     for entry in inputs:
@@ -59,7 +62,8 @@ def spool_streams(
 
 
 def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool) -> tuple[str, str]:
-    """Return the file of a stream, which may exist already, and a warning or ""."""
+    """Save one input to a file in `folder`, unless an earlier start of the job has done so. Return
+    the file's path, and a warning or ""."""
     path = os.path.join(folder, _file_name(entry.path, query_digest(entry.source), job))
     if planned and not os.path.exists(path):
         path = os.path.join(folder, _file_name(released_path(entry), "", job))
@@ -95,7 +99,8 @@ def _spool(entry: InputFile, job: Job, folder: str, planned: bool, resume: bool)
 
 
 def _file_name(path: str, query: str, job: Job) -> str:
-    """Return a name that depends on the input, with the suffix that `records = "auto"` needs."""
+    """Return the name of the file in which an input is saved: a hash of its path and query, and a
+    suffix from which `records = "auto"` can tell the format."""
     digest = blake2b(os.fsencode(path + query), digest_size=16).hexdigest()
     if is_store_url(path):
         return digest + (".pairs" if job.records in ("pairs", "auto") else ".txt")
@@ -103,7 +108,7 @@ def _file_name(path: str, query: str, job: Job) -> str:
 
 
 def _write_stream(entry: InputFile, job: Job, file: IO[bytes], resume: bool) -> str:
-    """Write the data of a stream; return a warning, or ""."""
+    """Copy the data of standard input, a store or a URL to `file`. Return a warning, or ""."""
     if entry.path == STDIN:
         _copy_stdin(file)
         if resume and not file.tell():

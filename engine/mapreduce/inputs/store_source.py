@@ -1,10 +1,11 @@
-"""The keys of a store as input: reads them as they were at one revision, and writes them to a file.
+"""Reads the keys of a store as a job's input: writes them to a file as they were at one revision.
 
-The store keeps no old values, and a range is read in pages, between which clients may write. The
-rows show whether they did: one was modified after the first page, or fewer of the keys of that
-moment were found than the first page counted. Then a watch replays the changes since the first
-page, up to the last one that the pages have seen, and these replace the rows. In a sharded store,
-all of this holds for each shard, since shards have no revision in common.
+A range of keys is read in pages, and clients may write between two pages. The rows reveal such a
+write: either a row was modified after the first page was read, or fewer of the original keys are
+found than the first page counted. In that case a watch replays the changes from the first page up
+to the last change that any page has seen, and these changes replace the rows.
+
+In a sharded store, all this is done for each shard, since shards have no common revision.
 """
 
 from __future__ import annotations
@@ -31,14 +32,16 @@ if TYPE_CHECKING:
     from engine.kv.client.watches.watch import Event
 
 ATTEMPTS = 3
-"""Reads of the range, if the store discards its events before they are replayed."""
+"""How often the keys are read in all, if the store keeps discarding the events that are needed to
+make a read consistent."""
 TIMEOUT_SECONDS = 30.0
 
 
 def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) -> bool:
-    """Write the keys in their order as pairs or lines; return whether they are of one revision.
+    """Write the keys and values under a store URL to `file`, in key order, as encoded pairs or as
+    lines. Return whether they are a consistent snapshot of one revision.
 
-    `folder` takes a temporary file of the same size.
+    A temporary file of the same size is created in `folder`.
     """
     encode = _pair_encoder() if as_pairs else _encode_line
     try:
@@ -54,7 +57,8 @@ def save_keys(url: StoreUrl, file: IO[bytes], folder: str, *, as_pairs: bool) ->
 
 
 def _pair(found: KeyValue | Event) -> tuple[bytes, bytes]:
-    """Return key and value of a string. Raises JobFailed for a container."""
+    """Return the key and value of a row or event. Raises JobFailed if the key holds a Redis
+    container, such as a list, and not a string."""
     if found.kind != "string":
         raise JobFailed(
             f"The key {key_text(found.key)} holds a {found.kind}, and a job reads only strings: "
@@ -89,14 +93,16 @@ def _merge(rows: IO[bytes], changes: dict[bytes, Event]) -> Iterator[tuple[bytes
 
 
 def _shard_revisions(revision: int) -> list[int]:
-    """Return the revision of each shard; a store that is not sharded counts as one."""
+    """Split a store's revision into one revision for each shard. A store that is not sharded counts
+    as one shard."""
     if revision <= commands.INTEGER_MAX:
         return [revision]
     return unpack_revisions(revision, revision >> 8 & 0x7FFF)  # see `pack_revisions`
 
 
 class _Scan:
-    """Reads all pages of a range into `rows`, and records the changes that they include."""
+    """One read of all keys with a prefix. The constructor writes them to the file `rows` page by
+    page, and notes signs of concurrent writes for `replay_changes`."""
 
     def __init__(self, store: Store, prefix: bytes, rows: IO[bytes]) -> None:
         self._store, self._prefix = store, prefix
@@ -105,9 +111,11 @@ class _Scan:
         self._revision, self._first = page.revision, _shard_revisions(page.revision)
         self._page_starts, self._page_revisions = [prefix], [page.revision]
         self._unseen_writes: dict[int, int] = {}
-        """Revision up to which each shard must still be replayed."""
+        """For each shard that was written during the scan, the revision up to which its changes
+        must still be replayed."""
         self._unseen_deletions = page.total
-        """Number of keys of the first revision that were deleted before their page was read."""
+        """Number of keys that existed when the scan began, but were deleted before their page was
+        read. The replay must still find these deletions."""
         rows.seek(0)
         rows.truncate()
         pack = msgpack.Packer().pack
@@ -131,7 +139,9 @@ class _Scan:
             self._unseen_writes[shard] = modified
 
     def replay_changes(self) -> dict[bytes, Event] | None:
-        """Return the last event of each key that has changed, or None if events are missing."""
+        """Fetch the changes that happened during the scan, and return the last event of each
+        changed key. Returns None if they cannot all be fetched, as when the store has discarded
+        them."""
         changes: dict[bytes, Event] = {}
         if not self._unseen_writes and not self._unseen_deletions:
             return changes

@@ -1,7 +1,8 @@
-"""`TaskInput`: the blocks of the map tasks of one worker.
+"""`TaskInput`: reads the blocks of records for the map tasks of one worker.
 
-Any worker can read any task by itself. For a chunk it decodes the stream up to there, and keeps its
-position for a later chunk. The buffer, into which another worker may have put it, only saves time.
+Any worker can read any task without help. For a chunk of a compressed file, it decodes the file up
+to that chunk, and keeps its position for a later chunk. To save that time, another worker may
+already have written the chunk to a buffer file; see `chunk_files`.
 """
 
 from __future__ import annotations
@@ -27,34 +28,42 @@ from engine.mapreduce.messages import Map, TaskFile
 from engine.static_typing import BinaryIO
 
 BLOCK_BYTES = 512 << 10
-"""Size of the blocks of kernels. `splits.VERSION` depends on it."""
+"""Size of the blocks in which compiled kernels get their input. Changing it moves chunk boundaries,
+so `splits.VERSION` must then be raised."""
 BLOCK_WEIGHT = 512
-"""A block counts as this many bytes more in a chunk, so that empty documents fill it too."""
+"""Bytes that are added to the size of each block when a chunk is filled. This limits the number of
+tiny or empty documents in one map task."""
 DOWNLOAD_THREADS = 8
-"""Small files of a batch that are downloaded at the same time."""
+"""Number of small remote files that one task downloads at the same time."""
 
 
 class TaskInput:
-    """Reads tasks, one at a time. After an EngineError or OSError it must be closed."""
+    """Reads the input of one worker's map tasks, one task at a time. After an EngineError or
+    OSError, `close` must be called before it is used again."""
 
     def __init__(self, documents: DocumentReader, shared: str) -> None:
         self.documents = documents
         self._shared = shared
         """A folder that all workers reach, also those of Spark."""
         self.file_number = 0
-        """Position in its batch of the file of the current block."""
+        """For a task with several small files, the index of the file from which the current block
+        comes."""
         self.chunk_number = 0
-        """Position in its task of the chunk of the current block; a task on Spark has several."""
+        """For a task with several chunks of a compressed file, as on Spark, the index of the chunk
+        from which the current block comes."""
         self.input_bytes = 0
-        """Bytes of the input files, as they are stored, that the last task has consumed."""
+        """How many bytes of the input files the last task has consumed, counted before
+        decompression."""
         self.is_last = False
-        """The last task has reached the end of its stream."""
+        """True if the last task has reached the end of a sequentially read file, so that the file's
+        later tasks are empty."""
         self._cursor: _Cursor | None = None
         # After this, glibc keeps the memory of freed blocks instead of faulting it in for each.
         bytes(8 * BLOCK_BYTES)
 
     def blocks(self, task: Map, block_bytes: int) -> Iterator[Block]:
-        """Yield the blocks of a task; the size of those of a stream is fixed."""
+        """Yield the blocks of records of a map task. `block_bytes` is their size, except for a
+        chunk of a sequentially read file, whose blocks have a fixed size."""
         self.file_number, self.input_bytes, self.is_last = 0, task.end - task.start, False
         self.documents.threads.count = 1
         if task.files:
@@ -71,7 +80,8 @@ class TaskInput:
         check_unchanged(task.path, task.identity)
 
     def count_range(self, task: Map) -> None:
-        """Count the document of a range, which a kernel may read without `blocks`."""
+        """Count a plain file as one read document if this task has its first byte range. The count
+        is separate because a kernel may read the range without calling `blocks`."""
         if not task.start and self.documents.counts_documents:
             self.documents.reading.note(count_note(PLAIN, READ))
 
@@ -87,13 +97,14 @@ class TaskInput:
             self.documents.reading.note(count_note(kind, READ, count))
 
     def share(self, task: Map, path: str) -> None:
-        """Write the chunk of a task to a new file, for the `buffer_path` of another worker."""
+        """Decode the chunk of a task, and write it to a new file at `path`. Another worker then
+        reads that file as the `buffer_path` of its task."""
         with open(path, "xb", buffering=0) as file:
             chunk_files.write_blocks(file.fileno(), self._decode(task))
             chunk_files.write_end(file.fileno(), self.input_bytes, self.is_last)
 
     def close(self) -> None:
-        """Close the current stream."""
+        """Close the file that is being decoded sequentially, if there is one."""
         cursor, self._cursor = self._cursor, None
         if cursor is not None:
             cursor.close()
@@ -142,7 +153,8 @@ class TaskInput:
         self.input_bytes, self.is_last = cursor.position - before, cursor.has_ended
 
     def _read_buffer(self, task: Map) -> Iterator[Block]:
-        """Yield the chunk in the buffer; if that is missing or damaged, decode the rest."""
+        """Yield the blocks of a chunk from the buffer file that another worker has written. If that
+        file is missing or damaged, decode the remaining blocks from the input itself."""
         count = 0
         for item in chunk_files.take_blocks(task.buffer_path):
             self.documents.reading.beat()
@@ -155,12 +167,14 @@ class TaskInput:
 
 
 class _Cursor:
-    """Position in a stream: the number of its next chunk."""
+    """An input file that is being decoded sequentially, chunk by chunk. `number` is the number of
+    the next chunk."""
 
     def __init__(self, documents: DocumentReader, task: Map, shared: str) -> None:
         self.entry, self.number, self.has_ended = _input_of(task), 0, False
         self.position = 0
-        """Bytes of the file, as it is stored, that the chunks so far stand for."""
+        """How many bytes of the file, counted before decompression, the chunks so far have
+        consumed."""
         self._parquet_bytes = 0
         self._opener = _Opener(self.entry, documents.reading, shared)
         self._threads = documents.threads
@@ -204,7 +218,8 @@ class _Opener:
         self._files: list[BinaryIO] = []
 
     def tell(self) -> int:
-        """Return how far the file is read; a closed one is read to its end."""
+        """Return how many bytes of the file have been read. If it is already closed, return its
+        size."""
         if not self._files:
             return 0
         return self._entry.size if self._files[0].closed else self._files[0].tell()
@@ -247,7 +262,8 @@ def read_whole(
 
 
 def _block_size(task: Map, reading: Reading) -> int:
-    """Return the size of the blocks of a stream. Those of the kernels fit into the cache."""
+    """Return the size of the blocks into which a sequentially read file is cut. Blocks for the
+    compiled kernels are smaller, so that they fit into the CPU cache."""
     is_for_kernel = reading.records == WORDS or reading.field
     return min(task.chunk_bytes, BLOCK_BYTES * (1 if is_for_kernel else 16))
 
@@ -261,7 +277,8 @@ def _is_spooled(location: str) -> bool:
 
 
 def _read_small(file: TaskFile) -> bytes | None:
-    """Return the content of a small file, or None if it must be opened in the usual way."""
+    """Return the whole content of a small input file. Returns None if this fast path does not
+    apply, for example because the file is large or has changed."""
     path, identity, location, _ = file
     if identity[0] > BLOCK_BYTES:
         return None

@@ -1,6 +1,8 @@
-"""Recognises texts whose words mean little: markup, stateful encodings and some scripts.
+"""Detects texts whose word counts would mean little: raw markup, 7-bit encodings such as ISO-2022,
+and scripts without spaces between words.
 
-It is imported only for a text in which `engine.kernels.lines.sample_signs` has found a sign.
+This module is imported only if the quick test `engine.kernels.lines.sample_signs` has found a sign
+of one of these.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ _SUFFIX_ADVICE = {
     kinds.MAIL: ".eml",
     _DOCUMENT_NAMES[kinds.MBOX]: ".mbox",
 }
-"""The names under which texts are extracted that are not recognized by their content."""
+"""For each kind of document, the suffix that the user is advised to give a file whose content alone
+is not recognized for extraction."""
 _STRING = rb'"(?:[^"\\\n]|\\.)*+"'
 _json = re.compile(
     rb'(?:\[\s*)*+\{\s*%b\s*:|(?:\[\s*)++%b\s*(?:,\s*"|\]\s*(?:[,\]\[]|\Z))' % (_STRING, _STRING)
@@ -51,10 +54,12 @@ _NOT_EXTRACTED = {
         "convert it first, for example with `pandoc -t plain`",
     ),
 }
-"""Markup that `--extract` does not read: how it begins, and the advice."""
+"""The markup formats that `--extract` cannot read, each with a pattern for its beginning and with
+advice for the user."""
 _tag = re.compile(rb"</?[A-Za-z][\w:.-]*+(?:\s[^<>]*+)?/?>")
 _markdown_markup = re.compile(rb"\A(?:---|\+\+\+)|\][(:\[]|<[a-z/!]|&\w+;")
-"""Markup that adds words: front matter, links, HTML and entities."""
+"""Matches the Markdown syntax that would add false words to a count: front matter, links, HTML tags
+and entities."""
 _html_tag = re.compile(rb"(?i)</(?:p|div|span|a|td|li|h[1-6]|body)>")
 
 _ENCODINGS = {
@@ -73,13 +78,18 @@ _SCRIPTS = {
     "Burmese": "[\u1000-\u109f]",
 }
 _CLAUSE = f"[{_CJK}]{{5,}}|[\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff]{{16,}}"
-"""Few single words are this long, so a text with spaces between its words has few matches."""
+"""Matches a run of Chinese, Japanese or Southeast Asian letters that is too long for a typical
+word. It suggests a text without spaces between its words."""
 
 
 def text_notes(
     path: str, text: bytes, signs: int, settings: Mapping[str, Any], extracts: bool
 ) -> Iterator[InputNote]:
-    """Yield the notes for a text with these signs, which a job with these settings counts."""
+    """Yield an `InputNote` for each reason why counting the words of this text may mislead.
+
+    `signs` is the result of `sample_signs` for the text. `settings` are the job's options, and
+    `extracts` is True if the job extracts text from documents.
+    """
 
     def note(what: str, rest: str) -> InputNote:
         return InputNote(f"{MEANINGLESS} {what}", path, 1, what, rest)
@@ -106,7 +116,8 @@ def text_notes(
 
 
 def markup_of(path: str, text: bytes) -> str:
-    """Return the kind of document, markup or JSON that a text is, or ""."""
+    """Return the name of the format that a supposedly plain text seems to have, such as "HTML",
+    "LaTeX" or "JSON lines". Returns "" for ordinary text."""
     head = text[:_HEAD_BYTES].removeprefix(b"\xef\xbb\xbf").lstrip()
     if (suffix := format_suffix(path)) in LATEX_SUFFIXES:
         return "LaTeX"
@@ -127,7 +138,7 @@ def markup_of(path: str, text: bytes) -> str:
 
 
 def has_many_html_tags(text: bytes) -> bool:
-    """Return whether a tenth of the beginning of a text is HTML's markup."""
+    """Return whether HTML tags make up at least a tenth of the beginning of a text."""
     return _has_many_tags(head := text[:_HEAD_BYTES]) and bool(_html_tag.search(head))
 
 
@@ -136,7 +147,8 @@ def _has_many_tags(head: bytes) -> bool:
 
 
 def _markup_advice(path: str, text: bytes, what: str, extracts: bool) -> str:
-    """Return what went wrong and what helps, or "" if the text has been extracted."""
+    """Return the part of a warning that explains the harm of counting a text in the format `what`
+    as plain text, and the remedy. Returns "" if no warning is needed."""
     if what in JSON_FORMS:
         return "whose names and escapes were read as text; to read one field, add --field NAME"
     harm = "whose markup was counted as words"
@@ -153,7 +165,8 @@ def _markup_advice(path: str, text: bytes, what: str, extracts: bool) -> str:
 
 
 def _stateful_encoding_of(text: bytes) -> str:
-    """Return the name of the encoding in which a text of ASCII bytes has other letters, or ""."""
+    """Return the name of the 7-bit encoding, such as "iso-2022-jp" or "utf-7", that an all-ASCII
+    text seems to use for other letters, or ""."""
     if not text.isascii():
         return ""
     for name, pattern in _ENCODINGS.items():
@@ -166,7 +179,8 @@ def _stateful_encoding_of(text: bytes) -> str:
 
 
 def _is_utf7(run: bytes) -> bool:
-    """Return whether base64 is what UTF-7 makes of a part of a text, and not a word or a sum."""
+    """Return whether the base64 characters after a "+" decode to plausible text in UTF-7, and so
+    are not just an ordinary word or part of a sum."""
     if len(run) % 8 not in (0, 3, 6):
         return False
     data, size = a2b_base64(run + b"A" * (-len(run) % 4)), len(run) * 6 // 16 * 2

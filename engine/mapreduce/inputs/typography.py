@@ -1,4 +1,5 @@
-"""Advises the rule "prose" if the typography of a corpus has split its words into several rows."""
+"""Advises `--words prose` if typography, such as curly apostrophes, makes a word count list one
+word in several spellings."""
 
 from __future__ import annotations
 
@@ -6,15 +7,19 @@ from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable, Mapping
 
 TYPOGRAPHY = "typography"
-"""Kind of the notes whose `path` is "bytes" or a name of `Tokenizer.take_typography`."""
+"""Kind of the `InputNote`s that count typographic features. Their `path` says what is counted:
+"bytes" of text, or a key of `Tokenizer.take_typography`."""
 _BYTES_PER_CASE = 100_000
-"""Words that are affected more rarely than this are not worth a line."""
+"""A typographic feature causes advice only if it occurs at least once in this many bytes of
+text."""
 _BYTES_PER_ARTICLE = 2_000
-"""Novels in French have l' about every 350 bytes, and those in Italian every 700."""
+"""The elided article l' causes advice only if it occurs at least once in this many bytes. French
+novels have it about every 350 bytes, and Italian ones every 700."""
 
 
 def typography_counts(notes: Iterable[InputNote]) -> dict[str, int]:
-    """Return the sum of each count in the notes of a job."""
+    """Add up the counts of typographic features, such as curly apostrophes, in a job's
+    `InputNote`s."""
     counts: dict[str, int] = {}
     for note in notes:
         if note.kind == TYPOGRAPHY:
@@ -23,7 +28,8 @@ def typography_counts(notes: Iterable[InputNote]) -> dict[str, int]:
 
 
 def prose_advice(counts: Mapping[str, int], options: Mapping[str, str]) -> str:
-    """Return one sentence for a count with these options, or "" if its text needs none."""
+    """Return one sentence of advice if the typography of a text has distorted a word count with
+    these `options`, and otherwise "". `counts` is the result of `typography_counts`."""
 
     def is_frequent(count: int, bytes_per_case: int) -> bool:
         return count > 0 and count * bytes_per_case >= counts["bytes"]

@@ -1,7 +1,8 @@
-"""Members of tar and zip archives, in their order, without unpacking.
+"""Reads the members of tar and zip archives in order, without unpacking them to disk.
 
-A kernel parses tar headers, since `tarfile` takes longer for one than the word count for a small
-book, keeps all headers in memory, and takes a cut-off or damaged header for the end of the archive.
+Tar headers are parsed by a compiled kernel and not by `tarfile`, for three reasons. `tarfile` takes
+longer to parse one header than the word count takes for a small book. It keeps all headers in
+memory. And it mistakes a truncated or damaged header for the end of the archive.
 """
 
 from __future__ import annotations
@@ -42,15 +43,18 @@ if TYPE_CHECKING:
     from engine.mapreduce.inputs.path_filter import PathFilter
 
 BUNDLE = "bundle"
-"""Kind of an entry that stands for several."""
+"""Kind of the pseudo-entry that `TarArchive.entries` yields for a run of small members. Its data is
+the raw part of the archive that holds them."""
 
 _LARGE_ZIP_BYTES = 8 << 20
 _BEAT_SECONDS = 0.2
 _GZIP_HEADER = b"\x1f\x8b\x08" + bytes(7)
 _ZIP_HEADER = struct.Struct("<4s22xHH")
-"""Signature of a member, and the sizes of the name and the extra field that precede its data."""
+"""Layout of the header before each member of a zip file. Only the signature, and the lengths of the
+name and of the extra field, are read."""
 _ZIP_END = struct.Struct("<4s6xH10x")
-"""Signature of the end of an archive, and the number of its members."""
+"""Layout of the record at the end of a zip file. Only the signature and the number of members are
+read."""
 _UTF8_FLAG, _UNIX, _DEFLATE64 = 0x800, 3, 9
 
 
@@ -58,19 +62,23 @@ _UTF8_FLAG, _UNIX, _DEFLATE64 = 0x800, 3, 9
 
 
 class TarArchive:
-    """The entries of a tar archive, and of those that were concatenated to it."""
+    """Sequential reader of a tar archive. It also reads further archives that were concatenated to
+    the first."""
 
     def __init__(self, path: str, source: Source) -> None:
         self._path, self._source = path, source
         self.bundle_bytes = 0
-        """Once this is set, small entries are yielded as parts of the archive of this size."""
+        """If not 0, consecutive small members are not yielded one by one, but together as one
+        `BUNDLE` entry of up to this many bytes."""
         self.bundled: tuple[list[str], list[Entry]] = [], []
-        """The names of the files in the last bundle, and its other entries."""
+        """The contents of the last `BUNDLE` entry: the names of its regular files, and its other
+        entries, such as links."""
         self.ignored_bytes = 0
-        """Size of the data after the end."""
+        """Number of bytes that follow the end of the archive, and were ignored."""
 
     def entries(self) -> Iterator[tuple[str, str, str, Source]]:
-        """Yield the fields of each `Entry` and its data, which must be read before the next.
+        """Yield (kind, name, link target, data) for each entry. The caller must read the data
+        before it requests the next entry.
 
         Raises DamagedInput and UnreadableFile.
         """
@@ -106,7 +114,8 @@ class TarArchive:
             raise DamagedInput("the end of the archive is missing")
 
     def _read_headers(self, data: bytes) -> tuple[str, str, str, int, int, int]:
-        """Return the entry that begins with a block, which may be an extended header."""
+        """Parse the entry whose first header block is `data`. If that is an extended header (pax or
+        GNU), the entry's further headers are read from the archive."""
         try:
             while isinstance(entry := tar_headers.first_entry(data), int):
                 if len(data := data + self._source.read(entry - len(data))) < entry:
@@ -124,7 +133,12 @@ class TarArchive:
         return entry
 
     def _scan_bundle(self) -> int:
-        """Return the size of the next entries that fit but the last, which errors can then name."""
+        """Return the total size of the next entries that can be yielded as one bundle, or 0, and
+        record their names in `bundled`.
+
+        The last entry that would fit is left out and read singly, so that an error message can name
+        it.
+        """
         try:
             data = self._source.fill(self.bundle_bytes)
         except DamagedInput:
@@ -138,7 +152,8 @@ class TarArchive:
 
 
 def _refused(problem: str, reason: str) -> Source:
-    """Return the data of a member that cannot be read, which only matters if it is wanted."""
+    """Return a `Source` that raises UnreadableFile when it is read. An unsupported member thus
+    causes an error only if the job reads it."""
 
     def refuse() -> bytes:
         raise UnreadableFile(f"{problem}; {UNPACK}.", reason)
@@ -147,7 +162,8 @@ def _refused(problem: str, reason: str) -> Source:
 
 
 def _take(source: Source | IO[bytes], size: int) -> Iterator[bytes]:
-    """Yield the next `size` bytes."""
+    """Yield the next `size` bytes of a source in pieces. Raises DamagedInput if it ends too
+    early."""
     while size:
         if not (piece := source.read(min(size, PIECE_BYTES))):
             raise DamagedInput("the archive ends too early")
@@ -164,7 +180,11 @@ def _is_link(member: ZipInfo) -> bool:
 
 
 class ZipArchive:
-    """The files of a zip archive. Raises DamagedInput, and UnreadableFile for documents."""
+    """Reader of the files in a zip archive.
+
+    The constructor raises DamagedInput, or UnreadableFile if the zip file is really a document,
+    such as docx.
+    """
 
     def __init__(
         self,
@@ -204,10 +224,15 @@ class ZipArchive:
                 last[key] = member
         self._links = {name: member for name, member in last.items() if _is_link(member)}
         self._files = {name: member for name, member in last.items() if name not in self._links}
-        """The files that no later member replaces, also hidden ones."""
+        """The regular files by name, including hidden ones. Of several members with one name, only
+        the last counts."""
 
     def choose(self, paths: PathFilter | None, scratch: str | None) -> list[tuple[str, ZipInfo]]:
-        """Return the names and members of the wanted files; hidden ones if there are no others."""
+        """Return the name and `ZipInfo` of each file that the job must read, given the `--include`
+        and `--exclude` patterns in `paths`.
+
+        Hidden files are returned only if the archive has no visible file at all.
+        """
         names = MemberNames(self._path, paths)
         links = [(SYMBOLIC_LINK, name, self._target(one)) for name, one in self._links.items()]
         if any(names.may_reveal(*link) for link in links):
@@ -247,7 +272,8 @@ class ZipArchive:
         return self.open(self._archive.getinfo(name)).read(HEAD_BYTES)
 
     def open(self, member: ZipInfo) -> Source:
-        """Return the data of a member, which must be read before that of another."""
+        """Return the decompressed data of a member. The caller must finish reading it before it
+        reads another member."""
         from zipfile import ZIP_BZIP2, ZIP_DEFLATED
 
         if member.flag_bits & 1:
@@ -266,7 +292,7 @@ class ZipArchive:
         return Source(b"", decompress(self._path, stream, "gzip", self._beat))
 
     def _read_stored(self, member: ZipInfo) -> Iterator[bytes]:
-        """Yield the data of a member as it is in the file."""
+        """Yield the raw bytes of a member, without decompressing them."""
         file = self._file
         with self._explain_errors():
             file.seek(member.header_offset)

@@ -1,7 +1,8 @@
-"""Decompression with the codecs of pyarrow: lz4, Brotli, and the blocks of Hadoop's codecs.
+"""Decompression with the codecs of pyarrow: lz4, Brotli, and Hadoop's variants of Snappy and lz4.
 
-A file of Hadoop is a series of blocks. A block is its decoded size, followed by compressed chunks
-that each begin with their own size. Sizes have four bytes, and nothing has a checksum.
+A file in one of Hadoop's variants is a series of blocks. A block starts with its decompressed size,
+followed by compressed chunks that each start with their own size. All sizes have four bytes, and
+there are no checksums.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from engine.mapreduce.inputs.decoding.source import PIECE_BYTES, DamagedInput, S
 from engine.mapreduce.inputs.file_types import HADOOP_CHUNK_MAX, HADOOP_LZ4, HADOOP_SNAPPY
 
 _LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x70\x73"
-"""Beginning of a frame of independent blocks of up to 4 MiB, without checksums."""
+"""Header of an lz4 frame with independent blocks of up to 4 MiB and no checksums. It is put before
+a bare chunk of Hadoop, so that pyarrow can decode it."""
 
 
 def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -> Iterator[bytes]:
@@ -26,7 +28,8 @@ def decompress_with_arrow(source: Source, name: str, beat: Callable[[], None]) -
 
 
 class _SourceFile(io.RawIOBase):
-    """A source as a file, which remembers whether an error was the source's own."""
+    """File-like wrapper that lets pyarrow read a `Source`. `is_reading` stays True if the source
+    raises, which tells its errors from those of the decoder."""
 
     def __init__(self, source: Source) -> None:
         self._source, self.is_reading = source, False
@@ -74,7 +77,8 @@ def _read_blocks(source: Source, name: str, beat: Callable[[], None]) -> Iterato
 
 
 def _decode_lz4(chunk: bytes, beat: Callable[[], None]) -> Iterator[bytes]:
-    """Decode a chunk as a frame, since pyarrow must be given the decoded size of a bare one."""
+    """Decompress one chunk of Hadoop's lz4. The chunk is wrapped in an lz4 frame first, because
+    pyarrow can decode a bare chunk only if it is given the decompressed size."""
     frame = _LZ4_HEADER + len(chunk).to_bytes(4, "little") + chunk + bytes(4)
     return _read_stream(Source(frame), "lz4", beat)
 

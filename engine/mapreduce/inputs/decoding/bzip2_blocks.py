@@ -1,12 +1,13 @@
 """Reads bzip2 one block at a time, so that several threads can decode one file.
 
-A stream is a header, blocks and an end. Each block, and the end, begins at any bit with a magic
-number and a CRC. Nothing states the length of a block, so the file is cut into *segments* at all
-magic numbers, and each block is decoded as a stream of its own. The bits of a magic number may also
-occur inside a block, so a segment that cannot be decoded is tried again with the next ones.
+A bzip2 stream consists of a header, blocks and an end marker. Each block, and the end marker,
+starts with a magic number and a CRC, at any bit position. The format does not store the length of a
+block. So the file is cut into *segments* at all magic numbers, and each block is decoded as a
+stream of its own. The bits of a magic number can also occur by chance inside a block. A segment
+that cannot be decoded is therefore joined with the next one, and tried again.
 
-`indexed_bzip2` only gets such single blocks. Given a whole file, it would ignore the streams after
-padding, print warnings, and choose the number of its threads once.
+The library `indexed_bzip2` is only given such single blocks. Given a whole file, it would ignore
+the streams after padding, print warnings, and use a fixed number of threads.
 """
 
 from __future__ import annotations
@@ -32,38 +33,47 @@ _HEAD_BITS = _MAGIC_BITS + _CRC_BITS
 _HEADER_BYTES = 4
 _is_header = re.compile(rb"BZh[1-9]").fullmatch
 _SEGMENT_BYTES_MAX = 3 << 20
-"""More than the longest block, which has 900,000 symbols of 20 bits."""
+"""Upper bound of the size of one compressed block, which has at most 900,000 symbols of 20 bits."""
 _FALSE_MAGICS_MAX = 8
-"""Limit for one block. By chance there is one in 17 TB."""
+"""How many accidental occurrences of a magic number are tolerated inside one block. By chance, one
+occurs in about 17 TB."""
 _HELD_BYTES_MAX = 4 << 20
-"""Most blocks decode to less than 1 MB, but one with runs of equal bytes can have 46 MB."""
+"""Limit of the decompressed data of one block that is kept in memory. A larger block is checked
+first, and decoded again when it is read.
+
+Most blocks decompress to less than 1 MB, but one with runs of equal bytes can reach 46 MB.
+"""
 _BLOCK_MEMORY = 56 << 20
-"""Limit for a block in a thread: the held data, and the tables and all output of its decoder."""
+"""Memory that is reserved for decoding one block in a thread. It covers the data that is kept, and
+the decoder's tables and output buffer."""
 _LIBRARY_BYTES_MIN = 4096
-"""The standard library has decoded a shorter block before `indexed_bzip2` has started."""
+"""Blocks shorter than this are decoded with `bz2`, which finishes them in less time than
+`indexed_bzip2` needs to start."""
 _INVALID, _INCOMPLETE = "the bzip2 data is not valid", "the bzip2 data ends too early"
 
 
 class _Segment(Record):
-    """Consecutive bits of a file."""
+    """A range of bits of a bzip2 file, normally from one magic number to the next."""
 
     data: bytes
-    """The bytes that have these bits; the first and the last may be shared with a neighbor."""
+    """The bytes that contain the segment's bits. The first and the last byte may also hold bits of
+    the neighboring segments."""
     first_bit: int
     bits: int
 
     def number(self, start: int, bits: int) -> int:
-        """Return some of the bits as a number."""
+        """Return the `bits` bits at bit offset `start` of the segment, as an unsigned integer."""
         start += self.first_bit
         end = start + bits
         return int.from_bytes(self.data[start // 8 : (end + 7) // 8]) >> -end % 8 & (1 << bits) - 1
 
     def bytes_from(self, start: int) -> bytes:
-        """Return the bytes of the file that begin at bit `start` of the segment or later."""
+        """Return the segment's bytes from bit offset `start` on, which is rounded up to a byte
+        boundary of the file."""
         return self.data[(self.first_bit + start + 7) // 8 :]
 
     def joined(self, following: _Segment) -> _Segment:
-        """Return the segment with the next one."""
+        """Return one segment made of this one and the segment that follows it in the file."""
         data = self.data + following.bytes_from(0)
         return _Segment(data, self.first_bit, self.bits + following.bits)
 
@@ -84,7 +94,8 @@ class _Segment(Record):
         return len(self.data)
 
     def as_stream(self) -> bytes:
-        """Return a stream whose only block is this segment."""
+        """Wrap this compressed block in a header and an end marker, so that it can be decoded as a
+        bzip2 stream of its own."""
         whole, odd = divmod(self.bits, 8)
         end = (self.number(8 * whole, odd) << _MAGIC_BITS | END_MAGIC) << _CRC_BITS | self.crc
         body = memoryview(shift_left(self.data, self.first_bit))[:whole]
@@ -97,7 +108,10 @@ _Decoded = Iterator[tuple[_Segment, Iterator[bytes]]]
 def read_bzip2(
     source: Source, threads: DecoderThreads, beat: Callable[[], None]
 ) -> Iterator[bytes]:
-    """Yield the data of concatenated streams, but none of a damaged block. Raises DamagedInput."""
+    """Yield the decompressed data of one or more concatenated bzip2 streams.
+
+    Raises DamagedInput at a damaged block, before any data of that block is yielded.
+    """
 
     def decode(segment: _Segment) -> Iterator[bytes]:
         return _checked_pieces(segment, in_thread=segment.memory <= threads.item_bytes_max)
@@ -116,7 +130,8 @@ def read_bzip2(
 
 
 def _read_stream(segments: _Decoded, beat: Callable[[], None]) -> Generator[bytes, None, bytes]:
-    """Yield the data of the stream whose header has been read; return the bytes after its end."""
+    """Yield the decompressed data of one bzip2 stream, whose header was already read. Return the
+    bytes that follow its end marker in the same segment."""
     crc = 0
     while True:
         segment, pieces = _next_of(segments)
@@ -137,7 +152,12 @@ def _read_stream(segments: _Decoded, beat: Callable[[], None]) -> Generator[byte
 
 
 def _read_block(segment: _Segment, pieces: Iterator[bytes], segments: _Decoded) -> Iterator[bytes]:
-    """Return the data of the block that begins with a segment, given its `_checked_pieces`."""
+    """Return the decompressed data of the block that starts with `segment`. `pieces` is the result
+    of `_checked_pieces` for that segment.
+
+    If the segment cannot be decoded, it may have been cut at an accidental magic number. It is then
+    joined with the following `segments`, and tried again.
+    """
     for joins in range(_FALSE_MAGICS_MAX + 1):
         with suppress(DamagedInput):
             if first := next(pieces, b""):
@@ -159,7 +179,8 @@ def _next_of(segments: _Decoded) -> tuple[_Segment, Iterator[bytes]]:
 
 
 def _cut(source: Source) -> Iterator[_Segment]:
-    """Yield all of a file in segments that end before a magic number, or when they are too long."""
+    """Cut a bzip2 file into segments, and yield them. A segment ends before each magic number, or
+    when it has grown longer than any block can be."""
 
     def segment_until(end: int) -> _Segment:
         return _Segment(data[start // 8 : (end + 7) // 8], start % 8, end - start)
@@ -181,9 +202,11 @@ def _cut(source: Source) -> Iterator[_Segment]:
 
 
 def _checked_pieces(block: _Segment, *, in_thread: bool = False) -> Iterator[bytes]:
-    """Check a block, and then yield its data, or nothing if that is too large to be held.
+    """Decompress a whole block to verify its checksum, and only then yield its data. Nothing is
+    yielded if the data is too large to keep in memory.
 
-    Raises DamagedInput. The standard library has the last word, since it knows all old variants.
+    Raises DamagedInput. If `indexed_bzip2` rejects the block, `bz2` is tried too, since it knows
+    all old variants of the format.
     """
     stream, pieces = block.as_stream(), None
     if len(stream) >= _LIBRARY_BYTES_MIN and (library := _find_library()):
@@ -193,7 +216,8 @@ def _checked_pieces(block: _Segment, *, in_thread: bool = False) -> Iterator[byt
 
 
 def _hold(pieces: Iterator[bytes]) -> list[bytes]:
-    """Read all pieces; return them, or none if they have more than `_HELD_BYTES_MAX`."""
+    """Consume all pieces, and return them as a list. The list is empty if they have more than
+    `_HELD_BYTES_MAX` bytes in all."""
     held, size = [], 0
     for piece in pieces:
         if (size := size + len(piece)) <= _HELD_BYTES_MAX:
@@ -203,7 +227,8 @@ def _hold(pieces: Iterator[bytes]) -> list[bytes]:
 
 @cache
 def _find_library() -> Any:
-    """Return `indexed_bzip2`, which is several times as fast, or None."""
+    """Return the module `indexed_bzip2`, which decodes several times as fast as `bz2`, or None if
+    it cannot be used."""
     if not getattr(sys, "_is_gil_enabled", lambda: True)():
         return None  # its import would enable the GIL, with a warning
     try:

@@ -27,7 +27,8 @@ __all__ = ["DamagedInput", "decompress", "inflate64"]
 
 _INPUT_BYTES = 128 << 10
 _DEFLATE64_INPUT_BYTES = 512
-"""Its decoder has no limit for the output, which can be 29,000 times the input."""
+"""Bytes that are fed to the Deflate64 decoder at a time. The number is small because that decoder
+cannot limit its output, which can be 29,000 times as large as its input."""
 _ARROW_CODECS = ("lz4", "brotli", HADOOP_SNAPPY, HADOOP_LZ4)
 
 
@@ -44,7 +45,8 @@ class Decompressor(Protocol):
 
 
 class _ZlibDecoder:
-    """A decoder of the module `zlib`, for platforms without ISA-L."""
+    """Adapter that gives `zlib.decompressobj` the interface of `bz2.BZ2Decompressor`. It is used if
+    the faster library ISA-L is not installed."""
 
     def __init__(self, zlib: ModuleType, window: int) -> None:
         self._decoder = zlib.decompressobj(window)
@@ -60,7 +62,8 @@ class _ZlibDecoder:
 
 @cache
 def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception]]:
-    """Return the function that makes decoders, and their exception. Raises ImportError."""
+    """Return a factory of decoders for the compression `name`, and the exception class that they
+    raise for bad data. Raises ImportError if the library is missing."""
     if name == "xz":
         lzma = import_module("lzma")
         return lzma.LZMADecompressor, lzma.LZMAError
@@ -87,10 +90,11 @@ def decompress(
     beat: Callable[[], None],
     threads: DecoderThreads | None = None,
 ) -> Iterator[bytes]:
-    """Return the pieces of a file with the compression `name`, a result of `compression_of`.
+    """Return an iterator over the decompressed data of a file. `name` is its compression, as
+    `compression_of` returns it.
 
-    Calls `beat` for each step, and uses `threads` for bzip2 and xz. Raises DamagedInput, and
-    UsageError if there is no decoder.
+    `beat` is called regularly, so that the worker keeps its lease. `threads` are used for bzip2 and
+    xz. Raises DamagedInput, or UsageError if no decoder is installed.
     """
     if name == "LZO" or not _has_expected_start(name, source):
         variant = "" if name == "LZO" else "a variant of "
@@ -124,7 +128,8 @@ def decompress(
 
 
 def inflate64(path: str, source: Source, crc: int, beat: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the data of a member of a zip file in Deflate64, which Windows uses for large files."""
+    """Yield the decompressed data of a zip member in Deflate64, the method that Windows uses for
+    large files."""
     from zlib import crc32
 
     try:
@@ -147,7 +152,8 @@ def inflate64(path: str, source: Source, crc: int, beat: Callable[[], None]) -> 
 
 
 def _has_expected_start(name: str, source: Source) -> bool:
-    """Return False for a file that has only the suffix of a compression, such as raw deflate."""
+    """Return whether a file begins as the compression `name` requires. This catches files whose
+    suffix is misleading, such as raw deflate data named `.deflate`."""
     if name == "zlib":
         return source.fill(2)[0] & 0x0F == 8 and int.from_bytes(source.fill(2)[:2]) % 31 == 0
     return name not in (HADOOP_SNAPPY, HADOOP_LZ4) or not source.fill(5)[4:5].strip(b"\0")
@@ -156,7 +162,8 @@ def _has_expected_start(name: str, source: Source) -> bool:
 def _read_streams(
     path: str, source: Source, name: str, beat: Callable[[], None]
 ) -> Iterator[bytes]:
-    """Yield the data of concatenated streams, between which may be zeros or white space."""
+    """Yield the decompressed data of one or more concatenated streams. Zero bytes and white space
+    between them are skipped."""
     make_decoder, error_class = _find_decoder(name)
     while source.skip_padding():
         decoder, piece = make_decoder(), b""
@@ -179,7 +186,8 @@ def _read_streams(
 
 
 def _explain(path: str, name: str, error: Exception) -> Exception:
-    """Return the exception for the error of a decoder, which need not mean damage."""
+    """Convert a decoder's error to the exception to raise. That is DamagedInput, unless the cause
+    is a lack of memory or an unsupported variant of the format."""
     if isinstance(error, MemoryError) or "Allocation error" in str(error):
         need = f"has a {name} window for which this process has too little memory"
         return UsageError(f"{path} {need}; {DECOMPRESS}.")

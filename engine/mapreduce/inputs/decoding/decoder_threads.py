@@ -1,7 +1,8 @@
-"""`DecoderThreads`: decodes the next blocks of a compressed file while earlier ones are read.
+"""`DecoderThreads`: decodes the next blocks of a compressed file while the caller reads earlier
+ones.
 
-The threads only compute. The caller's thread reads the file, so it need not be able to seek. Data
-and errors arrive in the same order with any number of threads.
+The threads do no I/O. The caller's thread reads the file sequentially, so the file need not be
+seekable. Data and errors arrive in the same order with any number of threads.
 """
 
 from __future__ import annotations
@@ -21,34 +22,41 @@ if TYPE_CHECKING:
 
         @property
         def memory(self) -> int:
-            """Return the bytes that it needs until it is read; 0 if it has nothing to decode."""
+            """Return how many bytes of memory decoding this item takes until its output is read, or
+            0 if it has nothing to decode."""
 
         @property
         def stored_bytes(self) -> int:
-            """Return the bytes of the file that it holds."""
+            """Return how many bytes of the compressed file this item holds."""
 
     AnyItem = TypeVar("AnyItem", bound=Item)
     _Results = SimpleQueue[bytes | Exception | None]
-    """The pieces of an item, followed by its error or None."""
+    """Queue from a decoding thread to the caller. It carries the decompressed pieces of one block,
+    and then an exception, or None for success."""
 
 NOT_AHEAD = 1 << 62
-"""Memory of an item that the caller must decode before the next one can be requested."""
+"""Value of `Item.memory` for a block that must not be decoded ahead in a thread. The caller has to
+decode it before the next block can be read from the file."""
 MEMORY_SHARE = 3
-"""Each thread may use this part of the size of a worker's tables. The planner leaves that free."""
+"""Each decoding thread may use a worker's memory budget for tables, divided by this number. The
+planner leaves that much memory free."""
 _ITEMS_PER_THREAD = 2
 _ITEMS_MAX = 256
-"""Limit that includes the items with nothing to decode."""
+"""Maximum number of items that are read ahead, including those that have nothing to decode."""
 _BEAT_SECONDS = 0.2
 
 
 class DecoderThreads:
-    """The threads of a worker with `memory` bytes. They start when they are needed."""
+    """Thread pool that decompresses the blocks of a bzip2 or xz file ahead of the reader. `memory`
+    is the worker's memory budget in bytes. The threads start on first use."""
 
     def __init__(self, memory: int = 0, beat: Callable[[], None] = lambda: None) -> None:
         self.count = 1
-        """Number of threads, which may change at any time. With 1, the caller decodes."""
+        """Number of threads to use, which the owner may change at any time. With 1, no thread is
+        used, and the caller decodes each block itself."""
         self.bytes_ahead = 0
-        """Bytes that have been read of the file for the items after the current one."""
+        """Bytes of the compressed file that were read ahead, for blocks after the one that the
+        caller is reading."""
         self._thread_bytes = memory // MEMORY_SHARE
         self._beat = beat
         self._pool: ThreadPoolExecutor | None = None
@@ -56,13 +64,18 @@ class DecoderThreads:
 
     @property
     def item_bytes_max(self) -> int:
-        """Return the memory up to which an item goes to a thread, so that at least two fit."""
+        """Return the most memory that one block may need and still be decoded in a thread. It is
+        half of the threads' total budget, so that two blocks always fit."""
         return self.count * self._thread_bytes // 2 if self.count > 1 else 0
 
     def decode(
         self, items: Iterator[AnyItem], decode_item: Callable[[AnyItem], Iterator[bytes]]
     ) -> Iterator[tuple[AnyItem, Iterator[bytes]]]:
-        """Yield each item with the pieces of `decode_item`, which must be read before the next."""
+        """Yield each item in order, with an iterator over its output from `decode_item`. Threads
+        decode the following items meanwhile.
+
+        The caller must read one item's output before it requests the next item.
+        """
         ahead: deque[tuple[AnyItem, Iterator[bytes]]] = deque()
         memories: deque[int] = deque()
         stored_bytes = 0
@@ -98,7 +111,8 @@ class DecoderThreads:
         )
 
     def _start(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        """Let a thread produce the pieces, and return them as they arrive."""
+        """Run the iterator `pieces` in a thread, and return an iterator over its results as they
+        arrive."""
         from concurrent.futures import ThreadPoolExecutor
         from queue import SimpleQueue
 
@@ -125,7 +139,8 @@ class DecoderThreads:
             yield result
 
     def close(self) -> None:
-        """Let the threads end after their items. This never waits, so a fork may call it too."""
+        """Let the threads exit once their current blocks are done. This does not wait for them, so
+        it is also safe in a forked process."""
         self.bytes_ahead = 0
         self._stop_pool()
 

@@ -19,11 +19,13 @@ _ASCII = bytes(range(128))
 _NO_LATIN_LETTERS = bytes(byte for byte in range(256) if not chr(byte).isalpha() or byte > 127)
 _inside_words = re.compile(rb"(?<=[A-Za-z])[\x80-\xff](?=[A-Za-z])")
 _PUNCTUATION = bytes([0x92, *range(0xA0, 0x100)])
-"""Bytes inside words of cp1252: the apostrophe and letters. Others are letters on macOS and DOS."""
+"""The non-ASCII bytes that can occur inside a word in cp1252: the apostrophe and the accented
+letters. Other bytes inside words suggest an encoding of macOS or DOS."""
 
 
 def describe_malformed(block: Block, option: str) -> InputNote:
-    """Return the note for a block with malformed text. `option` is the job's `--encoding`."""
+    """Return an `InputNote` that counts the bytes of a block which are not valid text, and advises
+    how to decode them. `option` is the job's `--encoding`."""
     data, document = block.data[block.context :], block.document
     text = data.decode("utf-8", "ignore")
     count = len(data) - len(text.encode())
@@ -40,7 +42,8 @@ def describe_malformed(block: Block, option: str) -> InputNote:
 
 
 def _advice(head: bytes, sample: bytes, is_mostly_utf8: bool) -> str:
-    """Return which option decodes a text that is not UTF-8, as far as its bytes show it."""
+    """Return advice on which `--encoding` may decode a text that is not UTF-8, guessed from its
+    bytes."""
     for encoding in ("utf-16-le", "utf-16-be"):
         if b"\0" in sample and is_text(head, encoding):
             return f"--encoding {encoding} decodes the file"

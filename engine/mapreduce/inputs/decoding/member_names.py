@@ -1,4 +1,5 @@
-"""`MemberNames`: which members of an archive are wanted, and what their names show together."""
+"""`MemberNames`: decides which members of an archive a job reads, and detects names that occur
+twice."""
 
 from __future__ import annotations
 
@@ -19,18 +20,20 @@ if TYPE_CHECKING:
     from engine.mapreduce.inputs.path_filter import PathFilter
 
 FILE, HARD_LINK, SYMBOLIC_LINK, OTHER = "file", "hard link", "symbolic link", "other"
-"""Kinds of entries. The last is that of folders and devices."""
+"""The kinds of entries in an archive. `OTHER` covers folders and devices."""
 Entry = tuple[str, str, str]
-"""Kind, name, and the target of a link."""
+"""An entry of an archive: its kind (such as `FILE`), its name, and its target if it is a link."""
 EDITIONS_MAX = 200_000
-"""Names such as `98-0.txt` that are kept of one archive; Project Gutenberg has fewer."""
+"""Limit of the names like `98-0.txt` that are remembered for one archive, to warn of duplicate
+editions of a book. All of Project Gutenberg has fewer."""
 
 _unusual_name = re.compile(rf"/(?:[/._~]|(?<=[~$]/)|metadata/|(?i:{'|'.join(SYSTEM_FILES)})/)")
-"""Finds all names with a part that is empty, may be hidden or may be the metadata of a table."""
+"""Quick test for member names that need a closer look: a component of the path is empty, may be
+hidden, or may be the metadata folder of a table such as Iceberg."""
 
 
 def normal_name(name: str) -> str:
-    """Return a name without "." and empty parts."""
+    """Return a member's path without empty and "." components, such as `a/b` for `./a//b`."""
     text = f"/{name}/"
     if "//" not in text and "/./" not in text:
         return name
@@ -38,9 +41,10 @@ def normal_name(name: str) -> str:
 
 
 def visible_name(name: str, archive: str) -> str:
-    """Return the normal name of a member, or "" if it is hidden.
+    """Return the normalized path of an archive's member, or "" if the member is hidden.
 
-    Raises UsageError if it shows a folder that `folder_rules` refuses.
+    Raises UsageError if the path shows that the archive holds a Delta, Iceberg or Hudi table, or an
+    unfinished upload.
     """
     if not _unusual_name.search(f"/{name}/"):
         return name
@@ -53,16 +57,19 @@ def _has_hidden_part(name: str) -> bool:
 
 
 class MemberNames:
-    """The names in the archive at a path. Each one that is added takes 8 bytes of memory."""
+    """Applies the job's patterns to the member names of one archive, and remembers the names to
+    detect duplicates. It keeps only a hash of 8 bytes for each name."""
 
     def __init__(self, archive: str, paths: PathFilter | None) -> None:
         self.archive, self._paths = archive, paths
         self._hashes: defaultdict[int, array[int]] = defaultdict(partial(array, "q"))
-        """By their lowest byte, plus 256 for `OTHER`, since a set of all would be large."""
+        """The hashes of the names, in arrays because a set would take too much memory. The key is
+        the hash's lowest byte, plus 256 for folders and devices."""
         self._editions: list[str] = []
 
     def wanted(self, written: str) -> str:
-        """Return the name under which a file is read, or "" if it is hidden or not selected."""
+        """Return the normalized name of a member if the job reads it, or "" if it is hidden, or
+        left out by `--include` or `--exclude`."""
         if (paths := self._paths) is None:
             return visible_name(written, self.archive)
         path = f"{self.archive}/{normal_name(written)}"
@@ -72,8 +79,9 @@ class MemberNames:
         return name if name and paths.admits(path) else ""
 
     def folder_state(self, name: str) -> Hashable:
-        """Return a value that is equal for folders of which the same files are wanted, or None if
-        none are."""
+        """Return a key for how the job's patterns apply below a folder, or None if the folder is
+        hidden or excluded. Below two folders with equal keys, the same relative paths are selected.
+        """
         if _has_hidden_part(name):
             return None
         if self._paths is None:
@@ -82,7 +90,8 @@ class MemberNames:
         return None if folder.is_excluded else folder
 
     def may_reveal(self, kind: str, name: str, target: str) -> bool:
-        """Return whether a link may be the only wanted name of a file."""
+        """Return whether the job may have to read a file only because of this link: the link's name
+        is selected, but the name of its target is not."""
         name = normal_name(name)
         if kind == HARD_LINK:
             return bool(self.wanted(name)) and not self._is_wanted(normal_name(target))
@@ -100,14 +109,16 @@ class MemberNames:
             return False  # only a member shows a table, and not the target of a link
 
     def add_entries(self, files: list[str], others: list[Entry]) -> bool:
-        """Record the names of files, and other entries; return False if one `may_reveal` a file."""
+        """Remember the names of regular files and of other entries. Return False if one of the
+        others is a link through which the job may have to read a file that is otherwise left out.
+        """
         self.add(files)
         for kind, name, _ in others:
             self.add([name], kind)
         return not any(self.may_reveal(*entry) for entry in others if entry[0] != OTHER)
 
     def add(self, names: list[str], kind: str = FILE) -> None:
-        """Record the names of entries."""
+        """Remember the names of some entries of one kind, for `has_repeats` and `editions`."""
         text, hashes, first = "/".join(["", *names, ""]), self._hashes, 256 * (kind == OTHER)
         if "//" in text or "/./" in text:
             names = list(map(normal_name, names))
@@ -118,7 +129,8 @@ class MemberNames:
             self._editions += [name for name in short if any(map(name.__contains__, EDITION_MARKS))]
 
     def has_repeats(self, beat: Callable[[], None]) -> bool:
-        """Return whether an entry may have replaced a file or link."""
+        """Return whether the name of a file or link seems to occur twice in the archive, so that
+        unpacking would overwrite one entry with another. Only hashes are compared."""
         for low, codes in self._hashes.items():
             beat()
             if low < 256:
@@ -128,7 +140,8 @@ class MemberNames:
         return False
 
     def editions(self, beat: Callable[[], None]) -> dict[str, list[str]]:
-        """Return the books that are read in several editions; see `find_editions`."""
+        """Return the Project Gutenberg books of which the job reads several editions from this
+        archive, in the form of `find_editions`."""
         if not self._editions:
             return {}
         from engine.mapreduce.inputs.editions import find_editions

@@ -1,11 +1,12 @@
-"""`MemberPlan`: finds the files that unpacking an archive would leave, from all its entries.
+"""`MemberPlan`: works out which files unpacking an archive would create, without unpacking it.
 
-A later entry replaces an earlier one of its name. As in a folder, a file is read once if any of its
-names is wanted, also one that leads through links. Nothing outside the archive is ever looked at.
-The names are kept in SQLite, so that millions of them need little memory.
+A later entry replaces an earlier one with the same name. As in a real folder, a file is read once
+if any of its names is selected, including names that lead through links. Links are never followed
+out of the archive. The names are kept in SQLite, so that millions of them need little memory.
 
-A tar archive is first read in one pass without a plan, with 8 bytes of memory for each member. Only
-if that shows the need, the job starts over, and reads the names into the scratch folder first.
+Most tar archives need no such plan, and are read in one pass with 8 bytes of memory for each
+member. If that pass finds a replaced member or a link that matters, the job starts over. It then
+reads all names into the scratch folder before it reads the files.
 """
 
 from __future__ import annotations
@@ -28,11 +29,13 @@ from engine.mapreduce.inputs.decoding.member_names import (
 )
 
 LINKS_MAX = 40
-"""Symbolic links that are followed in one path, as by Linux."""
+"""Maximum number of symbolic links that are followed to resolve one path, as on Linux."""
 PATH_BYTES_MAX = 4096
-"""A longer path or target leads nowhere, as on Linux."""
+"""Maximum length of a path while links are resolved, as on Linux. A link that exceeds it counts as
+broken."""
 STEPS_MAX = 1000
-"""The same for the number of names in a path and in the targets of its links."""
+"""Maximum number of path components that are visited to resolve one link. A link that needs more
+counts as broken."""
 _SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA synchronous = OFF;
@@ -49,7 +52,8 @@ def plan_members(
     scratch: str | None,
     beat: Callable[[], None],
 ) -> Iterator[Iterator[tuple[int, str]]]:
-    """Read all entries; yield the numbers and names of those to read, in their order."""
+    """Read all entries of an archive, and provide an iterator over the files that the job must
+    read. It yields (number of the entry, name), in the order of the archive."""
     try:
         with (
             TemporaryDirectory(prefix="members-", dir=scratch) as folder,
@@ -67,7 +71,8 @@ def plan_members(
 
 
 class MemberPlan:
-    """The unpacked tree: each name has the number of a file's entry, or the target of a link."""
+    """Model of the file tree that unpacking an archive would create, kept in SQLite. Each path maps
+    to the number of the entry with the file's data, or to the target of a symbolic link."""
 
     def __init__(
         self, database: sqlite3.Connection, names: MemberNames, beat: Callable[[], None]
@@ -76,7 +81,7 @@ class MemberPlan:
         self._run, self._names, self._beat = database.execute, names, beat
 
     def add(self, number: int, kind: str, name: str, target: str) -> None:
-        """Unpack the next entry."""
+        """Apply the next entry of the archive to the modeled tree, as unpacking it would."""
         key = _bytes(normal_name(name))
         if kind == FILE:
             self._run("REPLACE INTO tree VALUES (?, ?, NULL)", (key, number))
@@ -90,7 +95,12 @@ class MemberPlan:
             self._run("DELETE FROM tree WHERE name = ?", (key,))
 
     def choose(self) -> Iterator[tuple[int, str]]:
-        """Yield the files in the order of their entries, by their own names if those are wanted."""
+        """Yield (number of the entry, name) for each file that the job must read, in the order of
+        the archive.
+
+        The name is the file's own if that is selected, and otherwise a selected name that leads to
+        it through a link.
+        """
         for number, name in self._run(
             "SELECT number, name FROM own JOIN tree USING (number, name)"
         ):
@@ -120,7 +130,8 @@ class MemberPlan:
             self._run("INSERT OR IGNORE INTO chosen VALUES (?, ?)", (number, _bytes(name)))
 
     def _resolve(self, path: str) -> tuple[str, int | None]:
-        """Return a path without links, or "" if there is none, and the number of its file."""
+        """Follow the symbolic links in a path. Return the real path, or "" if a link is broken, and
+        the number of the file's entry, or None if the path is not a file."""
         self._beat()
         real: list[str] = []
         rest, links, number = path.split("/")[::-1], 0, None

@@ -1,4 +1,4 @@
-"""`Source`: bytes that are read once from the beginning, with a look ahead."""
+"""`Source`: a sequential reader of bytes that can look ahead without consuming them."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ _EXCESS_MAX = 2 << 20
 
 
 class DamagedInput(Exception):
-    """Compressed data or an archive is damaged. The reader of the file adds its name."""
+    """Raised if compressed data or an archive is damaged. The message lacks the file's name, which
+    the code that catches the error adds."""
 
 
 class _Pieces:
-    """An iterator of pieces, with others before them. The last of `returned` is the next."""
+    """Iterator over byte strings that supports putting some back. It first pops the items of
+    `returned`, and then continues with the original iterator."""
 
     def __init__(self, rest: Iterator[bytes]) -> None:
         self.returned: list[bytes] = []
@@ -31,10 +33,11 @@ class _Pieces:
 
 
 class Source:
-    """The bytes of `data`, followed by those of `pieces`.
+    """Sequential reader over the bytes of `data`, followed by the byte strings that `pieces`
+    yields.
 
-    A piece is only requested when one of its bytes is, so its error is raised no earlier. The
-    bytes before that piece can still be read afterwards.
+    A piece is fetched only when one of its bytes is needed, so an error of the iterator is not
+    raised early. After such an error, the bytes before it can still be read.
     """
 
     __slots__ = ("_at", "_data", "_pieces")
@@ -70,7 +73,8 @@ class Source:
         return self._data
 
     def _return_excess(self) -> None:
-        """Make pieces of what a long look ahead has left, or each `fill` would copy all of it."""
+        """Cut the unread rest of a large buffer into pieces, and put them back. Otherwise every
+        later `fill` would copy the whole rest."""
         if not isinstance(self._pieces, _Pieces):
             self._pieces = _Pieces(self._pieces or iter(()))
         starts = reversed(range(self._at, len(self._data), PIECE_BYTES))
@@ -100,15 +104,16 @@ class Source:
         return False
 
     def whole(self) -> bytes:
-        """Return all that is left if it is in memory, and else nothing; consumes nothing."""
+        """Return all remaining bytes if they are already in memory, and otherwise b"". Nothing is
+        consumed."""
         return self._data[self._at :] if self._pieces is None else b""
 
     def available(self) -> int:
-        """Return the number of bytes that can be read without another piece."""
+        """Return the number of buffered bytes, which can be read without fetching more."""
         return len(self._data) - self._at
 
     def unread(self, data: bytes) -> None:
-        """Put bytes back before those that are left."""
+        """Push `data` back, so that it is read next."""
         self._data, self._at = data + self._data[self._at :], 0
 
     def __iter__(self) -> Iterator[bytes]:

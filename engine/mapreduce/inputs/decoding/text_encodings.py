@@ -1,7 +1,7 @@
-"""Encodings of texts: checks the name that the user gives, detects them, and converts to UTF-8.
+"""Text encodings: validates `--encoding`, detects the encoding of a file, and converts it to UTF-8.
 
-The byte-order mark determines the encoding of a text. Without one, it is UTF-16 or UTF-32 if only
-these are possible, then the encoding that the user has given, then UTF-8.
+The first of these rules that applies decides the encoding: a byte-order mark; UTF-16 or UTF-32, if
+the bytes can only be that; the encoding that the user has given; UTF-8.
 """
 
 from __future__ import annotations
@@ -76,9 +76,11 @@ def is_ambiguous_with_utf8(encoding: str) -> bool:
 
 
 def detect_encoding(head: bytes, option: str) -> str:
-    """Return the encoding of a text that begins with `head`.
+    """Return the encoding of a text that begins with `head`. `option` is the value of `--encoding`,
+    or "".
 
-    "" stands for UTF-8 if all of the text is well-formed, and else for the `option`.
+    The result is "" if the beginning does not decide. The caller must then use UTF-8 if the whole
+    text is valid UTF-8, and `option` if it is not.
     """
     for mark, encoding in _UNICODE_MARKS:
         if head.startswith(mark):
@@ -105,13 +107,15 @@ def is_all_utf8(pieces: Iterable[bytes], *, is_whole: bool = True) -> bool:
 
 
 def without_wide_encoding(source: Source) -> Source:
-    """Return a text as UTF-8 if it is in UTF-16 or UTF-32, and otherwise as it is."""
+    """Convert a text to UTF-8 if it is in UTF-16 or UTF-32. Any other text is returned
+    unchanged."""
     encoding = detect_encoding(source.fill(HEAD_BYTES)[:HEAD_BYTES], "")
     return source if encoding == "utf-8" else Source(b"", transcode(source, encoding))
 
 
 def transcode(pieces: Iterable[bytes], encoding: str) -> Iterator[bytes]:
-    """Yield a text as UTF-8, with the malformed byte FF for each undecodable sequence."""
+    """Yield a text converted from `encoding` to UTF-8. Each sequence that cannot be decoded becomes
+    the byte 0xFF, which later stages count as malformed text."""
     decoder = codecs.getincrementaldecoder(encoding)(_UNDECODABLE)
     for piece in pieces:
         yield decoder.decode(piece).encode("utf-8", _UNDECODABLE)

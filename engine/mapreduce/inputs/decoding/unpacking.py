@@ -1,7 +1,7 @@
-"""Opens compressed files and archives, also inside each other.
+"""Opens compressed files and archives, including those nested in each other.
 
-A compressed file, and a zip file with one member, stand for the file in them. Any other archive
-stands for a folder.
+A compressed file, or a zip file with a single member, is treated as the one file inside it. Any
+other archive is treated as a folder.
 """
 
 from __future__ import annotations
@@ -47,55 +47,64 @@ if TYPE_CHECKING:
     from engine.mapreduce.inputs.path_filter import PathFilter
 
 LAYERS_MAX = 4
-"""A file that was compressed more often, or is in more archives inside each other, is refused."""
+"""Maximum number of compressions of one file, and of archives nested in each other. A file beyond
+this limit is refused."""
 _SPOOL_MEMORY_BYTES = 16 << 20
 _TAR_RECORD_BYTES = 10240
-"""A tar archive may be filled up to a multiple of this with any data."""
+"""A tar archive may be padded with arbitrary data up to a multiple of this size, so that many
+trailing bytes cause no warning."""
 
 _Members = list[tuple[str, Callable[[], Source]]]
 """The name of each file of a zip archive, and the function that opens it."""
 
 
 class DamagedDocument(DamagedInput):
-    """A zip file that is not named as an archive, such as a docx file, cannot be opened."""
+    """Raised for a damaged zip file whose name does not end in `.zip`, such as a docx file."""
 
 
 class OpenInput(Record):
-    """A file that is being read, or a member of it."""
+    """An input file, or a member of an archive, that is open for reading."""
 
     path: str
     member: str
     """Name of the member in the outermost archive, or "" for the file itself."""
     source: Source
     random_access: Callable[[], BinaryIO | None] | None = None
-    """Returns the same bytes as a file that can seek, if that needs no copy."""
+    """Function that returns the same bytes as a seekable file, or None if that would need a
+    copy."""
     tail: bytes = b""
     """Last bytes of the file, if they are known."""
     bundle_depth: int = 0
-    """Number of archives around the members, if this is a bundle of the archive at `path`."""
+    """0 for an ordinary file. Otherwise this object is a bundle, a raw part of the tar archive at
+    `path` with several small members, and the number says how many archives enclose these members.
+    """
     kind: str = ""
     """Kind of a document that is stored as a zip file, such as "docx"."""
     inner_path: str = ""
-    """Path of the file inside all compressions, whose suffix a zip file may not show."""
+    """Path of the file after all layers of compression are removed, such as `a.zip/page.html` for a
+    zip file with one member. Its suffix shows the real type of the file."""
 
 
 def open_data(path: str, data: bytes) -> OpenInput:
-    """Return a file whose content is in memory."""
+    """Return an `OpenInput` for a file whose whole content is already in memory as `data`."""
     return OpenInput(path, "", Source(data), partial(BytesIO, data), data[-HEAD_BYTES:], 0)
 
 
 class Unpacker:
-    """Unpacks one file. `scratch`, `beat`, `selection` and `note` are as in `Reading`.
+    """Decompresses one input file, and yields the files inside it if it is an archive.
 
-    With `bundle_bytes`, small members of tar archives are left together in *bundles* of about that
-    size, so that the process that decodes an archive can leave their handling to others. With
-    `keeps_documents`, a zip file that is a document is yielded whole. `skip` gets the path and the
-    error of each member that cannot be opened, and may raise it again.
-    `threads` decode bzip2 and xz.
+    `scratch`, `beat`, `selection` and `note` are described in `Reading`. The other arguments:
 
-    A tar archive is read in one pass, which gives the files of its folder unless an entry replaces
-    another, or a file is only wanted by the name of a link. Then IrregularArchive is raised, and
-    the job starts over with `Selection.has_two_passes`.
+    * `bundle_bytes`: if not 0, the small members of a tar archive are yielded together, in *bundles*
+      of about this size. The worker that decompresses the archive can pass these on to other workers.
+    * `keeps_documents`: yield a document that is stored as a zip file, such as docx, as one file.
+    * `skip`: called with the path and the error of each member that cannot be opened. It may raise
+      the error again.
+    * `threads`: the threads that decode bzip2 and xz.
+
+    A tar archive is read in one pass. That gives the wrong files if an entry replaces an earlier
+    one, or if a file is selected only under the name of a link. In these cases IrregularArchive is
+    raised, and the job starts over with `Selection.has_two_passes`.
     """
 
     def __init__(
@@ -120,10 +129,11 @@ class Unpacker:
             self._paths = path_filter(selection)
         self._has_selected = False
         self.member = ""
-        """The member that was opened last, for messages."""
+        """Name of the archive member that was opened last, for error messages."""
 
     def damaged(self, path: str, error: DamagedInput) -> DamagedFile:
-        """Return the error for a file that `unpack` or one of its sources has found damaged."""
+        """Convert a DamagedInput that was raised while the file `path` was read into an error for
+        the user, which names the file and the member."""
         from engine.mapreduce.inputs.split_archives import first_part_message
 
         what = f"the archive is damaged or incomplete at its member {self.member}"
@@ -132,9 +142,11 @@ class Unpacker:
         return DamagedFile(first_part_message(path) or message)
 
     def unpack(self, found: OpenInput) -> Iterator[OpenInput]:
-        """Yield the file itself, or the files in it. Each must be read before the next.
+        """Yield the decompressed file or, if it is an archive, each file in it. The caller must
+        read each one before it requests the next.
 
-        Raises DamagedInput and UsageError, as do their sources, and IrregularArchive.
+        Raises DamagedInput, UsageError or IrregularArchive. Reading a yielded file may raise the
+        first two as well.
         """
         yield from self._unpack(found, 0)
         if self._paths and not self._has_selected:
@@ -170,7 +182,8 @@ class Unpacker:
     def _open_layers(
         self, found: OpenInput, stack: ExitStack
     ) -> tuple[OpenInput, str, _Members | None]:
-        """Return the file inside all compressions, its path, and its members if it is a zip."""
+        """Remove all layers of compression from a file. Return the innermost file, its path without
+        the suffixes of the compressions, and its members if it is a zip archive (else None)."""
         from engine.mapreduce.inputs.decoding.archives import ZipArchive
 
         (path, member), name = found[:2], found.path
@@ -211,7 +224,8 @@ class Unpacker:
         )
 
     def _selects(self, path: str, inner: str) -> bool:
-        """Return whether a file that has turned out to be no archive is selected."""
+        """Return whether `--include` and `--exclude` select a decompressed file that is not an
+        archive. They may match its `path`, or `inner`, the path of its content."""
         return not self._paths or path == STDIN or self._paths.selects(path, inner)
 
     # --- members ---
@@ -259,7 +273,8 @@ class Unpacker:
             yield from self._unpack_member(found, name, open_member(), depth)
 
     def unpack_bundle(self, bundle: OpenInput) -> Iterator[OpenInput]:
-        """Yield the files in a bundle."""
+        """Yield the files in a bundle: a raw part of a tar archive with several small members, as
+        `unpack` yields it."""
         from engine.kernels.tar_headers import whole_entries
         from engine.mapreduce.inputs.decoding.member_names import FILE
 
@@ -273,7 +288,8 @@ class Unpacker:
     def _unpack_tar(
         self, packed: OpenInput, tar: OpenInput, depth: int, stack: ExitStack
     ) -> Iterator[OpenInput]:
-        """Yield the files in `tar`, which is what `packed` decompresses to."""
+        """Yield the files in a tar archive. `tar` is the decompressed archive, and `packed` the
+        original file, which is opened again if two passes are needed."""
         from engine.mapreduce.inputs.decoding.archives import BUNDLE, TarArchive
         from engine.mapreduce.inputs.decoding.member_names import FILE
 
@@ -319,7 +335,8 @@ class Unpacker:
             raise self._no_files(tar.path)
 
     def _check_entries(self, names: MemberNames, files: list[str], others: list[Entry]) -> None:
-        """Record entries of a tar archive; raise IrregularArchive for a link that matters."""
+        """Remember the names of some entries of a tar archive. Raises IrregularArchive if one is a
+        link through which the job must read a file that a single pass leaves out."""
         if not names.add_entries(files, others) and not self._selection.has_two_passes:
             raise _irregular(names.archive, "a link to a file that is hidden or not selected")
 
@@ -330,7 +347,8 @@ class Unpacker:
     def _plan(
         self, packed: OpenInput, tar: OpenInput, names: MemberNames, stack: ExitStack
     ) -> tuple[Iterator[tuple[int, str]], OpenInput]:
-        """Read all names; return the result of `plan_members`, and the archive from its start."""
+        """Make the first of two passes over a tar archive, which reads only the names. Return the
+        files to read, as `plan_members` gives them, and the archive reopened at its start."""
         from engine.mapreduce.inputs.decoding.archives import TarArchive
         from engine.mapreduce.inputs.decoding.member_plan import plan_members
 
@@ -355,7 +373,8 @@ class Unpacker:
         return NotFoundError(f"{path}: all its files are hidden, such as {self.member}; {advice}.")
 
     def seekable(self, found: OpenInput, stack: ExitStack) -> BinaryIO:
-        """Return a file that can seek. Without one, the data is spooled until `stack` is closed."""
+        """Return an input as a seekable file. If necessary its data is copied to a temporary file,
+        which lasts until `stack` is closed."""
         if found.random_access and (file := found.random_access()):
             return file
         from tempfile import SpooledTemporaryFile, gettempdir
@@ -372,7 +391,8 @@ class Unpacker:
 
 
 def has_replaced_members(path: str) -> bool:
-    """Return whether a local file is, or has in it, a tar archive that replaces members."""
+    """Return whether a local file is or contains a tar archive in which a later member has the same
+    name as an earlier one."""
     nothing = Selection(include=("\0",), roots=(path,))
     with suppress(DamagedInput, UsageError, OSError), open(path, "rb") as file:
         try:
@@ -384,7 +404,8 @@ def has_replaced_members(path: str) -> bool:
 
 
 def _reopened(found: OpenInput, file: BinaryIO) -> OpenInput:
-    """Return an input that is read again from the start of a file with its bytes."""
+    """Rewind `file`, a seekable file with the bytes of the input `found`, and return a new
+    `OpenInput` that reads it from the start."""
     file.seek(0)
     source = Source(b"", iter(partial(file.read, PIECE_BYTES), b""))
     return OpenInput(found.path, found.member, source, lambda: file)

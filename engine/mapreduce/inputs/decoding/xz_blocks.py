@@ -17,18 +17,22 @@ from engine.mapreduce.inputs.decoding.source import DamagedInput, Source
 _MAGIC, _FOOTER_MAGIC = b"\xfd7zXZ\0", b"YZ"
 _HEADER_BYTES = 12
 _FLAGS = slice(6, 8)
-"""Place in the header of a stream of the flags, which name the check of its blocks."""
+"""Position of the flags in the header of an xz stream. They say which kind of checksum its blocks
+have."""
 _HAS_SIZES = 0xC0
-"""Flags in the header of a block."""
+"""The bits in the flags of a block's header which say that the header states the block's compressed
+or uncompressed size."""
 _END_OF_CHUNKS, _STORED_MAX, _COMPRESSED_MIN, _WITH_PROPERTIES_MIN = 0, 2, 0x80, 0xC0
-"""Values of the first byte of a chunk."""
+"""Boundaries for the control byte that begins an LZMA2 chunk: 0 ends the block, 1 and 2 mark stored
+data, and from 0x80 on the data is compressed. From 0xC0 on, the chunk also has new properties."""
 _PIECE_MEMORY = 128
-"""Memory of a piece in addition to its data."""
+"""Estimated memory overhead of one `bytes` object, beyond its data."""
 _INCOMPLETE = "the xz data ends too early"
 
 
 class _Block:
-    """The next block of a source, whose stream has `header`."""
+    """One block of an xz file, which is read from `source` on demand. `header` is the header of the
+    stream that contains it."""
 
     def __init__(self, source: Source, header: bytes) -> None:
         self._source, self._header = source, header
@@ -36,11 +40,12 @@ class _Block:
         self.record = b""
         """The block's entry in the stream's index. It is set when all pieces have been read."""
         self.pieces = self._read()
-        """A stream with only this block."""
+        """Iterator over the bytes of a complete xz stream that contains only this block."""
         self.memory, self.stored_bytes = NOT_AHEAD, 0
 
     def read_ahead(self, limit: int) -> None:
-        """Read all pieces and set `memory`, unless that would be more than `limit`."""
+        """Read the whole compressed block into memory, so that a thread can decode it, and set
+        `memory` to what that takes. Stops early, without setting it, if it would exceed `limit`."""
         held: list[bytes] = []
         rest, size = self.pieces, 0
         try:
@@ -94,9 +99,10 @@ def read_xz(
     threads: DecoderThreads,
     beat: Callable[[], None],
 ) -> Iterator[bytes]:
-    """Yield the data of the xz streams at the beginning of a source. Raises DamagedInput.
+    """Yield the decompressed data of the xz streams at the beginning of `source`. Raises
+    DamagedInput.
 
-    `decode` yields the data of a whole stream.
+    Each block is wrapped in a stream of its own, and passed to `decode`, which must yield its data.
     """
     blocks = threads.decode(_cut(source, threads), lambda block: decode(Source(b"", block.pieces)))
     for _, pieces in blocks:
@@ -106,7 +112,11 @@ def read_xz(
 
 
 def _cut(source: Source, threads: DecoderThreads) -> Iterator[_Block]:
-    """Yield the blocks. One that is not read ahead must be decoded before the next is requested."""
+    """Yield the blocks of consecutive xz streams, and verify the index of each stream.
+
+    A block that was not read ahead still reads from `source`, so the caller must decode it before
+    it requests the next.
+    """
     is_first = True
     while source.skip_padding() and source.peek(len(_MAGIC)) == _MAGIC:
         header, count, records = _take(source, _HEADER_BYTES), 0, bytearray()
@@ -126,7 +136,8 @@ def _cut(source: Source, threads: DecoderThreads) -> Iterator[_Block]:
 
 
 def _stream_end(header: bytes, count: int, records: bytes) -> bytes:
-    """Return the index and the footer of a stream, for which the format has only one encoding."""
+    """Return the index and the footer that must end a stream with these blocks. The format allows
+    only one encoding of them, so the result can be compared with the file."""
     index = b"\0" + _varint(count) + records
     index += bytes(-len(index) % 4)
     fields = (len(index) // 4).to_bytes(4, "little") + header[_FLAGS]
@@ -152,6 +163,6 @@ def _take(source: Source, size: int) -> bytes:
 
 
 def _failing(error: Exception) -> Iterator[bytes]:
-    """Return pieces of which the first raises an error."""
+    """Return an iterator that raises `error` when its first item is requested."""
     yield from ()
     raise error

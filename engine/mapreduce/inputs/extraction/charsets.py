@@ -1,4 +1,5 @@
-"""Encodings of documents that may declare their own."""
+"""Detects and converts the encoding of documents that may declare it themselves, such as HTML and
+XML."""
 
 from __future__ import annotations
 
@@ -11,8 +12,9 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 WELL_FORMED = "well-formed"
 MALFORMED = "\ufdd1".encode()
-"""A noncharacter, which passes through parsers. It becomes a byte that is not UTF-8 in the end, so
-that the job warns of it as it does in plain text."""
+"""Placeholder for bytes that cannot be decoded. It is a Unicode noncharacter, so it survives the
+parsers. After extraction it is replaced by an invalid byte, so that the job gives its usual warning
+about malformed text."""
 _HANDLER = "engine.malformed"
 _SUPERSETS = {
     **dict.fromkeys(("ascii", "iso8859-1"), "cp1252"),
@@ -23,7 +25,8 @@ _SUPERSETS = {
     "iso8859-9": "cp1254",
     **dict.fromkeys(("tis-620", "iso8859-11"), "cp874"),
 }
-"""Encodings that browsers use in place of the declared ones, since authors mean these."""
+"""Maps a declared encoding to the superset that browsers use for it, because authors usually mean
+that one."""
 _LABELS = {"windows-874": "cp874", "x-sjis": "cp932", "windows-31j": "cp932", "x-gbk": "gbk"}
 _NOT_CHARSETS = ("utf-7", "utf-16", "utf-32", "idna", "punycode", "unicode", "raw", "undefined")
 _declaration = re.compile(
@@ -32,17 +35,22 @@ _declaration = re.compile(
 
 
 def _declared(head: bytes, option: str, label: str = "") -> str:
-    """Return the encoding that a server's `label`, the document or --encoding names, or ""."""
+    """Return the encoding that is declared for a document, or "".
+
+    The server's `label` comes first, and then the declaration in the document. `option`, the job's
+    `--encoding`, applies if these give nothing or UTF-8.
+    """
     found = _declaration.search(head, 0, HEAD_BYTES)
     declared = _codec(label) or _codec(found[1].decode() if found else "")
     return option or declared if declared in ("", "utf-8") else declared
 
 
 def encoding_of(data: bytes, option: str, label: str = "", *, is_whole: bool = True) -> str:
-    """Return the encoding of a document: `WELL_FORMED`, a codec, or "" if none is known.
+    """Return the encoding of a document: `WELL_FORMED` if it is valid UTF-8, else the name of a
+    codec, or "" if it is unknown.
 
-    A byte-order mark and well-formed UTF-8 come first, since converted files often keep their old
-    declaration.
+    A byte-order mark and valid UTF-8 take precedence over a declaration, since converted files
+    often keep their old one.
     """
     if (marked := detect_encoding(data[:HEAD_BYTES], "")) != "utf-8":
         return marked
@@ -66,7 +74,8 @@ def _codec(label: str) -> str:
 def to_utf8(
     data: bytes, option: str, label: str = "", guess: Callable[[bytes], str] | None = None
 ) -> bytes:
-    """Return a document as UTF-8, without byte-order mark, with `MALFORMED` for bad sequences."""
+    """Convert a document to UTF-8 without a byte-order mark. Bytes that cannot be decoded become
+    the placeholder `MALFORMED`."""
     encoding = encoding_of(data, option, label) or (guess(data) if guess else "utf-8")
     if encoding != WELL_FORMED:
         data = data.decode(encoding, _HANDLER).encode("utf-8", "replace")

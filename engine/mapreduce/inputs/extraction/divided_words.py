@@ -5,20 +5,23 @@ from __future__ import annotations
 import re
 
 LINE_HYPHEN = "\ufffe"
-"""A noncharacter that stands for a hyphen at the end of a line and for that end, as in PDFium."""
+"""Placeholder for a hyphen at the end of a line together with the line break. PDFium uses the same
+Unicode noncharacter."""
 _WORD_CHARACTERS_MAX = 40
 _CONJUNCTIONS = frozenset(("and", "und", "vnd", "vnnd", "oder", "bzw", "sowie"))
-"""Words that follow the first half of a shortened compound, and are no last syllables."""
+"""Conjunctions as in "pre- and postwar". If one follows a hyphen at the end of a line, it is a word
+of its own, and not the rest of a divided word."""
 _divided = re.compile(rf"{LINE_HYPHEN}\s*")
 _word = re.compile(rf"[\w\u0300-\u036f]{{0,{_WORD_CHARACTERS_MAX}}}")
 _compound = re.compile(r"\b(\w++)[-\u2010⸗](?=(\w+))")
 
 
 def join_divided_words(text: str) -> str:
-    """Remove each `LINE_HYPHEN`, or replace it with a hyphen if it belongs to a compound.
+    """Rejoin the words that were hyphenated at the end of a line, where the text has a
+    `LINE_HYPHEN`.
 
-    That is assumed in "Anglo-Saxon", beside a digit, in "pre- and postwar", and if the text has
-    the compound in another place.
+    The hyphen is kept if it seems to belong to a compound: before a capital ("Anglo-Saxon"), next
+    to a digit, in "pre- and postwar", or if the same compound occurs elsewhere in the text.
     """
     if LINE_HYPHEN not in text:
         return text

@@ -28,16 +28,19 @@ _WORD = Vocabulary(
 _FORMATS = names("vanish vertAlign framePr")
 """Elements that make text hidden, superscript or a drop cap."""
 _DRAWINGS = {"relIds": "dm", "chart": "id"}
-"""Elements that show a diagram or a chart, and their attributes that name its part."""
+"""The XML elements that insert a diagram or a chart, each with the attribute that refers to the
+file with its content."""
 _DOCUMENTS = names("altChunk subDoc OLEObject objectEmbed objectLink")
 _WITHOUT_WORDS = ("Equation.", "PBrush", "Paint.")
-"""Programs whose objects are formulas and pictures."""
+"""Prefixes of the `ProgID` of embedded objects that are skipped, because they are formulas or
+pictures."""
 _NOTES = ("word/footnotes.xml", "word/endnotes.xml")
 _OFF = ("0", "false", "off")
 
 
 def _is_on(name: str, attributes: dict[str, str]) -> bool:
-    """Return whether one of `_FORMATS` switches its format on."""
+    """Return whether a `vanish`, `vertAlign` or `framePr` element makes text hidden, superscript or
+    a drop cap. With other attributes, the same element switches that format off."""
     if name == "framePr":
         return attribute(attributes, "dropCap") in ("drop", "margin")
     value = attribute(attributes, "val")
@@ -67,12 +70,14 @@ class _StyleReader(Walker):
 
 
 class _Document:
-    """The state that the body of a document shares with its notes."""
+    """The data of a Word document that is needed for both its body and its footnotes: the zip file,
+    the styles and the relationships."""
 
     def __init__(self, package: Package, main: str, embedded: Embedded) -> None:
         self.package, self.embedded = package, embedded
         self.hidden_notes: set[tuple[str, str]] = set()
-        """Notes whose references are hidden: ("footnote" or "endnote", ID)."""
+        """The footnotes and endnotes that are left out because their reference is in hidden text,
+        as ("footnote" or "endnote", ID)."""
         self.parts = [main, *(name for name in _NOTES if name in package.names)]
         self.relations: dict[str, dict[str, dict[str, str]]] = {part: {} for part in self.parts}
         for part in self.parts:
@@ -87,7 +92,8 @@ class _Document:
 
 
 class _Paragraph:
-    """The formats of an open paragraph and of its current run."""
+    """The formatting of the paragraph that is being parsed, and of its current run (Word's term for
+    a span of text)."""
 
     def __init__(self, by_style: dict[str, bool]) -> None:
         self.by_style = by_style
@@ -96,7 +102,8 @@ class _Paragraph:
         self.is_drop_cap = by_style.get("framePr", False)
 
     def is_hidden(self) -> bool:
-        """Return whether the run is hidden. In styles, each `vanish` reverses the other."""
+        """Return whether the current run of text is hidden. If both the paragraph's style and the
+        run's style set `vanish`, they cancel each other."""
         by_styles = self.by_style.get("vanish", False) != self.by_run_style.get("vanish", False)
         return self.of_run.get("vanish", by_styles)
 
@@ -106,13 +113,15 @@ class _Paragraph:
 
 
 class _PartWalker(Walker):
-    """Collects the text that Word shows for the body or the notes."""
+    """Collects the visible text of one XML file of a Word document: the body, the footnotes or the
+    endnotes."""
 
     def __init__(self, document: _Document, part: str) -> None:
         super().__init__(_WORD)
         self._document, self._relations = document, document.relations[part]
         self._paragraphs = [_Paragraph({})]
-        """Stack of open paragraphs, since a text box has its own."""
+        """Stack of the paragraphs that are being parsed. They nest if a paragraph contains a text
+        box."""
         self._follows_drop_cap = self._is_custom_mark = False
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:

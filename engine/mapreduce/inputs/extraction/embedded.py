@@ -14,11 +14,13 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 NESTING_MAX = 4
 _NESTING_KINDS = ("docx", "odt")
-"""Kinds whose readers take the `Embedded` of the document around them."""
+"""The kinds of documents that can embed further documents. Their extracting functions get the outer
+document's `Embedded` as an extra argument."""
 
 
 class Embedded:
-    """The embedded parts of one package. They count for the limit of the outermost package."""
+    """Reads the files that are embedded in one zip-based document, such as docx, and records those
+    that it cannot read. Their unpacked sizes count towards the limit of the outermost document."""
 
     def __init__(self, package: Package, option: str, outer: Embedded | None = None) -> None:
         self._package, self._option = package, option
@@ -26,12 +28,14 @@ class Embedded:
         self._depth: int = outer._depth + 1 if outer else 1
         self._texts: dict[str, str] = {}
         self._faults: dict[str, str] = {}
-        """Sentences about the parts that were left out, by their names."""
+        """For each embedded file that was left out, by name, a sentence that says why."""
 
     def text_of(self, name: str, read: Callable[[str], str] | None = None) -> str:
-        """Return the text that `read` gives for a part, or "" if that fails.
+        """Return the text of the embedded file `name`, or "" if it cannot be read. The result is
+        cached.
 
-        By default, the part is a whole document of any kind. It is only read once.
+        `read(name)` extracts the text. By default, the file is read as a complete document of
+        whatever kind it has.
         """
         with self.optional(name):
             if name in self._texts:
@@ -44,7 +48,8 @@ class Embedded:
 
     @contextmanager
     def optional(self, name: str) -> Iterator[None]:
-        """Turn an error in reading a part into a warning about the document."""
+        """Catch an error that the `with` block raises while it reads the embedded file `name`, and
+        record it for a warning about the document."""
         try:
             yield
         except Refusal as error:
@@ -55,11 +60,13 @@ class Embedded:
             self.leave_out(name, f"damaged ({str(error) or type(error).__name__:.100})")
 
     def leave_out(self, name: str, reason: str) -> None:
-        """Record a part that is not read. The reason follows "is"."""
+        """Record that the embedded file `name` was not read. `reason` completes the sentence "its
+        part NAME is …"."""
         self._faults.setdefault(name, f"its part {name:.100} is {reason}")
 
     def result(self, text: str) -> str | DoubtfulText:
-        """Return the text of the whole document, with a warning if parts of it are missing."""
+        """Return `text` unchanged, or as a `DoubtfulText` with a warning if embedded files were
+        left out."""
         if not self._faults:
             return text
         first, *others = self._faults.values()
@@ -86,7 +93,8 @@ class Embedded:
 
 
 def _kind_of(name: str, data: bytes) -> str:
-    """Return the kind of a part, or "" for plain text. Raises Refusal if it has no reader."""
+    """Return the kind of an embedded file, such as "docx", or "" for plain text. Raises Refusal if
+    its format is not supported."""
     if data.startswith(file_types.ZIP) and "word/document.xml" in Package(data).names:
         return "docx"
     kind = kinds.kind_of(name, data)

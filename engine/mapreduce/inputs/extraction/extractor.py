@@ -1,6 +1,7 @@
-"""`Extractor`: cuts files into raw documents, and gives the text of each.
+"""`Extractor`: cuts files into raw documents, and extracts the text of each.
 
-The steps are apart, since the worker that decodes a stream should leave the slow one to the others.
+These are two separate steps, so that the worker that decompresses a large file does only the cheap
+cutting, and leaves the slow extraction to other workers.
 """
 
 from __future__ import annotations
@@ -22,9 +23,12 @@ from engine.mapreduce.inputs.file_types import UnreadableFile
 from engine.mapreduce.messages import InputNote
 
 RAW_BYTES_MAX = 16 << 20
-"""A larger file is extracted by the worker that decodes it, which never holds all of it."""
+"""Size up to which a raw document can be passed to another worker for extraction. A larger one is
+extracted by the worker that decompresses it, without being held in that worker's memory as a whole.
+"""
 SECTION_BYTES = 1 << 20
-"""The same for a kind with `sections`, and their size: a table takes 300 times as much memory."""
+"""A Markdown document above this size is extracted in sections of this size, by the worker that
+decompresses it. Rendering a table can take 300 times its size in memory."""
 _RETRIES = 2
 
 _Result = TypeVar("_Result")
@@ -32,22 +36,26 @@ Note = Callable[[InputNote], object]
 
 
 class Extractor:
-    """Extracts the documents of one worker. Its methods raise `UnreadableFile`."""
+    """Extracts the text of documents for one worker. Its methods raise UnreadableFile for a
+    document that cannot be read."""
 
     def __init__(self, reading: Reading) -> None:
         self._encoding = reading.encoding
         self._process = ExtractionProcess(reading.beat)
 
     def close(self) -> None:
-        """End the process; it starts again when it is needed."""
+        """Stop the helper process that runs the parsers. It starts again when it is needed."""
         self._process.close()
 
     def cut(
         self, document: Document, source: Source, note: Note
     ) -> Iterator[Block | Source | None]:
-        """Yield the raw blocks of a file, or its text if it is large; None for a skipped page.
+        """Cut a file into raw documents, whose text is not extracted yet. Yields items of three
+        types:
 
-        Pass each block to `split`, and each of its blocks to `text_of`.
+        * a `Block` of raw data. Pass it to `split`, and each block from there to `text_of`;
+        * a `Source` with the extracted text, if the document is too large for a block;
+        * None for a page of a dump that was skipped.
         """
         path, kind = document.path, document.kind
         if kind in kinds.WITHOUT_TEXT:
@@ -84,7 +92,8 @@ class Extractor:
             _note_empty(dump, note)
 
     def split(self, block: Block, note: Note) -> Iterator[Block]:
-        """Yield the raw blocks of the pages in a bundle, or any other raw block itself."""
+        """If a block from `cut` holds several pages of a dump, yield one raw block for each page.
+        Otherwise yield the block itself."""
         dump, skipped = block.document, 0
         if not KINDS[dump.kind].bundle:
             yield block
@@ -108,7 +117,8 @@ class Extractor:
                 separator = b"\n\n"
 
     def text_of(self, block: Block, note: Note) -> bytes:
-        """Return the text of a raw block; if it has none, it is counted here."""
+        """Extract the text of the raw document in a block. If it has no text, report that to
+        `note`, and return b""."""
         if block.offset:
             raise _refused(block.document, Refusal(*block.document.layout))
         if len(block.data) <= KINDS[block.document.kind].in_worker_bytes_max:
@@ -145,7 +155,8 @@ class Extractor:
 
 
 def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator[bytes]:
-    """Yield the pieces of the text of a large document; if it has none, it is counted here."""
+    """Pass on the extracted text of a large document piece by piece. If there is no text at all,
+    report that to `note`."""
     has_text = False
     try:
         for piece in filter(None, pieces):
@@ -158,7 +169,8 @@ def _stream(document: Document, pieces: Iterable[bytes], note: Note) -> Iterator
 
 
 def _retry(extract: Callable[[], _Result]) -> _Result:
-    """Return the result of a call, which is repeated if the process is killed meanwhile."""
+    """Call `extract` and return its result. The call is repeated, at most twice, if the helper
+    process is killed meanwhile."""
     for _ in range(_RETRIES):
         with suppress(ProcessKilled):
             return extract()
@@ -166,7 +178,8 @@ def _retry(extract: Callable[[], _Result]) -> _Result:
 
 
 def _note_empty(document: Document, note: Note) -> None:
-    """Count and name a document without text."""
+    """Report a document without text: send one `InputNote` that counts it, and one that names it in
+    a warning."""
     is_pdf = document.kind == kinds.PDF
     reason = "if it is scanned, it needs OCR" if is_pdf else f"empty {document.kind}"
     note(count_note(document.kind, EMPTY))
@@ -174,7 +187,8 @@ def _note_empty(document: Document, note: Note) -> None:
 
 
 def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
-    """Yield the bundles of a dump. The `line` of a block is the number of its first page."""
+    """Cut a dump into blocks of several whole pages each, and yield them. The field `line` of each
+    block holds the number of its first page."""
     number = 1
     for bundle in function_of(KINDS[dump.kind].bundle)(source):
         yield Block(dump._replace(layout=bundle.context), bundle.data, 0, len(bundle.data), number)
@@ -184,7 +198,11 @@ def _bundle_dump(dump: Document, source: Source, note: Note) -> Iterator[Block]:
 
 
 def _page_block(dump: Document, number: int, page: Page) -> Block:
-    """Return the raw block of a page. A refused one has an offset, and its reason as the layout."""
+    """Return a block with the raw data of one page of a dump.
+
+    If the page is known to be unreadable, the block has no data. It is marked by the offset 1, and
+    the `layout` of its document holds the reason.
+    """
     path, name = f"{dump.path}/{number}", page.name or f"{dump.name}/{number}"
     layout = (page.refusal,) if page.refusal else page.context
     shown = f"{dump.display_name}/{number}" if dump.display_name and not page.name else ""
@@ -193,12 +211,14 @@ def _page_block(dump: Document, number: int, page: Page) -> Block:
 
 
 def _raw_block(document: Document, data: bytes) -> Block:
-    """Return the block of a whole document."""
+    """Return a block with the raw data of a whole document. Its `size` is weighted by how slow that
+    kind of document is to extract."""
     return Block(document, data, 0, len(data) * KINDS[document.kind].weight, 0, 0)
 
 
 def _shown(document: Document) -> str:
-    """Return the name of a document in messages. The `location` of a page is its dump."""
+    """Return how messages name a document: by its path, or as "TITLE in DUMP" if it is a page of a
+    dump."""
     return f"{document.name:.200} in {document.location}" if document.location else document.path
 
 

@@ -15,30 +15,41 @@ from engine.static_typing import Iterable, Iterator
 
 
 class Kind(Record):
-    """A kind of document. Functions are named `module:function` in this package."""
+    """How one kind of document, such as PDF, is extracted, and within which limits. The fields that
+    refer to functions hold names of the form `module:function` in this package."""
 
     extract: str
-    """(data, value of --encoding, *context) -> str, UTF-8 or `DoubtfulText`; "" if the data is
-    the text."""
+    """Name of the function that extracts the text, or "" if the data already is the text.
+
+    It is called as `function(data, encoding_option, *context)`, and returns a `str`, UTF-8 bytes or
+    a `DoubtfulText`.
+    """
     packages: tuple[str, ...] = ()
-    """Modules of the extra `text` that it needs."""
+    """The third-party modules that this kind of document needs. The optional extra `text` installs
+    them."""
     seconds_per_mb: int = 2
-    """Limit of CPU time, which is 10 to 40 times what ordinary documents need."""
+    """Limit of the CPU time for extracting one document, per MB of its size. It is 10 to 40 times
+    what ordinary documents need."""
     bytes_max: int = RECORD_BYTES_MAX
     cut: str = ""
-    """For a dump of many documents: (source) -> its `Page`s."""
+    """For a dump, a file with many documents: the name of the function that takes the file's data
+    and yields its `Page`s."""
     bundle: str = ""
-    """Function that cuts a dump of small documents into `Bundle`s; `cut` then gets each bundle."""
+    """For a dump of many small documents: the name of the function that cuts it into `Bundle`s of
+    several documents. The function `cut` is then applied to each bundle."""
     sections: str = ""
-    """Function that cuts a large document into parts, which `extract` gets with their index."""
+    """Name of the function that cuts a large document into sections. The function `extract` is then
+    called for each section, with its index."""
     in_worker_bytes_max: int = -1
-    """The worker itself extracts a document up to this size, since that needs no limits."""
+    """Documents up to this size are extracted in the worker itself, and not in the helper process,
+    because they need no limits of time and memory."""
     weight: int = 1
-    """Its bytes count this many times in a chunk, so that slow tasks stay short."""
+    """Factor by which the size of such a document is multiplied when the input is divided among map
+    tasks. It keeps tasks short for kinds that are slow to extract."""
 
     @property
     def too_large(self) -> str:
-        """The reason to refuse a document above `bytes_max`."""
+        """Return the reason that an error message gives for a document larger than `bytes_max`."""
         return f"over the limit of {self.bytes_max >> 20} MiB"
 
 
@@ -74,48 +85,56 @@ KINDS = {
     WET: Kind("", ("fastwarc",), cut="warc:pages"),
 }
 VERSION = "3"
-"""Changes with the text that any kind gives, so that no resumed job mixes two versions of it."""
+"""Version of the extraction. Raise it whenever the extracted text of any kind of document changes,
+so that a resumed job does not mix old and new text."""
 ASSET = "web asset"
-"""Kind of the scripts, styles and drawings beside web pages."""
+"""The kind of file for scripts, style sheets and SVG drawings that accompany web pages. They are
+skipped."""
 WITHOUT_TEXT = (BINARY_FILE, ASSET)
 
 
 class Page(Record):
-    """A document of a dump."""
+    """One document in a dump: an article of a wiki, a record of a web archive, or a message in a
+    mailbox."""
 
     kind: str
     name: str
     data: bytes | None
-    """None if it has no text, such as a redirect or an image."""
+    """The raw content, or None if the page has no text, like a redirect or an image."""
     context: tuple[object, ...] = ()
-    """Further arguments of its `Kind.extract`."""
+    """Extra arguments for the function that extracts the page's text (`Kind.extract`)."""
     refusal: str = ""
-    """The reason why it cannot be read, if that is already known."""
+    """The reason why the page cannot be read, if that is known before extraction; otherwise ""."""
 
 
 class Bundle(Record):
-    """Consecutive documents of a dump, which are not told apart yet."""
+    """The raw data of several consecutive documents of a dump, which are not yet separated."""
 
     data: bytes
     pages: int
     context: tuple[object, ...]
-    """Further arguments of `Kind.cut`, after the data."""
+    """Extra arguments for the function that separates the documents (`Kind.cut`). They follow the
+    data."""
 
 
 class DoubtfulText(Record):
-    """The text of a document that may be wrong or incomplete. It is counted, with a warning."""
+    """Extracted text that may be wrong or incomplete. The job uses it, but warns about the
+    document."""
 
     text: str | bytes
     reason: str
-    """The fault and its cure, which the warning shows in brackets after the document's name."""
+    """What is wrong, and what the user can do about it. The warning shows this in brackets after
+    the document's name."""
 
 
 class Refusal(Exception):
-    """A document cannot be read. The message follows "is", such as "encrypted"."""
+    """Raised if a document cannot be read. The message completes the sentence "FILE is …", for
+    example "encrypted"."""
 
 
 class NoText(Exception):
-    """A record of a dump turns out to have no text. With a message, a warning names it."""
+    """Raised if a page of a dump, or a mail, turns out to have no text. It is skipped. If the
+    exception has a message, a warning names the document with that reason."""
 
 
 # --- detection -----------------------------------------------------------------------------------
@@ -139,11 +158,13 @@ _BY_SUFFIX = {
 }
 _BINARY_KINDS = (PDF, "EPUB", "docx", "odt", "pptx", WARC, WET)
 _TRUSTED_NAMES = (HTML, SUBTITLES, ASSET, MARKDOWN, MAIL, MBOX, MHTML)
-"""Kinds that may begin like any text."""
+"""The kinds of documents for which the file's suffix alone decides, because their content can begin
+like any plain text."""
 _FIRST_BYTES = frozenset(b"<%W[/01\xef \t\r\n")
 """The bytes with which the patterns of `_BY_CONTENT` can begin."""
 _CODE = rb"\bfunction\b ?\w* ?\(|\{\s*[\w-]++ ?:"
-"""A function of JavaScript, or the beginning of a rule of CSS."""
+"""Pattern that recognizes a script or a style sheet: it matches a JavaScript function, or the
+beginning of a CSS rule."""
 _PROLOG = rb"(?:\s|<\?.*?\?>|<!--.*?-->)*+"
 _BY_CONTENT = (
     (PDF, rb"%PDF-"),
@@ -164,7 +185,7 @@ def _content_pattern() -> re.Pattern[bytes]:
 
 
 MBOX_DATE = rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? \w{1,3}  ?\w{1,3} (?:\d{4} )?\d\d?:\d\d"
-"""The date in the line that begins a message in a mailbox."""
+"""Pattern for the date in the `From ` line that begins each message of an mbox file."""
 _HEADERS = rb"(From .*\n)?(?:[!-9;-~]++:.*\n(?:[ \t].*\n)*+){2,}+(?=\r?\n|.*\Z)"
 _MACHINE_HEADERS = (
     rb"From .{0,200} " + MBOX_DATE,
@@ -174,7 +195,8 @@ _MACHINE_HEADERS = (
     rb"received: *(?:from|by) [\w-]++\.",
     rb"x-mozilla-status:",
 )
-"""Lines that a mail program writes, and that a letter or a memo lacks."""
+"""Patterns for headers that only mail software writes. They tell a real e-mail from a letter or
+memo that merely begins with "From:" and "To:"."""
 
 
 @cache
@@ -198,9 +220,10 @@ def _kind_by_name(name: str) -> str:
 
 
 def kind_of(name: str, head: bytes) -> str:
-    """Return the kind of an unpacked file that begins with `head`, or "" for any other file.
+    """Return the kind of document, such as "PDF", of a decompressed file that begins with `head`.
 
-    The result is a key of `KINDS`, or one of `WITHOUT_TEXT`.
+    The result is a key of `KINDS`, one of `WITHOUT_TEXT`, or "" for any other file, such as plain
+    text.
     """
     if not head:
         return ""
@@ -253,9 +276,11 @@ def _is_saved_asset(name: str, head: bytes) -> bool:
 
 
 def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
-    """Yield the path and the kind of each input that may be a document; "" for a packed one.
+    """Yield (path, kind) for each input that may need extraction. The kind is "" if the file may
+    hide documents, as an archive does, and its name shows no kind.
 
-    Files whose names end in .txt are not opened, and neither are remote ones.
+    Files named `*.txt` are left out without being opened. Remote files are judged by their names
+    alone.
     """
     for entry in inputs:
         if entry.path.endswith(".txt"):
@@ -274,17 +299,18 @@ def listed_kinds(inputs: Iterable[InputFile]) -> Iterator[tuple[str, str]]:
 
 
 def has_slow_documents(options: Iterable[tuple[str, str]], inputs: Iterable[InputFile]) -> bool:
-    """Return whether a job with these options may take long for inputs that are small."""
+    """Return whether a job extracts text, and has inputs whose extraction may take long even if
+    they are small."""
     if dict(options).get("extract", "no") == "no":
         return False
     return any(kind != MARKDOWN for _, kind in listed_kinds(inputs))
 
 
 def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -> bool:
-    """Return whether another version may have got other text from the inputs of a job.
+    """Return whether a job's results could change with the version of the text extraction.
 
-    `counted` has the kinds that the job has read. These are not enough, since an earlier version
-    took some documents for plain text.
+    `counted` has the kinds of documents that the job has read so far. The inputs are examined too,
+    since an earlier version treated some documents as plain text.
     """
     if any(kind in KINDS for kind in counted):
         return True
@@ -292,7 +318,8 @@ def depends_on_extraction(counted: Iterable[str], inputs: Iterable[InputFile]) -
 
 
 def extraction_version() -> str:
-    """Return a text that is equal for installations that get the same text from documents."""
+    """Return a version string that is equal for two installations if they extract the same text
+    from documents."""
     return f"{VERSION} without {package}" if (package := missing_package(MARKDOWN)) else VERSION
 
 

@@ -28,11 +28,13 @@ from engine.mapreduce.inputs.extraction.kinds import (
 from engine.mapreduce.inputs.input_files import HEAD_BYTES
 
 DEPTH_MAX = 40
-"""Limit of the parts inside each other; the parser compares each line with all their boundaries."""
+"""Maximum nesting depth of MIME parts. Deep nesting is slow, since the parser compares each line
+with the boundaries of all enclosing parts."""
 HEADER_CHARACTERS_MAX = 8192
-"""Limit of a header that describes a part."""
+"""Maximum length of a MIME header that extraction needs, such as `Content-Type`."""
 _PARAMETERS_MAX = 100
-"""Limit of the semicolons in such a header, each of which makes the parser scan it again."""
+"""Maximum number of semicolons in a MIME header such as `Content-Type`. The parser rescans the
+header for each of them."""
 _KEPT_HEADERS = ("content-type", "content-transfer-encoding", "content-disposition")
 _FORWARDED = ("message/rfc822", "message/global", "message/news")
 _ENCRYPTED = ("multipart/encrypted", "application/pkcs7-mime", "application/x-pkcs7-mime")
@@ -42,9 +44,11 @@ _DAMAGE = (
     errors.StartBoundaryNotFoundDefect,
 )
 _STUB_BYTES_MAX = 150
-"""A shorter plain text may be a note such as "This message needs HTML"."""
+"""A plain-text alternative up to this size may be only a stub, such as "This message needs HTML",
+so the other alternatives are read too."""
 _FOOTER_CHARACTERS_MAX = 2000
-"""More text than this after the last part is not just the footer of a mailing list."""
+"""Text after the last MIME part is left out. Up to this length it is assumed to be the footer of a
+mailing list; more causes a warning."""
 
 _apple_length = re.compile(rb"(\d{1,10}) *\n")
 _pgp_message = re.compile(rb"(?m)^-----BEGIN PGP MESSAGE-----$")
@@ -53,7 +57,8 @@ _encoded_data = re.compile(
     rb"|^-----BEGIN PGP [A-Z ]+-----\n(?:\w+: .*\n|[\w+/=]* ?\n)*+(?:-----END PGP [A-Z ]+-----)?"
     rb"|^begin [0-7]{3,4} .+\n(?:[ -`]{1,62}\n)++(?:end$)?"
 )
-"""The frames, signatures and ciphers of PGP, and files that uuencode has put into a text."""
+"""Matches the data that is removed from the text of a mail: the armor lines, signatures and
+encrypted blocks of PGP, and uuencoded files."""
 _tag = re.compile(r"(?i)<(?:style|script)[^<>]*+>[^<]*+|<[^<>]*+>")
 
 
@@ -65,7 +70,8 @@ class _Part(Message):
         self.depth = depth
 
     def set_raw(self, name: str, value: str) -> None:
-        """Add a header if it is needed, since the parser searches all of them for each subpart."""
+        """Store a header only if extraction needs it. Fewer headers keep the parser fast, since it
+        searches all of them for each subpart."""
         if name.lower() not in _KEPT_HEADERS or name in self:
             return
         if len(value) > HEADER_CHARACTERS_MAX or value.count(";") > _PARAMETERS_MAX:
@@ -73,7 +79,9 @@ class _Part(Message):
         super().set_raw(name, value.strip())
 
     def get_content_maintype(self) -> str:
-        """Return the first half of the type, but keep the parser out of an encoded message."""
+        """Return the main MIME type, such as "text". An attached message in base64 or
+        quoted-printable is reported as "application", so that the parser does not parse it before
+        it is decoded."""
         main_type = super().get_content_maintype()
         encoding = str(self.get("content-transfer-encoding")).lower()
         is_encoded = encoding in ("base64", "quoted-printable")
@@ -93,7 +101,8 @@ def _check_depth(depth: int) -> None:
 
 
 def _parse(data: bytes, depth: int) -> _Part:
-    """Return a message that is inside so many parts."""
+    """Parse a message. `depth` is the number of MIME parts that enclose it, if it is a forwarded
+    one."""
     _check_depth(depth)
     parser = BytesFeedParser(lambda: _Part(depth))
     for piece in Source(data.lstrip()):  # all at once would take several times the memory
@@ -143,7 +152,12 @@ class _Body:
         return b"\n\n".join(filter(None, texts))
 
     def _best_text(self, alternatives: list[_Part]) -> bytes:
-        """Return the plain text, which needs no package, unless it only refers to another part."""
+        """Choose among the parts of a `multipart/alternative`, and return the text of the chosen
+        one.
+
+        Plain text is preferred, since it needs no HTML library. Another part wins only if the plain
+        text is a short stub, and that part is much longer.
+        """
         best = b""
         for part in sorted(alternatives, key=lambda one: one.get_content_type() != "text/plain"):
             text = self.text_of(part)
@@ -193,7 +207,8 @@ def _data_of(part: Message) -> bytes:
 
 
 def _is_attachment(part: Message) -> bool:
-    """Return whether a subpart is a file, and neither a forwarded message nor an encrypted one."""
+    """Return whether a MIME part is an attached file, which is left out. Forwarded messages and
+    encrypted parts do not count as attachments."""
     if part.is_multipart() or part.get_content_type() in (*_FORWARDED, *_ENCRYPTED):
         return False
     if disposition := part.get_content_disposition():
@@ -202,14 +217,16 @@ def _is_attachment(part: Message) -> bool:
 
 
 def _is_damaged(part: Message, data: bytes) -> bool:
-    """Return whether the data of a part may have headers or encoded text in it."""
+    """Return whether the parser has found a defect in a MIME part because of which its data may
+    still contain headers or undecoded base64."""
     if any(isinstance(one, errors.MissingHeaderBodySeparatorDefect) for one in part.defects):
         return b"\ncontent-t" in data.lower()  # a faulty line has ended the headers too early
     return any(isinstance(one, _DAMAGE) for one in part.defects)
 
 
 def _join_flowed(text: bytes, *, deletes_space: bool) -> bytes:
-    """Join each line that ends with a space to the next one of the same quotation (RFC 3676)."""
+    """Unwrap text in `format=flowed` (RFC 3676): join each line that ends with a space to the next
+    line, if that has the same depth of quoting."""
     pieces: list[bytes] = []
     open_depth = -1  # of the quotation, if the line before goes on
     for line in text.split(b"\n"):
@@ -229,11 +246,13 @@ _FIRST_HEADERS = rb"from|to|date|subject|received|return-path|delivered-to|messa
 _separator = re.compile(
     rb"\nFrom (?:.{0,300} %b.{0,100}\n|.{0,300}\n(?=(?i:%b):))" % (kinds.MBOX_DATE, _FIRST_HEADERS)
 )
-"""The line between two messages. Not all programs escape the lines of a body that begin so."""
+"""Matches the `From ` line between two messages of an mbox file. It must have a date or be followed
+by a header, because some programs do not escape body lines that begin with "From "."""
 _SEPARATOR_BYTES_MAX = 1024
 _escaped_from = re.compile(rb"\n>(?=>*From )")
 _deleted = re.compile(rb"(?:.+\n){0,4}X-Mozilla-Status: \w{3}[89a-fA-F]")
-"""Thunderbird keeps a deleted message in its file until that is compacted."""
+"""Matches a message that Thunderbird has marked as deleted. Such messages stay in the mbox file
+until it is compacted."""
 
 
 def messages(source: Source) -> Iterator[Page]:
@@ -251,7 +270,8 @@ def messages(source: Source) -> Iterator[Page]:
 
 
 def _cut(source: Source) -> Iterator[bytes | None]:
-    """Yield the bytes between separators, or None for more than the limit of a message."""
+    """Cut an mbox file at its `From ` lines, and yield the bytes of each message. None is yielded
+    for a message that exceeds the size limit."""
     parts: list[bytes] = []
     size, limit = 0, KINDS[MAIL].bytes_max
     rest = b"\n" + source.read(len(codecs.BOM_UTF8)).removeprefix(codecs.BOM_UTF8)

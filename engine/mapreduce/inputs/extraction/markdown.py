@@ -23,7 +23,8 @@ _OPTIONS = (
     | Options.ENABLE_GFM
     | Options.ENABLE_WIKILINKS
 )
-"""Without the option for front matter, which would also drop text between two rules."""
+"""The Markdown extensions that are enabled. The one for front matter is not, because it would also
+drop ordinary text between two horizontal rules."""
 _front_matter = re.compile(
     r"""(?: ---[ \t]*\n (?:\#[^\n]*\n)*+ ["']?[\w-]+["']?:\s .*? (?<=\n)(?:---|\.\.\.)  # YAML
           | \+\+\+[ \t]*\n .*? (?<=\n)\+\+\+  # TOML
@@ -35,16 +36,18 @@ _without_words = re.compile(
          | a\ href="(?:mailto:|(?=\w+://))([^"<>]*+)">\1</a>)""",
     re.VERBOSE,
 )
-"""The numbers of footnotes, and links that show their address."""
+"""Matches the rendered HTML that is removed because it adds no real words: footnote numbers, and
+links whose text is their own address."""
 _hiding_tag = re.compile(
     r"(?i)<(script|style|title|textarea|iframe|noscript|noembed|noframes|template|plaintext|xmp"
     r"|object|video|audio|svg|button|select|option|label)(?=[\s>])"
 )
-"""The start of an element whose content is not read as text."""
+"""Matches the start tag of an HTML element whose content is left out of the extracted text."""
 
 
 def _link_elsewhere(link: BrokenLink) -> tuple[str, str] | None:
-    """Take `[text][label]` for a link, since another section may define its label."""
+    """Treat `[text][label]` as a link even if the label is not defined. A large document is
+    rendered in sections, and another section may define it."""
     return ("", "") if link["link_type"] == "Reference" else None
 
 
@@ -53,7 +56,8 @@ _section = Markdown(options=_OPTIONS, broken_link_callback=_link_elsewhere)
 
 
 def markdown_text(data: bytes, option: str, section: int | None = None) -> bytes:
-    """Return the text of a document, or of the one of its sections with this index."""
+    """Return the text of a Markdown document. If `data` is only one section of a large document,
+    `section` is its index."""
     source = charsets.to_utf8(data, option).decode().replace("\r\n", "\n").replace("\r", "\n")
     if not section and (found := _front_matter.match(source)):
         source = source[found.end() :]

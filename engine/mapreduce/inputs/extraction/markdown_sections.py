@@ -13,7 +13,12 @@ _fence = re.compile(rb"\n {0,3}(`{3,}+(?=[^`\n]*$)|~{3,}+)(.*)", re.MULTILINE)
 
 
 def sections(source: Source, size: int) -> Iterator[bytes]:
-    """Yield a document in parts of at most `size` bytes, or of one longer line. Raises Refusal."""
+    """Yield a Markdown document in sections of about `size` bytes at most, cut between paragraphs
+    if possible.
+
+    A section is larger if one line is. Raises Refusal for a line above the size limit of a
+    document.
+    """
     source, fence = without_wide_encoding(source), b""
     while data := source.read(_section_size(source, size)):
         data = fence + b"\n" + data if fence else data  # code goes on in the next section
@@ -34,7 +39,8 @@ def _section_size(source: Source, size: int) -> int:
 
 
 def _open_fence(data: bytes) -> bytes:
-    """Return the fence of the block of code in which a text ends, or nothing."""
+    """If a Markdown text ends inside a fenced code block, return the fence that opened it, such as
+    `~~~`. Otherwise return b""."""
     opened = b""
     for fence, rest in _fence.findall(b"\n" + data):
         if not opened:

@@ -1,7 +1,8 @@
-"""The articles of a MediaWiki dump, and their prose.
+"""Finds the articles in an XML dump of MediaWiki, and extracts their prose.
 
-A dump has millions of small pages. So the worker that decodes it only cuts it into bundles of whole
-pages, and any worker finds the articles in a bundle. In a dump, "<" only occurs in tags.
+A dump has millions of small pages. So the worker that decompresses it only cuts it into *bundles*
+of whole pages, and other workers find the articles in each bundle. No XML parser is needed for
+that, because "<" occurs only in the dump's own tags.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ _END = b"</page>"
 _namespace = re.compile(rb'<namespace key="(-?\d+)"[^<>]*>([^<]+)<')
 _title = re.compile(rb"<page>\s*<title>([^<]*)</title>\s*(?:<ns>(-?\d+)<)?")
 _HIDDEN_KEYS = (b"6", b"14")
-"""Namespaces of files and categories, to which links are not part of the prose."""
+"""The numbers of MediaWiki's namespaces "File" and "Category". Links into these are not part of an
+article's prose."""
 _NO_ARTICLE = Page(MEDIAWIKI, "", None)
 
 _Names = tuple[str, ...]
@@ -30,7 +32,8 @@ _Names = tuple[str, ...]
 
 
 def bundles(source: Source) -> Iterator[Bundle]:
-    """Yield the bundles of a dump, or of several that follow each other. Raises DamagedInput."""
+    """Cut a dump, or several concatenated dumps, into bundles of whole pages, and yield them.
+    Raises DamagedInput."""
     namespaces: tuple[_Names, _Names] = ((), ())
     for data, count, is_too_large in _cut(without_wide_encoding(source)):
         yield Bundle(data, count, (*namespaces, is_too_large))
@@ -40,9 +43,10 @@ def bundles(source: Source) -> Iterator[Bundle]:
 
 
 def _cut(source: Source) -> Iterator[tuple[bytes, int, bool]]:
-    """Yield (whole pages with what precedes each, their number, False).
+    """Cut a dump after `</page>` tags, and yield tuples (data, number of pages, is_too_large).
 
-    Of a page above the limit, yield (its beginning, 1, True).
+    Normally `data` holds whole pages, with whatever precedes each. A page above the size limit is
+    yielded alone, with only its beginning as `data`.
     """
     parts: list[bytes] = []  # of a page that is longer than a piece
     size, limit, rest = 0, KINDS[MEDIAWIKI].bytes_max, b""
@@ -68,7 +72,8 @@ def _cut(source: Source) -> Iterator[tuple[bytes, int, bool]]:
 
 
 def _namespaces(header: bytes) -> tuple[_Names, _Names] | None:
-    """Return the names of all namespaces in a header and those of the hidden ones, if any."""
+    """Return the names of all namespaces that a dump's header declares, and the names of those for
+    files and categories. Returns None if it declares none."""
     keys = {_unescape(name).lower(): key for key, name in _namespace.findall(header)}
     hidden = tuple(name for name, key in keys.items() if key in _HIDDEN_KEYS)
     return (tuple(keys), hidden) if keys else None
@@ -82,7 +87,8 @@ def _unescape(data: bytes) -> str:
 
 
 def pages(data: bytes, namespaces: _Names, hidden: _Names, is_too_large: bool) -> Iterator[Page]:
-    """Yield the pages of a bundle; those that are no articles have no data."""
+    """Yield a `Page` for each page in a bundle. For a page that is not an article, such as a
+    redirect or a talk page, its `data` is None."""
     start, revisions = 0, [0, *find_tags(data, b"<revision>")]
     for end in find_tags(data, _END):
         page_start, start = start, end + len(_END)
@@ -110,7 +116,8 @@ def pages(data: bytes, namespaces: _Names, hidden: _Names, is_too_large: bool) -
 
 
 def page_text(data: bytes, option: str, *hidden: str) -> bytes:
-    """Return the prose of a revision. `hidden`: the local names of files and categories."""
+    """Return the prose of one revision of an article, without its wiki markup. `hidden` are this
+    wiki's names for the namespaces of files and categories, whose links are removed."""
     start, end = data.find(b"<text"), data.rfind(b"</text>")
     if not 0 <= start < end:
         return b""
@@ -123,7 +130,8 @@ def page_text(data: bytes, option: str, *hidden: str) -> bytes:
 
 
 def _parse_text(element: bytes) -> bytes:
-    """Return the text of an unusual element, such as one with CDATA. Raises Refusal."""
+    """Return the content of a `<text>` element with a real XML parser. This is the slow path for
+    unusual content, such as CDATA. Raises Refusal."""
     from xml.etree import ElementTree
 
     try:

@@ -18,18 +18,20 @@ _ODT = Vocabulary(
     {"s": " ", "tab": " ", "line-break": "\n"},
 )
 _OBJECT = _ODT._replace(skipped=_ODT.skipped - {"title"} | {"math"})
-"""Vocabulary of embedded objects. A chart shows its `title`, and a formula has no words."""
+"""The rules for the XML elements of an embedded object. Unlike in the main text, `title` is kept,
+because a chart displays it, and formulas (`math`) are skipped."""
 _raised = re.compile(r"super|0*[1-9]")
-"""The beginning of a `text-position` above the line."""
+"""Matches the values of the style attribute `text-position` that mean superscript."""
 
 
 class _ContentWalker(Walker):
-    """Collects the styles of a part, and the text that they and its fields do not hide."""
+    """Reads one XML file of an OpenDocument text. It records the styles that the file defines, and
+    collects the text that no style or field hides."""
 
     def __init__(
         self, vocabulary: Vocabulary, styles: Styles, package: Package, embedded: Embedded | None
     ) -> None:
-        """Without `embedded`, the objects in the part are not read."""
+        """Create a walker. If `embedded` is None, embedded objects such as charts are skipped."""
         super().__init__(vocabulary)
         self._styles, self._package, self._embedded = styles, package, embedded
         self._defined: dict[str, bool] = {}
@@ -37,9 +39,11 @@ class _ContentWalker(Walker):
         self._is_hidden = [False]
         """Stack with a flag for each open paragraph and span: True if its style hides the text."""
         self._outer_parts: list[list[str]] = []
-        """The text before each open paragraph, whose own text a field may still hide."""
+        """Stack with the text that was collected before each open paragraph. A paragraph's own text
+        is kept apart until it ends, because a field inside it may still hide it."""
         self._hidden_paragraph = 0
-        """Depth of the paragraph that a field hides, or 0."""
+        """Nesting depth of the open paragraph that a `hidden-paragraph` field hides, or 0 if there
+        is none."""
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
         if name in ("p", "h", "span"):
@@ -116,7 +120,7 @@ class _ContentWalker(Walker):
 
 
 def odt_text(data: bytes, option: str, outer: Embedded | None = None) -> str | DoubtfulText:
-    """Return the body of a text, with each note in its place."""
+    """Return the text of an OpenDocument file. Each footnote appears where it is referenced."""
     package = Package(data)
     is_encrypted = package.attributes("META-INF/manifest.xml", "encryption-data")
     if is_encrypted or "encrypted-package" in package.names:

@@ -1,7 +1,8 @@
-"""The text of PDF, by PDFium.
+"""Extracts the text of PDF files with the library PDFium.
 
-PDFium's own text of a page is used, without what is outside the page and with accents on their
-letters. A page with Arabic, Hebrew, Indic or Thai text is put together again from its glyphs.
+Normally PDFium's own text of a page is used, with two corrections: text outside the page is
+removed, and separately drawn accents are joined to their letters. A page with Arabic, Hebrew, Indic
+or Thai text is instead reassembled from the positions of its glyphs.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from engine.mapreduce.inputs.extraction.pdf_scripts import LOST, complex_script,
 
 _presentation_form = re.compile("[\ufb00-\ufdff\ufe70-\ufefc]")
 _not_text = re.compile("[\0\2\3\x93\x94\x96-\x98]")
-"""The codes that PDFium leaves out of its own text."""
+"""Matches the control characters that PDFium omits from a page's text. They are removed from
+reassembled text too."""
 _combining_accent = re.compile("[\u0300-\u0333](?<=[^\\W\\d].)")
 _spaces = re.compile("[ \r\n]{2,}")
 _last_hyphen = re.compile(r"[-\xad](?<=[^\s\d-].)\n(?=\w)")
@@ -63,6 +65,7 @@ def _read_page(page: pypdfium2.PdfPage) -> PageText:
 
 
 def _with_line_hyphens(text: str) -> str:
-    """Mark the hyphens at the ends of lines, on a page whose true lines PDFium has not seen."""
+    """Normalize the white space of a reassembled page, and replace each hyphen at the end of a line
+    by `LINE_HYPHEN`. PDFium does the latter only for the lines that it has found itself."""
     text = _spaces.sub(lambda found: "\n" if "\n" in found[0] else " ", text)
     return _last_hyphen.sub(LINE_HYPHEN, text)

@@ -1,4 +1,5 @@
-"""Accents that a PDF draws apart from their letters, as TeX does with its classic fonts."""
+"""Joins accents to their letters if a PDF draws them as separate glyphs, as TeX does with its
+classic fonts."""
 
 from __future__ import annotations
 
@@ -36,30 +37,36 @@ _BELOW = {
     ",": "\N{COMBINING COMMA BELOW}",
     "\N{COMBINING MACRON}": "\N{COMBINING MACRON BELOW}",
 }
-"""Signs that are another accent when they are lowered under a letter."""
+"""Maps a sign to the combining accent that it means when it is drawn below a letter, such as the
+period for the dot in "ṭ"."""
 _DOTTED = {"\N{LATIN SMALL LETTER DOTLESS I}": "i", "\N{LATIN SMALL LETTER DOTLESS J}": "j"}
 _ABOVE = 230
 """Unicode's combining class of the accents above a letter."""
 _accent = re.compile(f"[{''.join(_COMBINING)}\u0300-\u036f]")
 _stop = re.compile("[.,]")
 _NEAR, _LINE = 6, 200
-"""Distances in characters. PDFium puts a raised accent behind the rest of its line."""
+"""How many characters away an accent's letter is searched: normally `_NEAR`. `_LINE` applies to a
+raised accent, which PDFium moves to the end of its line."""
 _OVERLAP_MIN = 0.6
-"""The share of the narrower of an accent and its letter that is covered by the other."""
+"""An accent belongs to a letter only if they overlap horizontally by more than this share of the
+narrower one's width."""
 
 
 class _Accent(Record):
-    """The accent at the index `at` is the combining `mark` of the letter at the index `letter`."""
+    """A separately drawn accent and its letter. `at` and `letter` are their indexes among the
+    page's characters, and `mark` is the combining character to add to the letter."""
 
     distance: float
-    """Orders the accents of one letter from the inside to the outside."""
+    """Vertical distance between the accent and its letter. Several accents of one letter are
+    applied in this order, the nearest first."""
     at: int
     letter: int
     mark: str
 
 
 def place_accents(characters: Characters) -> bool:
-    """Move accents into the texts of the letters under or over them. Return whether any moved."""
+    """Combine each separately drawn accent of a page with the letter that it is over or under, in
+    `characters.texts`. Return whether there were any."""
     found = _find_letters(characters, _accent)
     if found:  # it would be slow to check the stops and commas of all other pages
         found += _find_letters(characters, _stop)
@@ -76,7 +83,8 @@ def place_accents(characters: Characters) -> bool:
 
 
 def _find_letters(characters: Characters, pattern: re.Pattern[str]) -> list[_Accent]:
-    """Return those of the signs that match a pattern which are the accent of a letter."""
+    """Check each character of a page that matches `pattern`, and return an `_Accent` for each one
+    that is drawn over or under a letter."""
     accents = []
     for found in pattern.finditer(characters.original):
         index, sign = found.start(), _COMBINING.get(found[0], found[0])
@@ -105,7 +113,8 @@ def _candidates(characters: Characters, index: int) -> Iterator[int]:
 
 
 def _mark(sign: str, accent: GlyphPlace, letter: GlyphPlace) -> str:
-    """Return the combining character that a sign is for a letter, or "" if it is beside it."""
+    """Return the combining accent that `sign` represents if it is drawn over or under the letter.
+    Returns "" if it is drawn elsewhere, such as beside the letter."""
     overlap = min(accent.right, letter.right) - max(accent.left, letter.left)
     width = min(accent.right - accent.left, letter.right - letter.left)
     is_slanted = 5 < letter.angle % 90 < 85  # then the boxes of neighbors overlap too
@@ -130,7 +139,8 @@ def _with_marks(letter: str, marks: list[str]) -> str:
 
 
 def _correct_spaces(characters: Characters, index: int) -> None:
-    """Decide again on the spaces and line ends that PDFium has added around a moved accent."""
+    """Remove the false spaces and line breaks that PDFium has inserted around the accent at
+    `index`. One space is kept if the neighboring letters really are apart."""
     texts = characters.texts
     sides = range(index - 1, -1, -1), range(index + 1, len(texts))
     before, after = (next((at for at in side[:_LINE] if texts[at].strip()), None) for side in sides)

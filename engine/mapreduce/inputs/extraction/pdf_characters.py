@@ -1,4 +1,4 @@
-"""The characters of a page of PDF, and their places."""
+"""Reads the characters of a PDF page, and their positions, from PDFium."""
 
 from __future__ import annotations
 
@@ -13,18 +13,21 @@ from engine.mapreduce.inputs.extraction.divided_words import LINE_HYPHEN
 from engine.record import Record
 
 SPACE_MIN = 0.15
-"""The narrowest space between words, as a share of the size of the font."""
+"""The smallest gap between two glyphs that counts as a space between words, as a share of the font
+size."""
 _OVERHANG = 0.1
-"""A guess at the width of the ink that is beyond the room of a character, in the same unit."""
+"""Estimate of how far a glyph, such as an italic f, reaches beyond its advance width, as a share of
+the font size."""
 _FAR = 1e9
 _line = re.compile("[^\r\n]+")
 
 Box = tuple[float, float, float, float]
-"""Left, bottom, right and top on the page."""
+"""A rectangle in the coordinates of a PDF page: (left, bottom, right, top)."""
 
 
 class GlyphPlace(Record):
-    """The place of a character, on a page that is turned so that its line runs to the right."""
+    """The position and size of a character on a PDF page. The coordinates are rotated so that the
+    character's line runs horizontally to the right."""
 
     angle: float
     """The direction of the line on the page, in whole degrees."""
@@ -33,16 +36,18 @@ class GlyphPlace(Record):
     baseline: float
     left: float
     right: float
-    """The character's advance width in the line reaches from `left` to `right`."""
+    """The end of the horizontal space that the character takes up in its line. That space starts at
+    `left`."""
     middle: float
     height: float
-    """`middle` and `height` are the coordinates of the center of its ink."""
+    """The y coordinate of the center of the glyph's visible shape. `middle` is the x coordinate."""
     thickness: float
-    """The distance from the bottom to the top of its ink."""
+    """The vertical extent of the glyph's visible shape, from its bottom to its top."""
 
 
 class Characters:
-    """The characters of a page in PDFium's order, with the spaces and line ends that it adds."""
+    """The characters of a PDF page in PDFium's order, including the spaces and line breaks that
+    PDFium inserts."""
 
     def __init__(self, page: pypdfium2.PdfPage) -> None:
         self._page_box = page.get_bbox()  # where the crop box and the media box overlap
@@ -52,12 +57,14 @@ class Characters:
         self._rectangle, self._matrix = raw.FS_RECTF(), raw.FS_MATRIX()
         self._places: dict[int, GlyphPlace] = {}
         self.original = self._read_text()
-        """The page with one code point for each index. Surrogates may come in pairs."""
+        """The page's text as PDFium reports it, with exactly one code point for each character
+        index. A character beyond U+FFFF may appear as two surrogates."""
         self.texts = list(self.original)
-        """The text of each character, by its index; "" for one that is left out."""
+        """The corrected text of each character, by index. It starts as a copy of `original`, and
+        becomes "" for a character that is left out."""
 
     def close(self) -> None:
-        """Free the memory in PDFium."""
+        """Release PDFium's data about the text of the page."""
         self._text_page.close()
 
     def _read_text(self) -> str:
@@ -77,14 +84,16 @@ class Characters:
         )
 
     def is_added(self, index: int) -> bool:
-        """Return whether a character is a space or a line end that the page does not draw."""
+        """Return whether a character is a space or line break that PDFium has inserted, and that
+        the page itself does not draw."""
         if not self.texts[index].isspace():
             return False
         left, bottom, right, top = self.ink_box(index)
         return left == right and bottom == top
 
     def is_unmapped(self, index: int) -> bool:
-        """Return whether the text of a character is only its code in a font without Unicode."""
+        """Return whether a character's font has no Unicode mapping for it, so that its text is just
+        the font's internal code."""
         return bool(raw.FPDFText_HasUnicodeMapError(self._handle, index) == 1)
 
     def object_of(self, index: int) -> int:
@@ -98,7 +107,7 @@ class Characters:
         return addressof(pointer.contents) if pointer else 0
 
     def font_has(self, index: int, letter: str) -> bool:
-        """Return whether the font of a character maps a glyph to this letter."""
+        """Return whether the font of the character at `index` has a glyph for `letter`."""
         font = raw.FPDFTextObj_GetFont(raw.FPDFText_GetTextObject(self._handle, index))
         width, missing_width = c_float(), c_float()
         raw.FPDFFont_GetGlyphWidth(font, ord(letter), 1, width)
@@ -106,13 +115,13 @@ class Characters:
         return width.value != missing_width.value
 
     def ink_box(self, index: int) -> Box:
-        """Return the box around the ink of a character."""
+        """Return the bounding box of a character's visible shape."""
         left, right, bottom, top = self._numbers
         raw.FPDFText_GetCharBox(self._handle, index, left, right, bottom, top)
         return left.value, bottom.value, right.value, top.value
 
     def place(self, index: int) -> GlyphPlace:
-        """Return the place of a character in its line."""
+        """Return the position and size of the character at `index`."""
         if index not in self._places:
             self._places[index] = self._read_place(index)
         return self._places[index]
@@ -142,7 +151,8 @@ class Characters:
         return GlyphPlace(degrees, size, baseline, start, end, middle, height, thickness)
 
     def leave_out_off_page(self) -> bool:
-        """Empty the texts of the characters outside the page. Return whether there are any."""
+        """Remove from `texts` the characters that are drawn outside the visible page. Return
+        whether the page has any."""
         left, bottom, right, top = self._page_box
         if left >= right or bottom >= top:  # a faulty crop box, which viewers ignore
             return False
@@ -177,7 +187,8 @@ def _are_apart(one: Box, other: Box) -> bool:
 
 
 def _turned(box: Box, cos: float, sin: float) -> tuple[float, float, float, float]:
-    """Return the center, width and height of a box, seen along a line with that direction."""
+    """Return (center x, center y, width, height) of a box in coordinates that are rotated to follow
+    a line of text. `cos` and `sin` give the direction of that line."""
     left, bottom, right, top = box
     x, y, width, height = (left + right) / 2, (bottom + top) / 2, right - left, top - bottom
     return (

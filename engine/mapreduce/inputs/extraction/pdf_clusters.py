@@ -1,8 +1,9 @@
-"""The clusters that a page of PDF draws: its glyphs, or groups of them, with their texts.
+"""Finds the *clusters* of a PDF page: single glyphs or groups of glyphs, each with its text and
+position.
 
-In Arabic or Indic scripts, one glyph may stand for several letters and the other way round. A PDF
-then marks a group of glyphs with its `ActualText`. PDFium misplaces that text, so the marks are
-taken off the page and applied here.
+In Arabic and Indic scripts, one glyph may represent several letters, and one letter several glyphs.
+A PDF then marks a group of glyphs with the property `ActualText`. PDFium puts that text in the
+wrong position, so this module removes the marks from the page, and applies them itself.
 """
 
 from __future__ import annotations
@@ -30,22 +31,26 @@ from engine.record import Record
 _KNOWN_LIGATURES = frozenset(
     normalize("NFKC", ligature) for ligature in "\ufef5\ufef7\ufef9\ufefb\ufdf2\ufdfa"
 ) | {"\u0644\u0644\u0647"}
-"""Arabic letters that are one glyph, but never in the opposite order: lam with alef, and Allah."""
+"""The letters of the common Arabic ligatures (lam with alef, and Allah) in reading order. A glyph
+with exactly this text needs no reversing, since the opposite order is never a ligature."""
 _JOINERS = ("\N{ZERO WIDTH NON-JOINER}", "\N{ZERO WIDTH JOINER}")
 _BLANK_MAX, _STROKE_MAX = 0.02, 0.14
-"""The thickness of the ink of a space, and of a kashida, as shares of the size of the font."""
+"""Maximum height of the visible shape of a space, and of a kashida (the stroke that stretches an
+Arabic word), as shares of the font size."""
 _control = re.compile(r"[\0-\x1f]")
 
 
 class Cluster(Record):
-    """A text that has one place on the page. Its own letters are in the order of reading."""
+    """A glyph, or a group of glyphs, with its text and its position on a PDF page. The letters
+    within `text` are in reading order."""
 
     text: str
     place: GlyphPlace
 
 
 class _Span(Record):
-    """Consecutive text objects with one `ActualText`, or a single object without."""
+    """Consecutive text objects of a PDF page that share one `ActualText`, or a single text object
+    that has none."""
 
     objects: list[Any]
     text: str | None
@@ -57,7 +62,8 @@ def is_mark(text: str) -> bool:
 
 
 def page_clusters(page: pypdfium2.PdfPage) -> list[Cluster]:
-    """Return the clusters on a page, in the order of its text objects. This changes `page`."""
+    """Return the glyphs and groups of glyphs on a page, in the order in which the page draws them.
+    This modifies `page`: it removes the `ActualText` marks."""
     spans = _take_spans(page)
     with closing(Characters(page)) as characters:
         characters.leave_out_off_page()
@@ -75,7 +81,8 @@ def page_clusters(page: pypdfium2.PdfPage) -> list[Cluster]:
 
 
 def _without_room(joiner: Cluster) -> Cluster:
-    """Correct the place of a joiner if it is drawn with the glyph of a space."""
+    """Give a zero-width joiner or non-joiner the width 0 if the PDF draws it as a space, so that it
+    is not mistaken for one."""
     text, place = joiner
     return Cluster(text, place._replace(right=place.left)) if _is_blank(place) else joiner
 
@@ -91,7 +98,8 @@ def _common_place(places: list[GlyphPlace]) -> GlyphPlace:
 
 
 def _take_spans(page: pypdfium2.PdfPage) -> list[_Span]:
-    """Return the spans of a page, and remove the marks that have their texts."""
+    """Group the text objects of a page by their `ActualText`, and return the groups. The
+    `ActualText` marks are removed from the page, so that PDFium does not apply them."""
     spans: list[_Span] = []
     last_mark = 0
     for text_object in _text_objects(page.raw, raw.FPDFPage_CountObjects, raw.FPDFPage_GetObject):
@@ -110,7 +118,7 @@ def _take_spans(page: pypdfium2.PdfPage) -> list[_Span]:
 
 
 def _text_objects(parent: Any, count: Any, child_at: Any) -> Iterator[Any]:
-    """Yield the text objects of a page or a form, also those of the forms in it."""
+    """Yield the text objects of a page or of a form XObject, including those in nested forms."""
     for index in range(count(parent)):
         child = child_at(parent, index)
         kind = raw.FPDFPageObj_GetType(child)
@@ -121,7 +129,8 @@ def _text_objects(parent: Any, count: Any, child_at: Any) -> Iterator[Any]:
 
 
 def _reveal_if_blank(text_object: Any) -> None:
-    """Give an outline to a lone space or joiner, since PDFium ignores an object without width."""
+    """Give a text object without width, such as a lone space or joiner, a thin outline. Otherwise
+    PDFium would leave it out of the page's text."""
     left, bottom, right, top = c_float(), c_float(), c_float(), c_float()
     raw.FPDFPageObj_GetBounds(text_object, left, bottom, right, top)
     if right.value - left.value < 0.01:
@@ -172,7 +181,12 @@ def _glyphs_by_object(characters: Characters) -> dict[int, list[Cluster]]:
 
 
 def _script_text(characters: Characters, index: int, text: str) -> str:
-    """Correct the text of a glyph in a font that has letters of a complex script."""
+    """Return the corrected text of a glyph whose font has letters of a complex script, such as
+    Arabic or Thai.
+
+    This drops stretching strokes, marks glyphs without Unicode as `LOST`, and restores the order of
+    the letters in a ligature.
+    """
     place = characters.place(index)
     if _is_kashida(place) and (text.isalpha() or text.isascii()) and text not in "-_.,":
         return ""
@@ -192,14 +206,16 @@ def _is_blank(place: GlyphPlace) -> bool:
 
 
 def _is_kashida(place: GlyphPlace) -> bool:
-    """Return whether a glyph is the stroke that stretches an Arabic word; its text may be any."""
+    """Return whether a glyph has the shape of a kashida, the flat stroke that stretches an Arabic
+    word. The shape decides, because fonts map this glyph to arbitrary text."""
     is_on_baseline = 0 < place.height - place.baseline < _STROKE_MAX * place.size
     return is_on_baseline and not _is_blank(place) and place.thickness < _STROKE_MAX * place.size
 
 
 @cache
 def _presentation_forms() -> dict[str, list[str]]:
-    """Return the presentation forms of Hebrew and Arabic by the letters that they stand for."""
+    """Return a dict from Hebrew and Arabic letters, or sequences of them, to the Unicode
+    presentation forms that represent them."""
     forms = defaultdict(list)
     for form in map(chr, chain(range(0xFB1D, 0xFDFC), range(0xFE70, 0xFEFD))):
         forms[normalize("NFKC", form)].append(form)

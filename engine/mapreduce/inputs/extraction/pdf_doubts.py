@@ -1,4 +1,4 @@
-"""Signs that the text of a PDF is wrong or incomplete."""
+"""Detects signs that the text extracted from a PDF is wrong or incomplete, for a warning."""
 
 from __future__ import annotations
 
@@ -15,16 +15,19 @@ from engine.record import Record
 _SAMPLES, _GARBLED_SAMPLES_MIN = 24, 8
 _WORD_REACH = 12
 _GARBLED_CHARACTERS_MIN = 500
-"""Less may be a page with only a heading or a formula, whose samples prove little."""
+"""A long document causes a warning only if its garbled pages have more than this many characters. A
+page with just a heading or a formula gives too few samples to judge."""
 _common = re.compile("[aeinorstAEINORST0-9.,\u3041-\u30ff]")
 _COMMON_SHARE_MIN = 0.45
-"""The codes of a font without Unicode may be right as they are, if they are ASCII or Japanese.
-Then more than this share of them are the common characters."""
+"""Text from a font without a Unicode mapping can still be right, if the font's codes happen to be
+ASCII or Japanese. It is accepted if at least this share of it consists of the frequent characters
+in `_common`."""
 _NO_CHARACTER = "[\0-\x08\x0e-\x1f\x7f-\x9f\ue000-\uf8ff\ufffd]"
 _nonsense = re.compile(
     rf"{_NO_CHARACTER}|[a-z](?=[A-Z\xc0-\xde])|[\xdf-\xff](?=[A-Z])|[\xa1-\xbf\u2190-\u22ff](?=[A-Z])"
 )
-"""Codes that are no characters, and capitals inside a word."""
+"""Matches signs of garbled text: control codes and private-use characters, and capital letters in
+the middle of a word."""
 _code_in_word = re.compile("[\1-\x08\x0b\x0c\x0e-\x1f](?<=[a-z].)(?=[a-z])")
 _CODES_MIN, _CHARACTERS_PER_CODE = 2, 2000
 _CONVERT = "convert it with OCR, or with pdftotext if that gives the right text"
@@ -41,7 +44,8 @@ class PageText(Record):
 
 
 def is_garbled(characters: Characters) -> bool:
-    """Return whether a third of a page's text seems to be the codes of fonts, by samples."""
+    """Return whether about a third or more of a page's text seems to be raw font codes instead of
+    real characters. Only a sample of the words is examined."""
     text = characters.original
     unmapped, garbled = [], 0
     for index in range(0, len(text), len(text) // _SAMPLES + 1):
@@ -69,7 +73,8 @@ def is_picture(page: pypdfium2.PdfPage, text: str) -> bool:
 
 
 def doubts(pages: list[PageText]) -> str:
-    """Return the faults of a document's text with their cures, or ""."""
+    """Return a warning about what seems wrong with the text of a PDF's pages, with advice, or "" if
+    nothing does."""
     found, text = [], "\n".join(page.text for page in pages)
     garbled = [len(page.text) for page in pages if page.is_garbled]
     if sum(garbled) > min(_GARBLED_CHARACTERS_MIN, len(text) / 2):
@@ -88,6 +93,7 @@ def doubts(pages: list[PageText]) -> str:
 
 
 def _count_scans(pages: list[PageText]) -> int:
-    """Count the pictures without text of their own: a page number or a repeated stamp is none."""
+    """Return the number of pages that look scanned: they are covered by pictures, and have no text
+    except a page number, or a stamp that other pages have too."""
     stamps = Counter(re.sub(r"[\W\d]", "", page.text) for page in pages if page.is_picture)
     return sum(count for stamp, count in stamps.items() if count > 1 or not stamp)

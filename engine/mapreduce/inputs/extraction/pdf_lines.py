@@ -1,4 +1,5 @@
-"""The text of a page of PDF from the places of its clusters, for scripts that PDFium garbles."""
+"""Reassembles the lines of a PDF page from the positions of its glyphs. This is for scripts such as
+Arabic, whose order PDFium gets wrong."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ from engine.mapreduce.inputs.extraction.pdf_characters import SPACE_MIN, GlyphPl
 from engine.mapreduce.inputs.extraction.pdf_clusters import Cluster, is_mark
 
 _SHIFT_MAX, _SHIFT_IN_WORD_MAX = 0.4, 0.8
-"""The distances of baselines within a line, as shares of the size of the font."""
+"""How far the baselines of two consecutive glyphs may differ if they are to count as one line, as
+shares of the font size. The larger limit applies inside a word."""
 _DIRECTIONS = {"L": "L", "R": "R", "AL": "R", "EN": "9", "AN": "9", "CS": ".", "ES": ".", "WS": " "}
 """Maps Unicode's bidirectional classes to one-letter codes. Any other class becomes "?"."""
 _left_to_right = re.compile(r"(?:9\.?)*+L(?:[^R]*L)?(?:[ .]?9)*|9(?:\.?9)*")
@@ -24,7 +26,8 @@ _PAIRS = {"(": "()", ")": "()", "[": "[]", "]": "[]"}
 
 
 def lines_text(clusters: list[Cluster]) -> str:
-    """Return the lines of a page, each in the order of reading."""
+    """Return the text of a PDF page from its positioned glyphs, line by line and in reading
+    order."""
     page = "".join([_direction(cluster.text) for cluster in clusters])
     is_page_right_to_left = page.count("R") > page.count("L")
     lines = []
@@ -59,7 +62,8 @@ def _is_same_line(first: Cluster, second: Cluster) -> bool:
 
 
 def _from_left_to_right(line: list[Cluster]) -> list[Cluster]:
-    """Sort a line, but keep the order of the glyphs within a syllable, which overlap."""
+    """Sort the glyphs of a line from left to right. Glyphs that are close together, as within a
+    syllable, keep the order in which they are drawn."""
     keys: list[float] = []
     last = -math.inf
     for text, place in line:
@@ -72,7 +76,8 @@ def _from_left_to_right(line: list[Cluster]) -> list[Cluster]:
 
 
 def _with_marks_on_letters(line: list[Cluster]) -> list[Cluster]:
-    """Sort a line from left to right, and append each mark to the letter under or over it."""
+    """Sort the glyphs of a line from left to right, and append each combining mark to the letter
+    that it is drawn over or under."""
     letters = [cluster for cluster in line if not is_mark(cluster.text)]
     letters.sort(key=lambda cluster: _position(cluster.place))
     centers = [_position(place) for _, place in letters]
@@ -86,7 +91,8 @@ def _with_marks_on_letters(line: list[Cluster]) -> list[Cluster]:
 
 
 def _position(place: GlyphPlace) -> float:
-    """Return a point in a glyph by which it is sorted; its ink may reach far over the next one."""
+    """Return the x coordinate by which a glyph is sorted. It is near the glyph's left edge, because
+    its shape may reach far over the next glyph."""
     return place.left + 0.15 * (place.right - place.left)
 
 
@@ -95,7 +101,8 @@ def _distance(letter: Cluster, middle: float) -> tuple[bool, float]:
 
 
 def _with_spaces(line: list[Cluster]) -> list[str]:
-    """Return the texts of sorted clusters, with one space in each gap."""
+    """Return the texts of a line's glyphs, which are sorted from left to right, with one space
+    inserted wherever the gap between two glyphs is wide."""
     rights = accumulate((place.right for _, place in line), max)
     gaps = [0.0] + [place.left - right for (_, place), right in zip(line[1:], rights, strict=False)]
     letter_spacing = max(0.0, sorted(gaps)[len(gaps) // 4])
@@ -112,7 +119,8 @@ def _with_spaces(line: list[Cluster]) -> list[str]:
 
 
 def _without_doubles(line: list[Cluster]) -> list[Cluster]:
-    """Leave out each cluster that is drawn again at almost the same place, to look bold."""
+    """Remove each glyph that repeats an earlier one at almost the same position. Some PDFs draw
+    text twice to make it look bold."""
     kept = []
     lefts: dict[str, list[float]] = defaultdict(list)
     for cluster in line:
@@ -130,7 +138,8 @@ def _direction(text: str) -> str:
 
 
 def _in_reading_order(texts: list[str], is_page_right_to_left: bool) -> str:
-    """Return the text of a line whose clusters are given from left to right."""
+    """Join the texts of a line's glyphs, which are given from left to right, in reading order: the
+    right-to-left parts are reversed."""
     directions = "".join(map(_direction, texts))
     if is_page_right_to_left or directions.count("R") > directions.count("L"):
         return _from_right_to_left(texts, directions)
@@ -143,14 +152,17 @@ def _in_reading_order(texts: list[str], is_page_right_to_left: bool) -> str:
 
 
 def _from_right_to_left(texts: list[str], directions: str) -> str:
-    """Join clusters from the right, except those of numbers and of words in other scripts."""
+    """Join the texts of glyphs in reverse order, for a right-to-left script. Numbers, and words in
+    left-to-right scripts, keep their own order."""
     for run in _left_to_right.finditer(directions):
         texts[run.start() : run.end()] = texts[run.start() : run.end()][::-1]
     return "".join(reversed(texts))
 
 
 def _with_brackets_turned(line: str) -> str:
-    """Let brackets open and close by their context, since PDFium and writers of PDF mirror some."""
+    """Decide from the surrounding spaces whether each bracket in a right-to-left line opens or
+    closes, and correct it. PDFium and the programs that write PDF mirror some brackets but not
+    others."""
     is_open: set[str] = set()
 
     def turned(found: re.Match[str]) -> str:

@@ -1,4 +1,5 @@
-"""The spelling of the scripts whose glyphs are not one for each letter, from left to right."""
+"""Spelling rules for PDF text in complex scripts, such as Arabic, Hebrew, Devanagari and Thai,
+whose glyphs do not map one to one to letters from left to right."""
 
 from __future__ import annotations
 
@@ -11,13 +12,15 @@ LOST = "\uffff"
 """A noncharacter that stands for a glyph whose letters are unknown."""
 _LETTERS = "\u0590-\u109f\u1780-\u17ff\ufb1d-\ufdff\ufe70-\ufefc"
 complex_script = re.compile(f"[{_LETTERS}]")
-"""The scripts from Hebrew to Myanmar, Khmer, and the presentation forms of Hebrew and Arabic."""
+"""Matches a character of a complex script: the Unicode blocks from Hebrew to Myanmar, Khmer, and
+the presentation forms of Hebrew and Arabic."""
 THAI_FORMS = str.maketrans(
     "".join(map(chr, range(0xF700, 0xF71B))),
     "\u0e10\u0e34\u0e35\u0e36\u0e37\u0e48\u0e49\u0e4a\u0e4b\u0e4c\u0e48\u0e49\u0e4a\u0e4b\u0e4c"
     "\u0e0d\u0e31\u0e4d\u0e47\u0e48\u0e49\u0e4a\u0e4b\u0e4c\u0e38\u0e39\u0e3a",
 )
-"""The private codes of Thai fonts for shifted marks and for letters without their tails."""
+"""Translation table from the private-use codes of Thai fonts to standard Unicode. The fonts use
+these codes for shifted marks, and for letters without their tails."""
 _NIKHAHIT, _SARA_AA, _SARA_AM = "\u0e4d", "\u0e32", "\u0e33"
 _sara_am = re.compile(f"[{_NIKHAHIT}{LOST} ]([\u0e48-\u0e4b]?)[{_SARA_AA}{_SARA_AM}]")
 """Matches the Thai vowel sara am, whose first of two glyphs often has no Unicode mapping."""
@@ -25,7 +28,8 @@ _kashida = re.compile("(?<=[\u0620-\u06d3])\u0640++(?=[\u0620-\u06d3])")
 _word = re.compile(f"[{_LETTERS}{LOST}\u200c\u200d]+")
 _sign_in_arabic = re.compile("[\u0620-\u06d3]{2}[!-&*+;-Z^-z|~](?=[\u0620-\u06d3])")
 _NEVER_FIRST = "\u0629\u05da\u05dd\u05df\u05e3\u05e5"
-"""The Arabic teh marbuta and the final letters of Hebrew."""
+"""Letters that cannot begin a word: the Arabic teh marbuta, and the final forms of Hebrew. A word
+that starts with one was probably reversed."""
 _FAULTS_MIN, _LETTERS_PER_FAULT = 2, 200
 
 
@@ -35,7 +39,8 @@ def with_plain_letters(text: str) -> str:
 
 
 def misspelled_scripts(text: str) -> list[str]:
-    """Return the names of the scripts in which a text has many words that cannot be right."""
+    """Return the names of the scripts, such as "Arabic", in which a text has many impossible words.
+    That suggests that letters were lost or reordered in the extraction."""
     if not complex_script.search(text):
         return []
     letters: Counter[str] = Counter()
@@ -63,9 +68,11 @@ def _is_misspelled(word: str) -> bool:
 
 @cache
 def _misplaced_vowel() -> re.Pattern[str]:
-    """Return the pattern of a vowel sign after a vowel or a virama.
+    """Return a pattern for a sequence that is impossible in Indic scripts: a vowel sign after a
+    vowel or a virama.
 
-    The scripts from Devanagari to Malayalam have these at the same offsets in their blocks.
+    The scripts from Devanagari to Malayalam have these characters at the same offsets in their
+    Unicode blocks.
     """
 
     def at_offsets(first: int, last: int) -> str:

@@ -10,9 +10,10 @@ from engine.mapreduce.inputs.extraction.note_marks import RAISED, RAISED_END, se
 from engine.mapreduce.inputs.extraction.zipped import Package, targets
 
 _MARGINS = ("sldNum", "dt", "hdr", "ftr")
-"""Types of the placeholders that are left out, like the headers and footers of docx."""
+"""Types of the placeholders whose text is left out: slide number, date, header and footer."""
 _PARTS_OF_SLIDES = ("diagramData", "chart", "notesSlide")
-"""Types of the relationships from a slide to parts with further text, in the order of reading."""
+"""Types of the relationships that lead from a slide to further text: SmartArt, charts and speaker
+notes. They are read in this order."""
 _SHAPES = ("sp", "grpSp", "graphicFrame")
 
 
@@ -29,7 +30,8 @@ def pptx_text(data: bytes, option: str) -> str:
 
 
 def drawing_text(package: Package, part: str) -> str:
-    """Return the text of a slide, a chart or SmartArt; the last two are the same in docx."""
+    """Return the text of one XML file in the zip `package` that holds a slide, a chart or SmartArt.
+    Word documents use this for their charts and SmartArt too."""
     paragraphs = _paragraphs(ElementTree.fromstring(package.read(part)), set())
     return "\n\n".join(filter(None, (separate_marks(text).strip() for text in paragraphs)))
 
@@ -45,7 +47,8 @@ def _name(element: Element) -> str:
 
 
 def _paragraphs(parent: Element, labels: set[str]) -> Iterator[str]:
-    """Yield the texts below an element. `labels` has those that a chart has already given."""
+    """Yield the text of each paragraph and chart label inside an XML element. `labels` collects the
+    chart labels already yielded, so that none is repeated."""
     for element in parent:
         name = _name(element)
         if name == "p":
@@ -68,7 +71,8 @@ def _is_left_out(shape: Element) -> bool:
 
 
 def _runs(parent: Element) -> Iterator[str]:
-    """Yield the pieces of a paragraph, without the fields that the program fills in."""
+    """Yield the fragments of a paragraph's text. Automatic fields, such as the slide number, become
+    a space."""
     for element in parent:
         name = _name(element)
         if name == "t":
@@ -83,6 +87,7 @@ def _runs(parent: Element) -> Iterator[str]:
 
 
 def _is_raised(run: Element) -> bool:
-    """Return whether a run is superscript, which a positive `baseline` says."""
+    """Return whether a run of text is superscript, that is, its attribute `baseline` is
+    positive."""
     properties = run.find("{*}rPr")
     return properties is not None and not properties.get("baseline", "0").startswith(("0", "-"))

@@ -1,10 +1,11 @@
-"""The process in which libraries extract the documents of a worker, one at a time.
+"""The helper process in which libraries extract the text of a worker's documents, one at a time.
 
-A parser may crash, or need time and memory out of all proportion to a small document. In a process
-of its own it has limits for both, and the worker renews its lease while it waits.
+A parser may crash, or need far more time and memory than the size of a document suggests. A
+separate process can be limited in both, and the worker can renew its lease while it waits.
 
-Both send msgpack. A request is the pieces of a document, followed by (kind, arguments). The reply
-is (status, text, reason). The process ends when its socket is closed.
+The two exchange msgpack over a socket. A request consists of the document's bytes in several
+messages, followed by (kind, arguments). The reply is (status, text, reason). The helper exits when
+its socket is closed.
 """
 
 from __future__ import annotations
@@ -43,12 +44,14 @@ _TOO_MUCH_MEMORY = f"over the limit of {MEMORY_BYTES >> 20} MiB of memory for on
 
 
 class ProcessKilled(JobFailed):
-    """The process has ended for a reason that is not its document."""
+    """Raised if the helper process has ended for a reason other than the document that it was
+    extracting, such as a kill."""
 
 
 @cache
 def function_of(name: str) -> Any:
-    """Import a function that a `Kind` names."""
+    """Import and return the function with a name of the form `module:function`, as the fields of
+    `Kind` hold them."""
     module, _, function = name.partition(":")
     return getattr(import_module(f"{__package__}.{module}"), function)
 
@@ -58,7 +61,8 @@ def _seconds_max(kind: str, size: int) -> int:
 
 
 class ExtractionProcess:
-    """The worker's side. The process starts with the first document."""
+    """A worker's handle to its helper process for extracting text. The process starts with the
+    first document."""
 
     def __init__(self, beat: Callable[[], None]) -> None:
         self._beat = beat
@@ -132,7 +136,8 @@ class ExtractionProcess:
 
 
 def serve(descriptor: int) -> None:
-    """Answer the requests of a worker."""
+    """Run the helper process: answer the worker's requests to extract text, until the worker closes
+    the socket `descriptor`."""
     import gc
     import resource
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 _ANCESTORS_MAX = 100
-"""Limit of a chain of styles, which may be a cycle."""
+"""Maximum number of parent styles that are followed. It ends the search if a document's styles
+inherit in a cycle."""
 
 
 class Styles:
-    """The properties of a document's styles, as far as they matter for its words."""
+    """The named styles of a document. Only the properties that affect the extracted words are kept,
+    such as hidden and superscript."""
 
     def __init__(self) -> None:
         self._own: dict[str, dict[str, bool]] = {}

@@ -17,7 +17,8 @@ _reading = re.compile(r"<rt>[^<]*")
 
 
 def subtitle_text(data: bytes, option: str) -> str:
-    """Return the lines of the cues. A sentence may go on in the next cue, so none is a block."""
+    """Return the text of a subtitle file, line by line. No blank line separates two cues, because a
+    sentence may continue in the next cue."""
     source = charsets.to_utf8(data, option).decode()
     source = re.sub(r"\r?\r\n|\r", "\n", source).strip()
     is_vtt, is_rolling = source.startswith("WEBVTT"), False

@@ -33,7 +33,8 @@ _success = re.compile(rb"HTTP/[\d.]+ +2")
 
 
 class _Reader:
-    """A source as a file. It keeps an error of the source, whose class the library would lose."""
+    """File-like wrapper that lets the WARC library read a `Source`. It saves an exception of the
+    source in `error`, because the library would replace it by one of another class."""
 
     def __init__(self, source: Source) -> None:
         self._source, self._position = source, 0
@@ -53,7 +54,8 @@ class _Reader:
 
 
 def pages(source: Source) -> Iterator[Page]:
-    """Yield the pages; those that are evidently no text have no data. Raises DamagedInput."""
+    """Yield a `Page` for each page in a web archive. Its `data` is None if its media type or HTTP
+    status shows that it has no text. Raises DamagedInput."""
     reader = _Reader(source)
     try:
         for record in ArchiveIterator(reader, parse_http=False, stream_detect=False):
@@ -99,7 +101,11 @@ def _without_parameters(media_type: str) -> str:
 def record_text(
     data: bytes, option: str, media_type: str, is_http: bool
 ) -> str | bytes | DoubtfulText:
-    """Return the text of a page. Raises NoText, since any crawl has pages that are damaged."""
+    """Return the text of one page of a web archive.
+
+    A page that is damaged or has no text raises NoText, which only skips it, since every crawl has
+    such pages.
+    """
     body = _http_body(data) if is_http else data
     found = re.search(r"""charset\s*=\s*["']?([\w.:-]+)""", media_type, re.I)
     label, media_type = found[1] if found else "", _without_parameters(media_type)
@@ -123,7 +129,11 @@ def record_text(
 
 
 def _http_body(response: bytes) -> bytes:
-    """Return the decoded body. Some crawlers store it decoded, and keep the headers."""
+    """Return the body of a stored HTTP response, with its transfer and content encodings undone.
+
+    If decoding fails, fewer decodings are tried, because some crawlers store the decoded body under
+    the original headers.
+    """
     stored = b"WARC/1.1\r\nContent-Type: application/http\r\nContent-Length: %d\r\n\r\n%b\r\n\r\n"
     stored %= (len(response), response)
     for decoded in ("all", "content", "transfer", "none"):

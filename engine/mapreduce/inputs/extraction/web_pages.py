@@ -1,8 +1,8 @@
-"""The text of the body of HTML and XHTML.
+"""Extracts the text of the body of HTML and XHTML pages, with the library Resiliparse.
 
-Resiliparse extracts it. Before that, a kernel rewrites the tags for which its result would be
-wrong, and removes common inline tags, whose nodes would only take time. It also flags the few
-elements whose attributes may hide text or mark a note, so that only these are examined here.
+A compiled kernel prepares each page. It rewrites the tags that Resiliparse would handle wrongly,
+and removes common inline tags to save time. It also flags the few elements whose attributes may
+hide text or mark a footnote, so that Python code has to examine only these.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ _SKIPPED = (
     *("textarea", "button", "select", "option", "label"),
     *("rt", "rp", "annotation", "annotation-xml"),  # readings of ideographs, sources of formulas
 )
-"""Elements that are left out. The library gets only those of a page: it searches for each."""
+"""The HTML elements whose content is left out. Only those that occur in a page are passed to
+Resiliparse, because it searches the page once for each."""
 _STYLES = ("display:none", "visibility:", "vertical-align:super")
 _NOTE_NAMES = ("noteref", "footnote", "fnanchor")
 _DROP_CAP_NAMES = ("dropcap", "drop-cap")
@@ -50,12 +51,13 @@ _rewriter = html_tags.TagRewriter(
     ],
 )
 _FRAME_BYTES_MAX = 2000
-"""A page with less text may show only its menus."""
+"""If a page has less text than this, the text may be only its menus. It is then checked for hidden
+content."""
 _may_hide = re.compile(rb"hidden|none").search
 _declaration = re.compile(r"(?:^|;)\s*(display|visibility|vertical-align)\s*:\s*([\w-]+)")
 _line_hyphen = re.compile(rf"(?<=[^\W\d])[-\xad\u2010] *{LINE_END.decode()}+(?=\w)")
 _initial = re.compile(r"\W?[^\W\d]\W?")
-"""A letter, which may have a quotation mark or an apostrophe."""
+"""Matches the text of a drop cap: one letter, perhaps with a quotation mark or an apostrophe."""
 
 
 def page_text(data: bytes, option: str) -> bytes | DoubtfulText:
@@ -93,18 +95,20 @@ def html_text(
 
 
 def svg_text(data: bytes, option: str) -> bytes:
-    """Return the text of a drawing that is a page of an e-book."""
+    """Return the text in an SVG file, which some e-books use for whole pages."""
     source = charsets.to_utf8(data, option)
     return html_text(source[max(0, source.find(b"<svg")) :], option)
 
 
 def _select(node: Any, selector: str) -> Any:
-    """Return descendants as a list, since the library's iterator takes quadratic time."""
+    """Return the descendants of a node that match a CSS selector, as a list. Iterating over the
+    library's own result would take quadratic time."""
     return node.query_selector_all(selector).values()
 
 
 def _apply_attributes(tree: Any, node: Any) -> None:
-    """Remove an element if it is hidden, and otherwise mark a note or join a drop cap."""
+    """Act on the attributes of an HTML element: remove it if it is hidden, join it to its word if
+    it is a drop cap, or set it apart if it is a footnote mark or superscript."""
     style = dict(_declaration.findall(node.getattr("style", "").lower()))
     is_hidden = node.hasattr("hidden") and node.getattr("hidden", "").lower() != "until-found"
     if style.get("display", "none" if is_hidden else "") == "none":
@@ -126,7 +130,7 @@ def _apply_attributes(tree: Any, node: Any) -> None:
 
 
 def _join_drop_cap(tree: Any, node: Any) -> None:
-    """Move an initial that is a block of its own to the rest of its word."""
+    """Join a drop cap, a large first letter in an element of its own, to the rest of its word."""
     letter = node.text.strip()
     if not _initial.fullmatch(letter):
         return
@@ -139,7 +143,7 @@ def _join_drop_cap(tree: Any, node: Any) -> None:
 
 
 def _replace_drawing(tree: Any, drawing: Any) -> None:
-    """Replace an SVG element with a block that has the lines of its texts."""
+    """Replace an `<svg>` element by a `<div>` that holds the drawing's text, line by line."""
     parts: list[str] = []
     for text in _select(drawing, "text"):
         if not text.closest("defs, symbol, [display=none], [visibility=hidden]"):
@@ -153,7 +157,8 @@ def _replace_drawing(tree: Any, drawing: Any) -> None:
 
 
 def _add_lines(element: Any, parts: list[str], y: str) -> str:
-    """Append the text of an element of SVG, with a line end where `y` changes. Return its last."""
+    """Append the text of an SVG element to `parts`, with a line break wherever the `y` coordinate
+    changes. Return the last `y`."""
     for child in element.child_nodes.values():
         if child.tag == "#text":
             parts.append(child.text)

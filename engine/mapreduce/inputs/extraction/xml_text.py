@@ -16,15 +16,18 @@ from engine.mapreduce.inputs.extraction.xml_walker import BLOCK, LINE, Vocabular
 from engine.mapreduce.inputs.text_kinds import has_many_html_tags
 
 MARKUP_BYTES_MAX = 4 << 20
-"""Limit of a tag, a comment or the declarations in a file that is read as a stream."""
+"""Maximum size of one tag, one comment, or the declarations before the root element, in an XML file
+that is parsed incrementally."""
 _ENTITY_CHARACTERS_MAX = 100
 _HEAD_BYTES = 4096
 _office_root = re.compile(rb"<\?mso-application |<office:document\s")
 _base64 = re.compile(r"\+(?:[A-Za-z0-9+/]{30,80}+\s?){5}")
-"""Long lines of base64. The search is fast, since it begins at a rare character."""
+"""Matches several long lines of base64, which suggest an embedded picture. The pattern begins with
+"+", a rare character, so that the search is fast."""
 
 _NOTES = names("note footnote fn figure")
-"""Elements that may stand between the halves of a divided word."""
+"""The elements for footnotes and figures, which can occur between the two halves of a word that is
+hyphenated across a line or page."""
 _ANY = Vocabulary(
     names("p para div head title note footnote fn item li l v s u cell entry td th speaker")
     | names("indexterm"),
@@ -34,20 +37,26 @@ _ANY = Vocabulary(
 _STYLES = names("""
     b i em strong span sub sup hi emph emphasis italic bold sc underline subscript superscript
 """)
-"""Neighbouring elements are different words, unless both are among these."""
+"""The elements that only style text. Two adjacent ones continue a word, as in `<b>W</b><i>ord</i>`,
+whereas other adjacent elements are separated by a space."""
 _LETTERS = _STYLES | names("c g add supplied unclear ex am choice sic corr orig reg abbr expan")
-"""Inside a text, these neighbours may be parts of one word too."""
+"""The elements that may hold just part of a word. In running text, no space is put between two
+adjacent ones."""
 _LINKS = names("a ref link")
 _INLINE = _LETTERS | _LINKS | names("code w pc mw seg name term foreign persName placeName")
-"""Any other element is a block, unless text precedes it in its parent."""
+"""The elements that never start a new paragraph. An element that is not listed starts one, unless
+text precedes it inside its parent."""
 _READINGS = names("sic corr orig reg abbr expan")
-"""Alternatives in a `choice` of TEI."""
+"""The TEI elements for alternative readings, such as an error and its correction. Inside a
+`choice`, only the first is kept."""
 
 _LINE_BREAK, _PAGE_BREAK, _NO_BREAK, _NOTE, _NOTE_END = "\2", "\3", "\4", "\5", "\6"
-"""Marks for the layout of a printed source. `_NO_BREAK` says that a word continues."""
+"""Internal markers for the line breaks, page breaks and footnotes of a printed source. `_NO_BREAK`
+says that a word continues after a break."""
 _LINK = "\7"
 _numbered_link = re.compile(rf"{_LINK}(?=\d)")
-"""The start of a link that is the mark of a footnote if it follows a word."""
+"""Matches the start of a link whose text begins with a digit. Such a link is probably a footnote
+mark, so it is separated from the word before it."""
 _BREAKS = {"lb": _LINE_BREAK, "cb": _PAGE_BREAK, "pb": _PAGE_BREAK}
 _HYPHENS = "-\xad\u2010\u2011¬⸗"
 _note = re.compile(f"{_NOTE}[^{_NOTE}{_NOTE_END}]*+{_NOTE_END}")
@@ -61,18 +70,22 @@ _continued = re.compile(rf"(?<![{_SPACE}])[{_SPACE}]*+{_NO_BREAK}[{_SPACE}{_NO_B
 
 
 class _AnyWalker(Walker):
-    """Guesses from names and neighbours which elements are blocks, words and parts of words."""
+    """Collects the text of XML with an unknown schema. It guesses from the name and the neighbours
+    of each element whether that is a paragraph, a word or part of a word."""
 
     def __init__(self) -> None:
         super().__init__(_ANY, "utf-8")
         self._is_mixed = [False]
-        """Stack with a flag for each open element: True once it or an inline parent has text."""
+        """Stack with one flag for each open element. The flag is True once text has occurred
+        directly in that element or, for an inline element, in its parent."""
         self._is_empty = False
         """True after a start tag, until text or an end tag follows."""
         self._neighbour = ""
-        """The element whose text has just ended, if no text has followed."""
+        """Name of the element that has just ended, or "" if text has followed it. It decides
+        whether the next element continues the same word."""
         self._space_depth = 0
-        """Depth of the element whose text needs a space before it, or 0."""
+        """Nesting depth of the open element before whose text a space must still be written, or 0
+        if no space is pending."""
         self._has_sibling = False
         """True after an end tag, when the next element would be a sibling of the ended one."""
 
@@ -100,7 +113,8 @@ class _AnyWalker(Walker):
         return closing + _NOTE_END if name in _NOTES else closing
 
     def _is_other_reading(self, name: str) -> bool:
-        """Return whether an element is an alternative to the first one in a `choice` of TEI."""
+        """Return whether an element is a second or later alternative inside a TEI `choice`, and so
+        is left out."""
         is_later = self._has_sibling and self.open[-1][0] == "choice"
         return is_later and (name in _READINGS or self._is_mixed[-2])
 
@@ -148,7 +162,8 @@ def _break_mark(name: str, attributes: dict[str, str]) -> str:
 
 
 def _mark_division(found: re.Match[str]) -> str:
-    """Put `LINE_HYPHEN` between the halves of a word, and the notes that part them after it."""
+    """Handle one hyphen that `_divided` has matched. If it divides a word at a line or page break,
+    join the halves with `LINE_HYPHEN`, and move any footnotes between them behind the word."""
     hyphen, between, second = found.groups()
     notes = _divided.sub(_mark_division, "".join(_note.findall(between)))
     breaks = _note.sub("", between)
@@ -164,7 +179,8 @@ def _mark_division(found: re.Match[str]) -> str:
 
 
 def xml_file_text(data: bytes, option: str) -> str | DoubtfulText:
-    """Return the text of a file, with a warning if it has more than the words of a document."""
+    """Return the text of an XML file. It comes with a warning if it seems to include more than
+    prose: the internals of an office program, base64 data or HTML tags."""
     text = xml_text(data, option)
     if _office_root.search(data, 0, _HEAD_BYTES):
         return DoubtfulText(text, "it is the XML of an office program; save it as docx or odt")
@@ -195,7 +211,8 @@ def _check_entity(name: str, is_parameter: bool, value: str | None, *_: object) 
 
 
 def _with_limit_of_markup(pieces: Iterable[bytes], walker: Walker) -> Iterator[bytes]:
-    """Yield the pieces for a walker. Raises Refusal if its parser holds too many of them."""
+    """Pass on the pieces of an XML file to a walker. Raises Refusal if its parser has more than
+    `MARKUP_BYTES_MAX` bytes buffered, as for one huge tag or comment."""
     size, has_root = 0, False
     for piece in pieces:
         yield piece

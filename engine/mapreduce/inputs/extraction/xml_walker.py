@@ -1,4 +1,5 @@
-"""`Walker`: collects the text of XML with expat, which opens nothing that a document names."""
+"""`Walker`: collects the text of an XML document with expat. It never opens external entities or
+DTDs."""
 
 from __future__ import annotations
 
@@ -13,32 +14,37 @@ from engine.record import Record
 
 DEPTH_MAX = 1000
 SECTION_CHARACTERS = 1 << 20
-"""Limit of the text that is cleaned at once, and in which a compound is looked up."""
+"""The extracted text is post-processed in sections of at most this many characters. To decide
+whether a hyphen belongs to a compound, only the same section is searched."""
 BLOCK, LINE = "\0", "\1"
-"""Ends of blocks and of lines, until white space is normalized. XML cannot contain them."""
+"""Internal markers for the end of a paragraph and of a line. They survive the normalization of
+white space, and cannot occur in XML."""
 _last_word_end = re.compile(r".*[\w.](?=[\s\0\1]++\w)", re.DOTALL)
 _control = re.compile("[\0-\x08]")
 
 
 class Vocabulary(Record):
-    """Meaning of elements by their names without a prefix."""
+    """Says how a `Walker` treats the elements of one XML format. Elements are named without their
+    namespace prefix."""
 
     blocks: frozenset[str]
     skipped: frozenset[str]
     """Elements that are left out with their content."""
     characters: dict[str, str]
-    """Elements that stand for a character."""
+    """Maps each element that represents one character, such as `tab` or `br`, to the text that is
+    written for it."""
     with_text: frozenset[str] | None = None
-    """If given, only these elements have text."""
+    """If not None, text is collected only directly inside these elements."""
 
 
 def names(text: str) -> frozenset[str]:
-    """Return the words of a text."""
+    """Return the set of element names in a string that separates them by spaces."""
     return frozenset(text.split())
 
 
 def attribute(attributes: dict[str, str], name: str, default: str = "") -> str:
-    """Return the value of the attribute that has a name after any prefix."""
+    """Return the value of the XML attribute `name`, whatever namespace prefix it has, or
+    `default`."""
     for key, value in attributes.items():
         if key[key.find(":") + 1 :] == name:
             return value
@@ -46,14 +52,17 @@ def attribute(attributes: dict[str, str], name: str, default: str = "") -> str:
 
 
 class Walker:
-    """Collects the text of one document. Subclasses interpret attributes in `enter` and `leave`."""
+    """Collects the text of one XML document. Subclasses override `enter` and `leave` to handle the
+    elements and attributes of their format."""
 
     def __init__(self, vocabulary: Vocabulary, encoding: str | None = None) -> None:
         self._blocks, self._skipped, self._characters, self._with_text = vocabulary
         self.parts = self._output = list[str]()
-        """The list that takes text. A subclass may replace it for the time of an element."""
+        """The list to which collected text is appended. A subclass may replace it temporarily, to
+        capture the text of one element."""
         self.open = [("", "")]
-        """Stack of the document and its open elements: (name, text to write at its end)."""
+        """Stack of the open elements, each as (name, text to write when it ends). The first entry
+        stands for the document itself."""
         self._skipped_depth = 0
         self.parser = parser = expat.ParserCreate(encoding)
         parser.buffer_text = True
@@ -63,7 +72,8 @@ class Walker:
         parser.SkippedEntityHandler = lambda name, _: self._on_text(html5.get(f"{name};", " "))
 
     def enter(self, name: str, attributes: dict[str, str]) -> str | None:
-        """Begin an element. Return the text to write at its end, or None to leave it out."""
+        """Handle a start tag. Return the text to write at the matching end tag, or None to skip the
+        element with all its content."""
         if name in self._blocks:
             self.parts.append(BLOCK)
             return BLOCK
@@ -72,20 +82,21 @@ class Walker:
         return ""
 
     def leave(self, name: str) -> None:
-        """End an element that was not left out."""
+        """Handle the end tag of an element that `enter` has not skipped."""
 
     def write(self, text: str) -> None:
-        """Take text of the innermost open element."""
+        """Add text that the parser has found in the innermost open element."""
         self.parts.append(text)
 
     def insert(self, text: str) -> None:
-        """Write the finished text of an embedded document as blocks of their own."""
+        """Add the already extracted text of an embedded document, as separate paragraphs."""
         if text:
             marked = _control.sub(" ", text).replace("\n\n", BLOCK).replace("\n", LINE)
             self.parts += (BLOCK, marked, BLOCK)
 
     def clean(self, section: str) -> str:
-        """Resolve the marks other than `BLOCK` and `LINE` in a section of the text."""
+        """Post-process a section of the collected text: replace its internal markers, such as those
+        around superscript. The markers `BLOCK` and `LINE` must stay."""
         return separate_marks(section)
 
     def _on_start(self, name: str, attributes: dict[str, str]) -> None:
@@ -117,7 +128,8 @@ class Walker:
         return "".join(self.stream(pieces))
 
     def stream(self, pieces: Iterable[bytes]) -> Iterator[str]:
-        """Yield the text of the document, which does not depend on where its pieces end."""
+        """Parse a document from `pieces` of its bytes, and yield its text incrementally. The text
+        is the same however the bytes are cut into pieces."""
         end, has_text = "", False
         for section in self._sections(pieces):
             # The dots keep the white space at both ends, which may be inside a block.
@@ -132,7 +144,9 @@ class Walker:
             has_text = has_text or bool(text)
 
     def _sections(self, pieces: Iterable[bytes]) -> Iterator[str]:
-        """Yield the marked text, cut at ends of words that only the text itself decides."""
+        """Parse a document, and yield the collected text in sections, still with its markers.
+        Sections end at word boundaries that depend only on the text, and not on the sizes of
+        `pieces`."""
         rest = ""
         for piece in pieces:
             rest += self._parse(piece, is_last=False)

@@ -1,7 +1,8 @@
 """Reads the records of a block as one Arrow batch, for `Job.map_batch`.
 
-pyarrow parses CSV and JSON lines, but the reader of the format decides what the records are: a
-block with anything unusual is read record by record first, and written again without that.
+pyarrow parses CSV and JSON lines, but the results must equal those of the engine's own readers. So
+a block with anything unusual is first parsed record by record, and then rewritten in a regular form
+for pyarrow.
 """
 
 from __future__ import annotations
@@ -26,15 +27,17 @@ from engine.mapreduce.outputs.arrow_arrays import ERRORS, column_of
 from engine.mapreduce.outputs.arrow_types import without_views
 
 Types = dict[str, Any]
-"""Arrow types by column."""
+"""Maps the name of each column to its Arrow type."""
 Batch = tuple[Any, Sequence[int]]
-"""A `RecordBatch`, and the index in its block of the record of each row."""
+"""An Arrow `RecordBatch`, and for each of its rows the index of the record in the block from which
+the row was read."""
 
 _ONE_COLUMN = {"documents": "text", "lines": "line", "files": "text", "fixed": "record"}
 
 
 class BatchReader:
-    """Makes the batches of a job. `columns` is its `batch_columns`, which are valid."""
+    """Converts blocks of records to Arrow batches for a job's `map_batch`. `columns` is the job's
+    `batch_columns`, already validated."""
 
     def __init__(self, job: str, columns: Mapping[str, Any]) -> None:
         self._job = job
@@ -44,7 +47,8 @@ class BatchReader:
         }
 
     def read(self, reader: RecordReader, block: Block, on_unreadable: OnUnreadable) -> Batch:
-        """Return the batch of a block, without the records that are unreadable."""
+        """Convert a block to an Arrow batch. Records that cannot be read are reported to
+        `on_unreadable`, and left out."""
         partitions = partitions_of(block.document.path) if reader.reading.partition_columns else {}
         types = {name: kind for name, kind in self._types.items() if name not in partitions}
         read = getattr(self, f"_read_{block.document.format}".replace("-", "_"), self._read_records)
@@ -135,7 +139,8 @@ class BatchReader:
     def _read_records(
         self, reader: RecordReader, block: Block, types: Types, on_unreadable: OnUnreadable
     ) -> Batch:
-        """Read lines, whole files or fixed records as one column, and pairs as two."""
+        """Read a block in a format without named columns. Lines, whole files and fixed-size records
+        become one column, and pairs become the columns "key" and "value"."""
         records, indexes = _readable_records(reader, block, on_unreadable)
         if (name := _ONE_COLUMN.get(block.document.format)) is not None:
             columns = {name: records}
@@ -176,9 +181,10 @@ class BatchReader:
 
 
 def table_of_list(records: list[Any], format_name: str, wanted: set[str]) -> Any:
-    """Return a table of the fields of dicts, of the two items of pairs, or of one column.
+    """Convert a list of records to an Arrow table. Dicts give one column for each key, pairs give
+    "key" and "value", and other records give a single column.
 
-    If some columns are `wanted` and all of these exist, the others are left out.
+    If `wanted` is not empty and all its columns exist, the other columns are left out.
     """
     if format_name == "pairs":
         columns = {"key": [key for key, _ in records], "value": [one for _, one in records]}
@@ -209,7 +215,8 @@ def _parse_readable(
     types: Types,
     on_unreadable: OnUnreadable,
 ) -> Batch:
-    """Return the table of the records that `parse` accepts; the others are found by halving."""
+    """Convert the records of a block to an Arrow table with `parse`. If that fails, the bad records
+    are found by bisection, reported to `on_unreadable`, and left out."""
     records, indexes = _readable_records(reader, block, on_unreadable)
     tables, kept = [pa.schema(types).empty_table()], list[int]()
     pending = [(0, len(records))] if records else []
@@ -227,7 +234,8 @@ def _parse_readable(
 
 
 def _misfit(record: Any, error: Exception, parse: Callable[[list[Any]], Any], types: Types) -> str:
-    """Return the reason why a record cannot be parsed."""
+    """Return the reason why a record does not fit `batch_columns`. If possible, it names the column
+    whose value has the wrong type."""
     for name in types if type(record) is dict else ():
         try:
             parse([{name: record[name]} if name in record else {}])

@@ -19,7 +19,8 @@ class FixedReader(RecordReader):
     counts_lines = False
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Return ends of records."""
+        """Cut a file into ranges of about `step` bytes that hold whole records, and return their
+        end offsets."""
         self._check_size(path, size)
         width = self.reading.record_bytes
         return super().split_ends(path, file, size, max(step - step % width, width))
@@ -38,12 +39,13 @@ class FixedReader(RecordReader):
             )
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the next multiple of the size of a record."""
+        """Return `size` rounded up to a multiple of the record size, or 0 if `data` is shorter than
+        that."""
         end = size + -size % self.reading.record_bytes
         return end if end <= len(data) else 0
 
     def first_record(self, document: Document, file: BinaryIO, start: int, end: int) -> int:
-        """Return the next multiple of the size of a record."""
+        """Return `start` rounded up to a multiple of the record size."""
         return start + -start % self.reading.record_bytes
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[bytes]:

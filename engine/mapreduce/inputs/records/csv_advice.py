@@ -48,7 +48,11 @@ def _suggest_setting(text: str, dialect: Dialect, has_wrong_quotes: bool) -> str
 
 
 def find_merged_rows(data: bytes, dialect: Dialect, width: int) -> int:
-    """Return where the first quoted field begins whose lines are all rows of `width`, or -1."""
+    """Look for a stray quote that has merged several rows into one field. Return its offset, or -1.
+
+    The sign is a quoted field that spans several lines, each of which has `width` fields like a
+    normal row.
+    """
     delimiter = dialect.delimiter.encode()
     opening = rb'"(?<![^%b\n]")'  # a pattern that begins with the quote is found faster
     if dialect.spaces and delimiter != b" ":

@@ -1,4 +1,5 @@
-"""Detects from the first lines of a CSV file its delimiter, its quoting, and where its table is."""
+"""Detects the delimiter and the quoting of a CSV file from its first lines, and whether titles or
+comments precede its header."""
 
 from __future__ import annotations
 
@@ -14,12 +15,12 @@ from engine.mapreduce.inputs.records.csv_syntax import (
 from engine.record import Record
 
 DELIMITERS = "\t;,|"
-"""Delimiters that are detected. Among equally good ones the first wins, since a file of semicolons
-may have decimal commas."""
+"""The delimiters that can be detected, in order of preference if several fit equally well. The
+semicolon comes before the comma, because a file with semicolons may have decimal commas."""
 _SAMPLE_ROWS = 20
 _TITLE_LINES_MAX = 30
 _comment = re.compile(" *(?:#|//)")
-"""Matches the beginning of the lines above a header that are taken for comments."""
+"""Matches the start of a line that counts as a comment if it is above the header: `#` or `//`."""
 _number = re.compile(r"[-+(]?[$€£]?\.?\d[\d.,:/ +TZe-]*[%)]?")
 """Matches amounts, dates and times, which are rarely the names of columns."""
 
@@ -31,7 +32,8 @@ def sample_rows(sample: str, dialect: Dialect) -> list[list[str]]:
 
 
 def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: int = 0) -> Dialect:
-    """Return the candidate with which most rows have `width` fields, or as many as the first."""
+    """Choose the CSV dialect that fits a sample best: the candidate with which the most rows have
+    `width` fields. If `width` is 0, the width of the first row is used."""
     if len(candidates) == 1:
         return candidates[0]
     by_delimiter = {dialect.delimiter: dialect for dialect in candidates}
@@ -53,7 +55,8 @@ def choose_dialect(sample: str, candidates: list[Dialect], suffix: str, width: i
 
 
 def shows_quoting(sample: str, delimiter: str) -> bool:
-    """Return whether a table was written with quoting: it has a quoted name, or a doubled quote."""
+    """Return whether a CSV sample was clearly written with quoting: it begins with a quoted name,
+    or has a doubled quote inside a quoted field."""
     if '""' not in sample and not sample.startswith('"'):
         return False
     mark = re.escape(delimiter)
@@ -62,7 +65,8 @@ def shows_quoting(sample: str, delimiter: str) -> bool:
 
 
 def lacks_quoting(sample: str) -> bool:
-    """Return whether a text of tabs is a table if quotes are plain text, and is malformed else."""
+    """Return whether the quotes in a tab-separated sample are ordinary characters: its lines all
+    have the same number of tabs, but would be malformed if quotes were syntax."""
     if '"' not in sample or '\\"' in sample:
         return False
     lines = [line for line in sample.split("\n") if line.strip("\r")]
@@ -78,13 +82,15 @@ def lacks_quoting(sample: str) -> bool:
 
 
 class LowerTable(Record):
-    """A table that begins below the first line of a text."""
+    """A table in a CSV file whose header is not in the first line, because titles or comments
+    precede it."""
 
     line: int
-    """Number of the lines above it."""
+    """Number of lines before the table's header."""
     dialect: Dialect
     is_certain: bool
-    """The lines above it cannot reasonably be the header and the first rows."""
+    """True if the lines before the header are certainly titles or comments, and cannot be the real
+    header and the first rows."""
 
 
 def is_comment(line: str) -> bool:
@@ -93,14 +99,16 @@ def is_comment(line: str) -> bool:
 
 
 def comment_mark(line: str) -> str:
-    """Return the mark of comments with which a line begins, with the spaces before it, or ""."""
+    """Return the comment prefix with which a line begins (`#` or `//`, including any spaces before
+    it), or ""."""
     return found[0] if (found := _comment.match(line)) else ""
 
 
 def find_table(sample: str, candidates: list[Dialect], rows: list[list[str]]) -> LowerTable | None:
-    """Return the table below titles or comments; None if the first line seems to be the header.
+    """Find a CSV header that is preceded by titles or comments. Returns None if the first line
+    seems to be the header.
 
-    `rows` are the first ones, in the dialect that fits the first line best.
+    `rows` are the first rows of `sample`, parsed in the dialect that fits its first line best.
     """
     if not (rows := _filled(rows)):
         return None
@@ -127,7 +135,8 @@ def _is_empty(line: str) -> bool:
 
 
 def _below_empty_line(lines: list[str], candidates: list[Dialect]) -> LowerTable | None:
-    """Return a table with an evident header after the first empty line, if none is above it."""
+    """Return the table that begins after the first empty line, if it clearly has a header and the
+    lines above clearly have none. Otherwise return None."""
     first = range(1, min(len(lines), _TITLE_LINES_MAX + 1))
     number = next((n for n in first if _is_empty(lines[n - 1]) and not _is_empty(lines[n])), 0)
     if not number or lines[number].lstrip("\ufeff") == lines[0]:
@@ -148,9 +157,11 @@ def _ends_in_quotes(text: str, dialect: Dialect) -> bool:
 def _table_at(
     lines: list[str], number: int, candidates: list[Dialect]
 ) -> tuple[str, Dialect, list[list[str]]]:
-    """Return the text, the dialect and the first rows of a table whose header is line `number`.
+    """Parse `lines` as a table whose header is line `number`. Return its text without comments, its
+    dialect and its first rows.
 
-    Comments are left out. A line such as `#1,Ada` is a row if it fits the header.
+    A line such as `#1,Ada` counts as a row, and not as a comment, if it has as many fields as the
+    header.
     """
     lines = lines[number:]
     dialect = choose_dialect("\n".join(filterfalse(comment_mark, lines)), candidates, "")
@@ -167,7 +178,11 @@ def _table_at(
 def _below_comments(
     lines: list[str], used: list[int], number: int, candidates: list[Dialect]
 ) -> LowerTable | None:
-    """Return the table whose header is line `number`, which follows comments, or the last one."""
+    """Return the table in a file that begins with comments, or None. `number` is the first line
+    that is no comment.
+
+    The header is either that line, or one of the comment lines, like `#CHROM …` in the VCF format.
+    """
     text, dialect, rows = _table_at(lines, number, candidates)
     above = [one for one in used if one < number]
     if not rows or not above or (len(rows) > 1 and not _is_table(rows)):
@@ -189,7 +204,8 @@ def _below_comments(
 def _below_titles(
     lines: list[str], others: list[int], number: int, candidates: list[Dialect]
 ) -> LowerTable | None:
-    """Return the table whose header is line `number`, if the lines above it are narrower."""
+    """Return the table whose header is line `number`, if the lines above it look like titles
+    because they have fewer filled fields. Otherwise return None."""
     titles = "\n".join(lines[one] for one in others if one < number)
     if any(_ends_in_quotes(titles, one) for one in candidates):
         return None
@@ -229,27 +245,31 @@ def _cells(line: str, dialect: Dialect) -> list[str]:
 
 
 def _is_table(rows: list[list[str]]) -> bool:
-    """Return whether most rows after the first fit it as their header."""
+    """Return whether the first row can be a header for the others: more than half of them have a
+    matching number of fields."""
     least, most = filled_width(rows[0]), len(rows[0])
     fitting = sum(len(row) >= least and not any(row[most:]) for row in rows[1:])
     return 2 * fitting > len(rows) - 1
 
 
 def _are_names(row: list[str]) -> bool:
-    """Return whether a row has distinct texts, except that the first may be empty."""
+    """Return whether a row looks like a header: its fields are distinct, are not numbers, and are
+    not empty, except perhaps the first."""
     names = [field.strip() for field in row[: filled_width(row)]]
     return all(names[1:]) and len(set(names)) == len(names) and not any(map(_is_number, names))
 
 
 def _has_typed_header(rows: list[list[str]]) -> bool:
-    """Return whether the first row has names, and one of their columns has only numbers."""
+    """Return whether the first row is clearly a header: it consists of names, and some column below
+    it has only numbers."""
     body = [row for row in rows[1:] if len(row) == len(rows[0])]
     columns = ([field for field in column if field.strip()] for column in zip(*body, strict=True))
     return _are_names(rows[0]) and any(one and all(map(_is_number, one)) for one in columns)
 
 
 def looks_like_data(header: list[str]) -> bool:
-    """Return whether a header has only numbers, other than a series such as 2025, 2026."""
+    """Return whether a supposed header is probably a row of data, because it has only numbers.
+    Consecutive numbers, such as 2025, 2026, still count as a header."""
     names = [name.strip() for name in header]
     if not names or not all(map(_is_number, names)):
         return False

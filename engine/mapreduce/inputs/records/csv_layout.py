@@ -37,7 +37,8 @@ from engine.record import Record
 
 SAMPLE_BYTES = 16 << 10
 _COMMENT_BYTES_MAX = 1 << 20
-"""Comments above a header that the sample may have beyond its size."""
+"""Maximum size of the leading comments that are read in addition to `SAMPLE_BYTES`, so that the
+sample for detection reaches the header."""
 _marks = re.compile(rb"(?:\xef\xbb\xbf)*")
 _separator_line = re.compile(rb'"?sep=([^"\r\n])"?\1*\r?\n', re.IGNORECASE)
 _possible_comment = re.compile(r"( *(?:#|//|--|%))\1*( ?)")
@@ -51,35 +52,42 @@ class Layout(Record):
     header: tuple[str, ...]
     """Fields of the header as they are written."""
     names: tuple[str, ...]
-    """Keys of the records: distinct, and not empty."""
+    """The keys of the dicts that `map` gets: the header's names, changed so that they are distinct
+    and not empty."""
     required: int
-    """Number of columns without the unnamed ones at the end, which spreadsheets add."""
+    """Number of fields that every row must have. Unnamed columns at the end, which spreadsheets
+    add, do not count."""
     start: int
     """Offset of the first byte after the header."""
     verbatim: bool = False
-    """A job has written the file, so empty rows and rows that equal the header are records."""
+    """True if another job has written the file. Then every row is a record, even one that is empty
+    or equals the header."""
     may_lack_quoting: bool = False
-    """Neither a setting nor the first rows show that quotes are more than plain text."""
+    """True if quotes may be ordinary characters in this file: neither a setting nor the first rows
+    show that it uses quoting."""
     comment_mark: str = ""
-    """Beginning of the comments that were detected above the header; more may be below it."""
+    """The prefix, such as `#`, of the comments that were skipped above the header, or "". A later
+    line with this prefix causes a warning."""
     malformed_header: bytes = b""
     remark: str = ""
     """Warning about a doubtful header or delimiter, or ""."""
 
 
 def layout_from(fields: tuple[Any, ...]) -> Layout:
-    """Return the layout of a document, which has plain tuples if another worker has decoded it."""
+    """Rebuild a `Layout` from the field `layout` of a `Document`. That field holds plain tuples if
+    the block has come from another worker."""
     return Layout(Dialect(*fields[0]), *fields[1:])
 
 
 def read_layout(path: str, file: IO[bytes], settings: CsvSettings) -> Layout:
-    """Return the layout of a file. Raises JobFailed."""
+    """Detect the dialect of a CSV file, and read its header. Raises JobFailed."""
     with long_fields():
         return _LayoutReader(path, file, settings).read()
 
 
 class _LayoutReader:
-    """Moves `start` to the table of a file, and narrows down its dialect."""
+    """Detects the `Layout` of one CSV file. It advances `start` past titles and comments to the
+    header, and chooses among the possible dialects."""
 
     def __init__(self, path: str, file: IO[bytes], settings: CsvSettings) -> None:
         self.path, self.file, self.verbatim = path, file, bool(_job_output.search(path))
@@ -89,7 +97,7 @@ class _LayoutReader:
         self.start = self.lines_above = 0
         self.remark = self.comment_mark = ""
         self.left_out: deque[bytes] = deque(maxlen=100)
-        """The last lines above the header."""
+        """The last 100 of the lines that were skipped at the start of the file."""
         declared = self._skip_preamble()
         quote = "" if settings.quote == NO_QUOTE else settings.quote or '"'
         free = [mark for mark in declared + DELIMITERS if mark not in (quote, settings.escape)]
@@ -97,7 +105,7 @@ class _LayoutReader:
         self.candidates = [Dialect(d, quote, settings.escape, settings.comment) for d in delimiters]
 
     def read(self) -> Layout:
-        """Return the layout."""
+        """Detect the dialect, read the header, and return the file's `Layout`."""
         settings, sample = self.settings, self._read_sample()
         if sample.startswith('{"') and not settings.columns:
             raise JobFailed(
@@ -128,7 +136,12 @@ class _LayoutReader:
         return Layout(dialect, tuple(header), names, required, end, self.verbatim, *doubts)
 
     def _check_first_row(self, sample: str, dialect: Dialect) -> Layout | None:
-        """Warn of a header in a file whose columns are set; return its layout if it counts."""
+        """Check whether a file seems to have a header although the job sets `csv_columns`, and
+        prepare a warning if so.
+
+        Returns the layout with that header if it overrides `csv_columns` (see
+        `CsvSettings.may_have_header`), and otherwise None.
+        """
         settings = self.settings
         row = tuple(text.strip() for row in sample_rows(sample, dialect)[:1] for text in row)
         if row == settings.columns:
@@ -149,7 +162,8 @@ class _LayoutReader:
         return None
 
     def _skip_preamble(self) -> str:
-        """Pass the lines that are left out; return the delimiter of Excel's line `sep=;`, or ""."""
+        """Move `start` past the lines at the top that are blank, or that the settings say to skip.
+        Return the delimiter that Excel's line `sep=;` declares among them, or ""."""
         settings, declared = self.settings, ""
         blank = b"\r\n" if settings.columns else b" \r\n" + DELIMITERS.encode()
         self.file.seek(0)
@@ -173,7 +187,8 @@ class _LayoutReader:
         return declared
 
     def _read_sample(self) -> str:
-        """Return whole lines from `start` on, which reach beyond any comments there."""
+        """Return a sample of whole lines from `start` on, for detection. It has all leading
+        comments, and about `SAMPLE_BYTES` after them."""
         self.file.seek(self.start)
         while self.file.tell() - self.start < _COMMENT_BYTES_MAX:
             position = self.file.tell()
@@ -185,9 +200,11 @@ class _LayoutReader:
         return data.decode("utf-8", "replace")
 
     def _skip_titles(self, dialect: Dialect, sample: str) -> tuple[Dialect, str]:
-        """Pass titles and comments if they certainly are such; return the dialect and the sample.
+        """Move `start` past the lines above the header if they certainly are titles or comments.
+        Return the dialect and a sample from there on.
 
-        Raises JobFailed if they are not certain, and the first line cannot be the header.
+        If that is not certain, nothing is skipped, and a warning may be prepared. Raises JobFailed
+        if the first line then cannot be the header.
         """
         rows = sample_rows(sample, dialect)
         table = find_table(sample, self.candidates, rows)
@@ -241,7 +258,8 @@ class _LayoutReader:
             ) from error
 
     def _doubt(self, header: list[str], dialect: Dialect, sample: str) -> str:
-        """Return a remark if the header suggests another delimiter, or that it is a row."""
+        """Return a warning if the header suggests that the delimiter is wrong, or that it is really
+        a row of data. Otherwise return ""."""
         text = dialect.delimiter.join(header)
         for data in self.left_out if dialect.comment and self.settings.skip_lines is None else ():
             line = data.decode("utf-8", "replace").rstrip()
@@ -275,7 +293,8 @@ class _LayoutReader:
 
 
 def _mark_of_first_line(sample: str, rows: list[list[str]]) -> str:
-    """Return the mark of a first line that seems to be a comment, unlike `#id,name`; or ""."""
+    """Return the comment prefix, such as `#`, if the first line of a CSV sample seems to be a
+    comment. Returns "" otherwise, also for a header such as `#id,name`."""
     if not (found := _possible_comment.match(sample)):
         return ""
     first, *lines = filter(str.strip, sample.split("\n"))
@@ -290,7 +309,8 @@ def _mark_of_first_line(sample: str, rows: list[list[str]]) -> str:
 
 
 def _may_be_one_column(rows: list[list[str]]) -> bool:
-    """Return whether the rows fit the first, and that is one word with a value directly below."""
+    """Return whether the first row may be the header of a table with one column, and not a title:
+    it is a single word, a value follows directly, and no row is wider."""
     is_name = filled_width(rows[0]) == 1 and re.fullmatch(r"#?[\w.-]+", rows[0][0].strip())
     fit = len(rows[0]) <= 2 and all(len(row) in (0, len(rows[0])) for row in rows)
     return bool(is_name) and fit and len(rows) > 1 and any(rows[1])
@@ -302,7 +322,8 @@ def _are_most_wider(rows: list[list[str]]) -> bool:
 
 
 def _column_names(header: list[str]) -> tuple[str, ...]:
-    """Return distinct names: "column_3" for a third one that is empty, "a_2" for a second "a"."""
+    """Return distinct, non-empty names for the columns of a header. An empty third name becomes
+    "column_3", and a second "a" becomes "a_2"."""
     names: dict[str, None] = {}
     last_numbers: dict[str, int] = {}
     taken = set(header)

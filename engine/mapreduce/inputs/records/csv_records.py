@@ -39,7 +39,8 @@ from engine.mapreduce.messages import InputNote
 
 
 class CsvReader(FieldReader):
-    """Reader of `records = "csv"`. The planner lets each range begin with a record."""
+    """Reader of `records = "csv"`. A quoted field may contain newlines, so the planner chooses byte
+    ranges that begin exactly at a row."""
 
     record_kind = "CSV row"
 
@@ -48,7 +49,8 @@ class CsvReader(FieldReader):
         self._settings = reading.csv or CsvSettings()
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int]:
-        """Return ends of records."""
+        """Cut a file into ranges of about `step` bytes that end exactly after a row, and return
+        their end offsets."""
         layout, ends = read_layout(path, file, self._settings), []
         end = layout.start
         while end + step < size:
@@ -85,18 +87,20 @@ class CsvReader(FieldReader):
         return self.cut(document, source, block_bytes, layout.start, NO_END, line)
 
     def uses_returns(self, source: Source) -> bool:
-        """Also return True if a carriage return alone ends the header, as in Excel for Mac."""
+        """Return whether lines end with carriage returns alone. For CSV, it is enough that the
+        header ends that way, as in files from Excel for Mac."""
         line, _, rest = source.fill(HEAD_BYTES)[:HEAD_BYTES].partition(b"\r")
         is_whole = b"\n" not in line and line.count(b'"') % 2 == 0
         is_alone = rest.lstrip(b"\r")[:1] not in (b"", b"\n")
         return (is_whole and is_alone) or super().uses_returns(source)
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the first line end at or after `size` that ends a record."""
+        """Return the first offset in `data` that is at least `size` and at which a row ends, or 0.
+        Newlines inside quotes do not count."""
         return first_record_end(data, layout_from(document.layout).dialect, size)
 
     def too_long(self, offset: int) -> str:
-        """Return the message for a row above the limit."""
+        """Return the error message for a row near `offset` that is longer than 64 MiB."""
         return record_too_long(offset)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
@@ -120,7 +124,8 @@ class CsvReader(FieldReader):
         return records
 
     def plain_rows(self, block: Block) -> tuple[str, int]:
-        """Return the delimiter and the number of rows, or 0 if the block has any irregularity."""
+        """Return the delimiter, and the number of rows if the block is regular enough for the fast
+        parsers. The number is 0 if the block needs Python's `csv` module."""
         layout = layout_from(block.document.layout)
         extracted = layout.names and _extract_column(block.data, layout, 0)
         if extracted:
@@ -134,14 +139,16 @@ class CsvReader(FieldReader):
     def parse_fields(
         self, block: Block, names: Sequence[str], on_unreadable: OnUnreadable, as_label: bool
     ) -> list[list[str | None]]:
-        """Return the values of some columns."""
+        """Parse a block with Python's `csv` module, and return one list of values for each column
+        in `names`."""
         rows = [row if isinstance(row, dict) else {} for row in self.records(block, on_unreadable)]
         return [[row.get(name) for row in rows] for name in names]
 
     def extract(
         self, block: Block, name: str, separator: bytes, as_label: bool
     ) -> Extracted | None:
-        """Return a column of a table without irregularities."""
+        """Extract the column `name` from a block with the compiled kernel. Returns None if there is
+        no such column, or if the block has rows that the kernel cannot handle."""
         layout = layout_from(block.document.layout)
         if name not in layout.names:
             return None
@@ -151,7 +158,8 @@ class CsvReader(FieldReader):
         return extracted
 
     def _note_doubts(self, block: Block) -> None:
-        """Add notes on the header, and on lines that may be comments."""
+        """Report the `InputNote`s for a block: that CSV flags were applied, that the header is
+        doubtful, or that a row looks like a comment."""
         layout, note = layout_from(block.document.layout), self.reading.note
         path, data = block.document.path, block.data
         if self._settings.flags and not layout.verbatim:
@@ -193,7 +201,7 @@ class CsvReader(FieldReader):
         return layout_from(block.document.layout).names
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
-        """Return the columns, all of which have text."""
+        """Return the type of each column, for error messages. In CSV, that is always "text"."""
         return dict.fromkeys(self.field_names(block, position), TEXT_TYPE)
 
     def position(self, block: Block, index: int) -> int:
@@ -203,7 +211,8 @@ class CsvReader(FieldReader):
 
 
 class _Head(BytesIO):
-    """The beginning of a document, which shows whether it was read to its end."""
+    """In-memory file with the first bytes of a CSV document. `furthest` records how far `readline`
+    has read, which shows whether more bytes are needed to find the header."""
 
     furthest = 0
 
@@ -216,7 +225,8 @@ class _Head(BytesIO):
 def _extract_column(
     data: bytes, layout: Layout, column: int, separator: bytes = b"\n"
 ) -> Extracted | None:
-    """Return a column as the kernel extracts it; None for anything unusual, such as merged rows."""
+    """Extract one column from CSV rows with the compiled kernel. Returns None if the dialect or the
+    rows have anything that the kernel cannot handle."""
     delimiter, quote, escape, comment, spaces = layout.dialect
     if len(layout.names) != layout.required or spaces or layout.verbatim:
         return None
@@ -243,7 +253,8 @@ def _parse_at_once(block: Block) -> list[dict[str, str]]:
 
 
 def _parse_one_by_one(block: Block) -> Iterator[tuple[int, Any, str]]:
-    """Yield (position, record, "") or (position, text, reason why it is unreadable)."""
+    """Parse a block row by row, so that a bad row does not affect the others. Yields (offset, dict,
+    "") for a good row, and (offset, raw text, reason) for an unreadable one."""
     layout, position = layout_from(block.document.layout), 0
     data = blank_comments(block.data, dialect := layout.dialect)
     lines = BytesIO(data)
@@ -281,7 +292,8 @@ def _make_record(row: list[str], layout: Layout) -> dict[str, str] | None:
 
 
 def _is_filler(row: list[str], layout: Layout) -> bool:
-    """Return whether a row is empty, or is the header of a file that was appended."""
+    """Return whether a row is skipped because it is empty, or repeats the header, as happens in
+    concatenated files."""
     if not any(row) or (len(row) == 1 < layout.required and not row[0].strip(" \t\x1a")):
         return True
     return len(row) > 1 and (row[0].lstrip("\ufeff"), *row[1:]) == layout.header

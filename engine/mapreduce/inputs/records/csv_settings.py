@@ -22,7 +22,8 @@ _VALID = {
 
 
 class CsvSettings(Record):
-    """The `csv_…` attributes of `Job`. What is not set is detected in each file."""
+    """A job's settings for CSV, from its `csv_…` attributes and the `--csv-…` flags. Whatever is
+    not set is detected in each file."""
 
     delimiter: str = ""
     quote: str = ""
@@ -31,13 +32,15 @@ class CsvSettings(Record):
     comment: str = ""
     columns: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()
-    """The settings that were given as flags."""
+    """Names of the settings that were given as command-line flags, such as "csv-quote"."""
     may_have_header: bool = False
-    """`columns` may be data of the job, so it does not apply if the first row has one of them."""
+    """True if the job's attribute `csv_columns` may be its own data and not a setting. A file whose
+    first row has one of these names is then read with that row as its header."""
 
 
 def csv_settings(job: Job, flags: Mapping[str, str], app: str) -> CsvSettings:
-    """Return the settings of a job. `flags` has texts by names such as "csv-quote".
+    """Return a job's CSV settings, from its attributes and from `flags`, which override them.
+    `flags` maps names such as "csv-quote" to their text.
 
     Raises UsageError for an invalid value.
     """
@@ -93,7 +96,8 @@ def _is_valid(name: str, value: Any) -> bool:
 
 
 def setting_advice(name: str, value: str | int) -> str:
-    """Return a setting as a flag and as an attribute, for messages."""
+    """Return how to give a CSV setting, for messages, such as `--csv-skip-lines 2 (in a job:
+    csv_skip_lines = 2)`."""
     text = str(value)
     argument = text if text.isalnum() else f'"{text}"' if text == "'" else f"'{text}'"
     return f"--csv-{name.replace('_', '-')} {argument} (in a job: csv_{name} = {value!r})"

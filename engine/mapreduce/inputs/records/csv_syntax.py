@@ -1,8 +1,8 @@
 """The syntax of CSV: its dialects, the boundaries of its records, and their fields.
 
-A newline inside quotes does not end a record, so a split cannot begin at any line. A few bytes
-before a boundary usually show whether it is inside quotes (`state_after`); only text without
-quotes must be searched as a whole.
+A newline inside quotes does not end a record, so a file cannot be cut at just any line. The few
+kilobytes before a line end usually show whether it is inside quotes (`state_after`). Only if they
+do not, as when they have no quote at all, is the file scanned from the last known boundary.
 """
 
 from __future__ import annotations
@@ -19,32 +19,38 @@ from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 from engine.record import Record
 
 BETWEEN_RECORDS, IN_QUOTES, AFTER_ESCAPE = _STATES = range(3)
-"""States at the beginning of a line. After an escaped newline, a field without quotes goes on."""
+"""The states of the CSV parser at the beginning of a line: a new record begins, a quoted field
+continues, or an unquoted field continues because the newline was escaped."""
 _WINDOW_BYTES = 16 << 10
-"""Bytes before a boundary that are examined first."""
+"""How many bytes before a line end are examined first, to find out whether it is inside quotes."""
 _CHUNK_BYTES = 60 << 10
-"""Two of these stay in the cache, and in the heap of `malloc`: no page faults."""
+"""Bytes that are scanned at a time. Two buffers of this size fit into the CPU cache, and `malloc`
+reuses their memory without page faults."""
 _SPACE, _NEWLINE = b" \n"
 _PLAIN = b"\x80"
-"""A byte without a meaning in any dialect."""
+"""A byte that has no special meaning in any CSV dialect. It replaces escaped characters while
+quotes are counted."""
 
 
 class Dialect(Record):
-    """The characters that have a meaning in a CSV file; "" for those that it does not use."""
+    """The special characters of a CSV file: delimiter, quote, escape and comment prefix. Each is ""
+    if the file does not use it."""
 
     delimiter: str
     quote: str = '"'
     escape: str = ""
     comment: str = ""
     spaces: bool = False
-    """Spaces after a delimiter are not part of the field."""
+    """True if spaces after a delimiter are skipped, as with `skipinitialspace` of the `csv`
+    module."""
 
 
 # --- boundaries of records -----------------------------------------------------------------------
 
 
 def find_record_end(path: str, file: IO[bytes], dialect: Dialect, start: int, offset: int) -> int:
-    """Return the end of the record with the byte before `offset`; a record begins at `start`."""
+    """Return the offset at which the CSV record that contains byte `offset - 1` ends. `start` is an
+    earlier offset at which a record is known to begin."""
     state = _state_at_line_end(path, file, dialect, start, offset)
     while state and (line := read_line(path, file)):
         state = state_after(line, dialect, state)
@@ -54,7 +60,7 @@ def find_record_end(path: str, file: IO[bytes], dialect: Dialect, start: int, of
 
 
 def record_too_long(offset: int) -> str:
-    """Return the message for a record above the limit."""
+    """Return the error message for a CSV record near `offset` that is longer than 64 MiB."""
     return (
         f"the record around byte {offset} is longer than 64 MiB; look for a quote before it that "
         "is not closed, or use --csv-quote none if quotes are plain text in this file."
@@ -64,7 +70,8 @@ def record_too_long(offset: int) -> str:
 def _state_at_line_end(
     path: str, file: IO[bytes], dialect: Dialect, start: int, offset: int
 ) -> int:
-    """Move to the end of the line with the byte before `offset`, and return the state there."""
+    """Move the file to the end of the line that contains byte `offset - 1`, and return the parser's
+    state there, such as `IN_QUOTES`. A record must begin at `start`."""
     if offset - start > _WINDOW_BYTES:
         file.seek(offset - _WINDOW_BYTES)
         lines = _read_to_line_end(path, file, _WINDOW_BYTES).partition(b"\n")[2]
@@ -82,7 +89,8 @@ def _state_at_line_end(
 
 
 def first_record_end(data: bytes, dialect: Dialect, size: int) -> int:
-    """Return the first end of a record at or after `size`, or 0; `data` begins with a record."""
+    """Return the first offset in `data` that is at least `size` and at which a CSV record ends, or
+    0 if there is none. `data` must begin with a record."""
     start, state = 0, BETWEEN_RECORDS
     while end := data.find(b"\n", max(start, size - 1)) + 1:
         if not (state := state_after(data[start:end], dialect, state)):
@@ -96,14 +104,16 @@ def first_record_end(data: bytes, dialect: Dialect, size: int) -> int:
 
 
 def state_after(lines: bytes, dialect: Dialect, state: int) -> int:
-    """Return the state after whole lines, as the `csv` module reads them."""
+    """Return the state, such as `IN_QUOTES`, in which the `csv` module would be after it has read
+    some whole `lines`, starting in `state`."""
     if dialect.comment:
         lines = blank_comments(lines, dialect, state)
     return _state_after_rows(lines, dialect, state)
 
 
 def blank_comments(lines: bytes, dialect: Dialect, state: int = BETWEEN_RECORDS) -> bytes:
-    """Return whole lines with an empty line of the same size in place of each comment."""
+    """Replace each comment line in some CSV lines by an empty line of the same length (filled with
+    carriage returns), so that all offsets stay valid."""
     mark = dialect.comment.encode()
     if not mark or mark not in lines:
         return lines
@@ -130,11 +140,13 @@ def _state_after_rows(lines: bytes, dialect: Dialect, state: int) -> int:
 
 
 def _ends_in_quotes(lines: bytes, dialect: Dialect, begins_in_quotes: bool) -> bool:
-    """Return whether whole lines without escapes and comments end inside a quoted field.
+    """Return whether some whole lines, which have no escapes or comments, end inside a quoted
+    field.
 
-    An even number of adjacent quotes changes nothing. An odd number after a delimiter or newline
-    opens or closes a field. After any other byte, it closes a field or is plain text (`5" disk`),
-    so what follows is outside of quotes in both cases, and the search backwards can stop.
+    The lines are searched backwards. An even number of adjacent quotes changes nothing. An odd
+    number after a delimiter or newline opens or closes a field. An odd number after any other byte
+    either closes a field or is plain text (`5" disk`). In both cases the text after it is outside
+    of quotes, so the search can stop there.
     """
     toggled, end = False, len(lines)
     delimiter, quote = ord(dialect.delimiter), dialect.quote.encode()
@@ -160,7 +172,7 @@ def _read_to_line_end(path: str, file: IO[bytes], size: int) -> bytes:
 
 
 def read_line(path: str, file: IO[bytes]) -> bytes:
-    """Return the next line of a file. Raises JobFailed if it is above the limit."""
+    """Return the next line of a file. Raises JobFailed if it is longer than 64 MiB."""
     line = file.readline(RECORD_BYTES_MAX + 1)
     if len(line) > RECORD_BYTES_MAX:
         raise JobFailed(
@@ -174,9 +186,10 @@ def read_line(path: str, file: IO[bytes]) -> bytes:
 
 
 def parse_rows(text: str, dialect: Dialect, *, strict: bool = True) -> Iterator[list[str]]:
-    """Return the fields of each row of a text without comments.
+    """Return a `csv.reader` over a text from which comments were already removed.
 
-    If `strict`, it raises csv.Error while it is iterated. Otherwise, any line end ends a line.
+    With `strict`, iterating raises `csv.Error` for a malformed row. Without, malformed rows are
+    accepted, and a lone carriage return ends a line too.
     """
     delimiter, quote, escape, _, spaces = dialect
     if escape and escape in text:
@@ -197,7 +210,8 @@ def parse_rows(text: str, dialect: Dialect, *, strict: bool = True) -> Iterator[
 
 @contextmanager
 def long_fields() -> Iterator[None]:
-    """Lift the limit of the `csv` module for one field, which holds for the whole process."""
+    """Lift the `csv` module's limit on the size of a field inside the `with` block. The limit is
+    global to the process, so it is restored afterwards."""
     before = csv.field_size_limit((1 << 31) - 1)
     try:
         yield

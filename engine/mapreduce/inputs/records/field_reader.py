@@ -13,35 +13,43 @@ from engine.mapreduce.inputs.blocks import Block, OnUnreadable, RecordReader
 from engine.mapreduce.inputs.records.partitions import partitions_of
 
 Extracted = tuple[bytes, Sequence[int], int, int]
-"""(text, ends, missing, empty) of a field; see `engine.kernels.fields`."""
+"""The values of one field in all records of a block: (their joined text, the end offset of each
+record's value, number of records without the field, number of empty values). See
+`engine.kernels.fields`."""
 BLANK_LINE = b"\n\n"
 TEXT_TYPE = "text"
-"""The type in `field_types` of a field that `--field` can read."""
+"""The type name that `field_types` gives to a field with text, the only kind that `--field` can
+read."""
 
 
 class FieldReader(RecordReader):
-    """Reads fields with a kernel, and from the parsed records if the kernel refuses a block.
+    """Base class of the readers of CSV, JSON and Parquet, whose records have named fields.
 
-    A field is read as text, or `as_label` of a group: then numbers, booleans and dates count too.
+    A field is extracted by a compiled kernel, or from the parsed records if the kernel cannot
+    handle a block. Normally only text counts as a value. With `as_label`, which is for the field of
+    `--by`, numbers, booleans and dates are converted to text too.
     """
 
     record_kind = ""
-    """Name of a record in the summary."""
+    """What the job's summary calls one record of this format, such as "CSV row"."""
 
     def extract(
         self, block: Block, name: str, separator: bytes, as_label: bool
     ) -> Extracted | None:
-        """Return a field as a kernel extracts it, or None if the block needs `parse_fields`."""
+        """Extract the field `name` from all records of a block with a compiled kernel. Returns None
+        if the kernel cannot handle the block, so that `parse_fields` must be used."""
         raise NotImplementedError
 
     def parse_fields(
         self, block: Block, names: Sequence[str], on_unreadable: OnUnreadable, as_label: bool
     ) -> list[list[str | None]]:
-        """Return for each name its value in each record, or None."""
+        """Parse a block in Python, and return one list for each field in `names`. The list has the
+        field's value in each record, or None where it is missing."""
         raise NotImplementedError
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
-        """Return the fields of the record at a position with their types, for messages."""
+        """Return the name and type of each field of the record at `position`, for error
+        messages."""
         raise NotImplementedError
 
     def read_fields(
@@ -52,9 +60,10 @@ class FieldReader(RecordReader):
         on_unreadable: OnUnreadable,
         as_label: bool = False,
     ) -> list[Extracted]:
-        """Return each of some fields, which may be partition columns.
+        """Extract the fields `names` from all records of a block.
 
-        An unreadable record has none of them.
+        A record that lacks a field gets the value of a partition folder of that name, such as
+        `day=1`, if its path has one. An unreadable record has no values.
         """
         columns: list[Any] = [self.extract(block, name, separator, as_label) for name in names]
         unreadable: dict[int, str] = {}
@@ -83,30 +92,35 @@ class FieldReader(RecordReader):
 
 
 def field_names(option: str) -> list[str]:
-    """Return the distinct names in the value of the option `field`."""
+    """Return the distinct names in the job option `field`, which has one line for each
+    `--field`."""
     return list(dict.fromkeys(option.split("\n")))
 
 
 def field_path(name: str) -> tuple[str, ...]:
-    """Return the keys of `a.b`, `a[].b`, `a.0.b` or `a[0].b`; "." is the record itself."""
+    """Split the name of a nested field into its keys. `a.b` and `a[].b` give ("a", "b"), and
+    `a.0.b` and `a[0].b` give ("a", "0", "b"). "." names the whole record, and gives ()."""
     name = re.sub(r"\[([0-9]+)\]", r".\1", name.replace("[]", "")).removeprefix(".")
     return tuple(name.split(".")) if name else ()
 
 
 def is_index(key: str) -> bool:
-    """Return whether a key of a path selects one item of a list."""
+    """Return whether one key of a field's path consists of digits, and so can be an index into a
+    list."""
     return key.isascii() and key.isdigit()
 
 
 def join_columns(columns: list[Extracted], separator: bytes) -> Extracted:
-    """Return the texts of several fields, those of one record joined by a blank line."""
+    """Merge several extracted fields into one. Each record's values are joined, with a blank line
+    between them."""
     if len(columns) == 1:
         return columns[0]
     return join_fields([(column, None) for column in columns], len(columns[0][1]), separator)
 
 
 def pack(values: Iterable[bytes | None], separator: bytes) -> Extracted:
-    """Return the values of records as a kernel would."""
+    """Pack one value for each record, or None where it is missing, into the form `Extracted` that
+    the kernels return."""
     pieces = [b"" if value is None else value + separator for value in values]
     ends = memoryview(array("Q", accumulate(map(len, pieces))))
     return b"".join(pieces), ends, pieces.count(b""), pieces.count(separator)

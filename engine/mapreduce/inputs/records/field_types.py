@@ -22,7 +22,8 @@ _LISTED_MAX = 12
 
 
 def describe_record(reader: Any, block: Block, position: int, names: Sequence[str]) -> str:
-    """Return what a record has in place of some fields; for a text without fields, what it is."""
+    """Describe the record at `position` for a message about the missing fields `names`: list the
+    fields that it does have. If its format has no fields, say what kind of text the document is."""
     path = block.document.path
     if FORMATS[block.document.format].has_fields:
         partitions = dict.fromkeys(partitions_of(path), TEXT_TYPE)
@@ -34,7 +35,12 @@ def describe_record(reader: Any, block: Block, position: int, names: Sequence[st
 
 
 def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:
-    """Return the types of the named fields, and the fields with text; first the most alike."""
+    """Describe a record's fields for a message, as in "a number in 'id' and text in 'body',
+    'title'".
+
+    Fields that are not text are mentioned only if `names` asks for them. Among the text fields,
+    those that resemble `names` come first.
+    """
     paths = [".".join(key for key in field_path(name) if not is_index(key)) for name in names]
     wanted = [name if name in types else path for name, path in zip(names, paths, strict=True)]
     alike = tuple(name.casefold() for name in wanted)
@@ -48,16 +54,18 @@ def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:
 
 
 def _quoted(path: str) -> str:
-    """Return the path of a field as a word for a shell, always between quotes."""
+    """Return a field's name quoted for a shell, with quotes even if it needs none."""
     return f"'{path}'" if quote(path) == path else quote(path)
 
 
 def json_types(data: bytes) -> dict[str, str]:
-    """Return the type at each path of JSON that may be cut off; first those with the most text."""
+    """Return the type of each field of a JSON record, by dotted path. Text fields come first, the
+    longest first. The JSON may be truncated."""
     types: dict[str, str] = {}
     lengths: Counter[str] = Counter()
     containers: list[str] = []
-    """The paths of those that are open; an item of a list has the path of the list."""
+    """The paths of the arrays and objects that are open. An item of an array has the same path as
+    the array."""
     path = ""
     for token in _TOKEN.finditer(data[:_BYTES_MAX].decode("utf-8", "replace")):
         first = token[0][0]

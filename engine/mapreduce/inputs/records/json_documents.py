@@ -1,7 +1,8 @@
-"""Cuts JSON arrays and indented documents into blocks, in which each record is one line.
+"""Cuts JSON arrays and indented JSON documents into blocks in which each record is one line.
 
-In a block, a carriage return stands for a newline of the file, and each newline was added after a
-record. So a position in the block tells the byte and the line in the file.
+In such a block, each newline of the file has become a carriage return, and a newline was added
+after each record. A position in the block can therefore be converted back to a byte offset and a
+line number in the file.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from engine.mapreduce.inputs.input_files import HEAD_BYTES
 from engine.mapreduce.inputs.records.record_formats import RECORD_BYTES_MAX
 
 PART_BYTES = 16 << 20
-"""A larger record is read in parts, if only its texts are needed."""
+"""A JSON record above this size is read in several parts, if the job needs only the text of a field
+from it."""
 _PARTS = 16
-"""Number of parts in that many bytes."""
+"""Each part of an oversized JSON record has about `PART_BYTES` divided by this number."""
 IS_PART = ("part",)
-"""The `layout` of a block that is such a part."""
+"""The value of `Document.layout` which marks a block as one part of an oversized JSON record."""
 _BEGINNING = re.compile(rb"(?:\xef\xbb\xbf)?\s*([\[{])")
 
 
@@ -54,7 +56,11 @@ def is_json_lines(source: Source) -> bool:
 def cut_documents(
     document: Document, source: Source, block_bytes: int, allows_parts: bool
 ) -> Iterator[Block]:
-    """Yield the items of the outermost arrays, and the other outermost values."""
+    """Yield the records of a JSON file in blocks. The records are the items of a top-level array,
+    and any other top-level values.
+
+    With `allows_parts`, a record above `PART_BYTES` is cut into several smaller JSON values.
+    """
     offset, line, in_array, is_large = 0, 1, False, False
     size = block_bytes = min(block_bytes, PART_BYTES)
     while data := source.fill(size + 1):

@@ -1,4 +1,5 @@
-"""JSON lines, of which each that is not blank is one value, and JSON arrays and documents."""
+"""Readers for JSON lines, where each non-blank line is one record, and for JSON arrays and
+documents."""
 
 from __future__ import annotations
 
@@ -30,12 +31,14 @@ _SPACE = " \t\r"
 
 
 class JsonReader(FieldReader):
-    """Reader of `records = "jsonl"`. With `--field`, it passes other JSON on as "json"."""
+    """Reader of `records = "jsonl"`. If the job has `--field` and a file turns out to be an array
+    or indented JSON, it is read in the format "json" instead."""
 
     record_kind = "JSON record"
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Return ranges of JSON lines; other JSON can only be read from its beginning."""
+        """Cut JSON lines into ranges of about `step` bytes, and return their end offsets. Returns
+        None for other JSON, which can only be read from its beginning."""
         has_lines = self._has_lines(self.read_from(file, 0, 0))
         return super().split_ends(path, file, size, step) if has_lines else None
 
@@ -50,7 +53,11 @@ class JsonReader(FieldReader):
         return cut_documents(document._replace(format="json"), source, block_bytes, allows_parts)
 
     def uses_returns(self, source: Source) -> bool:
-        """Return False for other JSON than lines, which may be one line of any length."""
+        """Return whether the lines of a JSON file end with carriage returns alone.
+
+        For JSON that is not in lines, the answer is False unless its beginning has a carriage
+        return. Such a file may be one huge line, which should not be searched to its end.
+        """
         has_lines = (
             self._has_lines(source) or source.fill(HEAD_BYTES).find(b"\r", 0, HEAD_BYTES) >= 0
         )
@@ -87,7 +94,8 @@ class JsonReader(FieldReader):
         return records
 
     def _explain(self, block: Block, line: str, text: str, error: Exception) -> tuple[str, str]:
-        """Return an unreadable record as it is shown, and the reason."""
+        """Return the text by which messages show a record that is not valid JSON, and the reason
+        why it is not."""
         reason = str(error)
         if isinstance(error, ValueError) and hasattr(error, "colno") and hasattr(error, "msg"):
             reason = f"{error.msg.removesuffix(' at')} at column {error.colno + line.index(text)}"
@@ -97,7 +105,8 @@ class JsonReader(FieldReader):
     def extract(
         self, block: Block, name: str, separator: bytes, as_label: bool
     ) -> Extracted | None:
-        """Return a field as the kernel extracts it."""
+        """Extract the field `name` from all records of a block with the compiled kernel, or return
+        None if the kernel cannot handle the block."""
         if tuple(block.document.layout) == IS_PART:
             self.reading.note(InputNote(JSON_PARTS, block.document.path, 1))
         return json_field(block.data, field_path(name), separator, as_label)
@@ -105,7 +114,8 @@ class JsonReader(FieldReader):
     def parse_fields(
         self, block: Block, names: Sequence[str], on_unreadable: OnUnreadable, as_label: bool
     ) -> list[list[str | None]]:
-        """Return the texts at some paths."""
+        """Parse a block with Python's `json`, and return one list for each field in `names`, with
+        that field's text in each record."""
         unreadable: dict[int, str] = {}
         hooks = ("parse_int", "parse_float", "parse_constant") if as_label else ()
         records = self._parse(block, unreadable.__setitem__, **dict.fromkeys(hooks, str))
@@ -116,7 +126,8 @@ class JsonReader(FieldReader):
         return [[_text_at(record, path, as_label) for record in records] for path in paths]
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
-        """Return the paths of a record."""
+        """Return the type of each field of the record at `position`, by dotted path, for error
+        messages."""
         from engine.mapreduce.inputs.records.field_types import json_types
 
         end = block.data.find(b"\n", position) + 1 or len(block.data)
@@ -146,16 +157,18 @@ class JsonDocumentReader(JsonReader):
         return len(block.data) - len(rest.lstrip(b" \r"))
 
     def place(self, block: Block, position: int) -> str:
-        """Return the byte in the document."""
+        """Describe a position in a block as a byte offset in the original document, for an error
+        message."""
         return super().place(block, position - block.data.count(b"\n", 0, position))
 
     def line(self, block: Block, position: int) -> int:
-        """Return the line in the document."""
+        """Return the line number in the original document of a position in a block."""
         return block.line + block.data.count(b"\r", 0, position)
 
 
 def _text_at(record: Any, path: tuple[str, ...], as_label: bool) -> str | None:
-    """Return the texts of a record at a path, as `json_field` does."""
+    """Return the strings that a parsed JSON record has at the nested keys `path`, joined into one,
+    or None. This is the Python equivalent of the kernel's `json_field`."""
     texts, waiting = [], [(record, 0)]
     while waiting:
         value, step = waiting.pop()
@@ -175,7 +188,8 @@ def _text_at(record: Any, path: tuple[str, ...], as_label: bool) -> str | None:
 
 
 def _parse_regular(decoder: Any, lines: list[str]) -> list[Any] | None:
-    """Return the values if each line is exactly one, in a loop without Python code; else None."""
+    """Parse lines that each hold exactly one JSON value, in a fast loop that runs in C. Returns
+    None if any line is blank, invalid or has more than its value."""
     try:
         found = list(map(decoder.scan_once, lines, repeat(0)))  # which ends at a line without one
     except (ValueError, RecursionError):
@@ -185,8 +199,8 @@ def _parse_regular(decoder: Any, lines: list[str]) -> list[Any] | None:
 
 
 def _check_not_document(document: Document, first_line: str) -> None:
-    """Raise UsageError if the first line, which is not a JSON value, begins one of several
-    lines."""
+    """Raise UsageError if a first line that is not valid JSON looks like the start of a multi-line
+    array or document, which needs `records = "json"`."""
     if first_line in ("[", "{") or re.fullmatch(r"\[\s*\{(.*,)?", first_line):
         what = "array" if first_line[0] == "[" else "document"
         raise UsageError(

@@ -47,7 +47,8 @@ class FileReader(RecordReader):
     counts_lines = False
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int]:
-        """Return the end of the file."""
+        """Return a single range for the whole file, since a file is one record and cannot be
+        cut."""
         return [size]
 
     def read_range(
@@ -58,7 +59,8 @@ class FileReader(RecordReader):
         yield Block(document, data, 0, len(data), 0)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
-        """Yield the whole document. Raises JobFailed while it expands, if it cannot fit."""
+        """Yield the whole document as one block. Raises JobFailed as soon as its decompressed size
+        exceeds half of the free memory."""
         pieces: list[bytes] = []
         size = limit = 0
         for piece in source:

@@ -1,6 +1,8 @@
-"""Reads the files in which `run` has saved a list or a table; see `mapreduce.memory_inputs`.
+"""Reads the files in which `run` has saved an in-memory list or table; see
+`mapreduce.memory_inputs`.
 
-A file is one block. Its name has the input, the number of its first record, and the format.
+Each file is one block. Its name has the form `INPUT.FIRST.FORMAT`, where FIRST is the index of its
+first record in the whole list or table.
 """
 
 from __future__ import annotations
@@ -20,26 +22,27 @@ class _PartReader(RecordReader):
     counts_lines = False
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Return one range."""
+        """Return a single range for the whole file, since the file is one block."""
         return [size]
 
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield all records, also for a sample from the middle of the file."""
+        """Yield the whole file as one block, whatever `start` and `end` are. A smaller range is
+        requested only for a sample."""
         return self.read_stream(document, Source(file.read()), block_bytes)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
-        """Yield all records."""
+        """Yield the whole file as one block, whose offset is the index of its first record."""
         (name, first, _), data = document.name.split("."), b"".join(source)
         yield Block(document._replace(name=name), data, int(first), len(data), 0)
 
     def position(self, block: Block, index: int) -> int:
-        """Return the index in the block."""
+        """Return `index` unchanged: positions in these blocks count records, and not bytes."""
         return index
 
     def place(self, block: Block, position: int) -> str:
-        """Return the index in the whole input."""
+        """Describe a record for an error message by its index in the user's whole list or table."""
         return f"index {block.offset + position}"
 
     def _check_pairs(self, block: Block, records: list[Any]) -> None:
@@ -53,10 +56,11 @@ class _PartReader(RecordReader):
 
 
 class ListReader(_PartReader):
-    """Reader of a list, whose items are the values of pairs."""
+    """Reader of a file with part of the user's in-memory list. Each item is stored as the value of
+    an encoded pair."""
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the items."""
+        """Decode a block, and return the items of the user's list that it holds."""
         try:
             records = [record for _, record in decode_pairs(block.data)]
         except TypeError as error:
@@ -66,10 +70,12 @@ class ListReader(_PartReader):
 
 
 class TableReader(_PartReader):
-    """Reader of a table, of which each file has one batch in Arrow's IPC format."""
+    """Reader of a file with part of the user's in-memory table, stored as one batch in Arrow's IPC
+    format."""
 
     def batch(self, block: Block) -> Any:
-        """Return the batch, with only the `parquet_columns` if the job names any."""
+        """Return the Arrow batch in a block. If the job sets `parquet_columns`, only these columns
+        are kept."""
         batch = batch_of(block)
         if not (wanted := self.reading.parquet_columns):
             return batch

@@ -24,7 +24,11 @@ _LISTED_CHARACTERS = 1000
 
 
 def check_named_columns(app: str, inputs: InputList, documents: DocumentReader) -> None:
-    """Raise UsageError if a setting matches nothing, and the errors of an input that is read."""
+    """Raise UsageError if `parquet_columns` names a column that no input has, or if
+    `partition_columns` is set and no input has any.
+
+    This opens input files, and so may also raise the errors of reading them.
+    """
     reading = documents.reading
     _check_settings(app, reading)
     if reading.field:  # which decides alone what is read

@@ -1,7 +1,8 @@
-"""Reads decimals and short, repeated texts from Parquet, where pyarrow is several times slower.
+"""Fast reader for two kinds of Parquet columns that pyarrow decodes slowly: decimals, and short
+strings with few distinct values.
 
-Anything unusual is left to pyarrow: nulls, nested columns, other encodings, and damage, which it
-then reports. The numbers of fields and types are those of `parquet.thrift`.
+Anything unusual is left to pyarrow: nulls, nested columns, other encodings, and damaged data, which
+pyarrow then reports. The numbers of fields and types are those of `parquet.thrift`.
 """
 
 from __future__ import annotations
@@ -23,12 +24,14 @@ from engine.kernels.parquet_pages import (
 )
 
 DECODED_BYTES_MAX = 64 << 20
-"""Memory for these columns of a row group, which are decoded at once."""
+"""Memory limit for the columns that this module decodes from one row group. Each column is decoded
+as a whole."""
 ROWS_MIN = 1024
-"""Rows of a group from which this reader is the faster one."""
+"""Row groups with fewer rows are left to pyarrow, which is faster for them."""
 _ITEM_BYTES = 16
 _TEXT_BYTES_MAX = 2
-"""Stored bytes for each row up to which a column of texts has a small dictionary."""
+"""A string column is decoded here only if it takes at most this many bytes per row in the file,
+which indicates a small dictionary."""
 _CODECS = {"UNCOMPRESSED": "", "SNAPPY": "snappy", "ZSTD": "zstd"}
 _DATA_PAGE, _DICTIONARY_PAGE, _DATA_PAGE_V2 = 0, 2, 3
 _PLAIN, _PLAIN_DICTIONARY, _RLE, _RLE_DICTIONARY = 0, 2, 3, 8
@@ -40,7 +43,12 @@ _ERRORS = (ValueError, LookupError, TypeError, OSError, pa.ArrowException)
 def read_group(
     table: Any, location: str, number: int, columns: list[str] | None, batch_rows: int
 ) -> Iterator[Any]:
-    """Yield the batches of `iter_batches` for a row group of the `ParquetFile` at `location`."""
+    """Yield row group `number` of the `ParquetFile` `table` in Arrow batches, as `iter_batches`
+    would.
+
+    Suitable columns are decoded by this module, directly from the file at `location`. pyarrow
+    decodes the others.
+    """
     schema, found = table.schema_arrow, {}
     names = schema.names if columns is None else columns
     is_flat = all("." not in name and schema.get_field_index(name) >= 0 for name in names)
@@ -58,7 +66,8 @@ def read_group(
 
 
 def _read_columns(table: Any, location: str, number: int, schema: Any) -> dict[str, Any]:
-    """Return the arrays of those columns that this module can read."""
+    """Decode those columns of a row group that this module can handle, and return them as Arrow
+    arrays by name."""
     group, found = table.metadata.row_group(number), dict[str, Any]()
     if (rows := group.num_rows) < ROWS_MIN:
         return found
@@ -76,7 +85,8 @@ def _read_columns(table: Any, location: str, number: int, schema: Any) -> dict[s
 
 
 def _read_array(file: BinaryIO, chunk: Any, column: Any, kind: Any, rows: int) -> Any:
-    """Return the array of a column chunk. Raises one of `_ERRORS`."""
+    """Decode one column of one row group into an Arrow array. Raises one of `_ERRORS` if pyarrow
+    must do it instead."""
     decode: Callable[..., None] = decode_texts
     if is_text := pa.types.is_string(kind):
         _expect(chunk.total_uncompressed_size <= _TEXT_BYTES_MAX * rows)
@@ -147,7 +157,8 @@ def _decompress(page: memoryview, codec: str, size: int) -> memoryview:
 
 
 def _are_all_defined(levels: memoryview, count: int) -> bool:
-    """Return whether definition levels are one run of ones."""
+    """Return whether the definition levels of a page say that none of its `count` values is null.
+    They must do so in a single run."""
     source = PageReader(levels)
     return source.varint() == count << 1 and bytes(source.rest()) == b"\x01"
 

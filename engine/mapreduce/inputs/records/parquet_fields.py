@@ -1,4 +1,5 @@
-"""The columns that `--field` names in Parquet, whose paths go through structs and lists."""
+"""Extracts the text that `--field` names from Parquet data. A field's path may lead through structs
+and lists."""
 
 from __future__ import annotations
 
@@ -16,11 +17,12 @@ from engine.mapreduce.inputs.records.field_reader import (
 
 _LISTS = ("list<", "large_list<", "fixed_size_list<", "list_view<", "large_list_view<")
 _TYPES_MAX = 200
-"""Limit of the columns that a block describes."""
+"""Maximum number of columns whose types are kept with a block for error messages."""
 
 
 def columns_for(schema: Any, stored: Sequence[Sequence[str]], names: Sequence[str]) -> list[str]:
-    """Return those of the `stored` paths of a file's columns that fields need."""
+    """Return the dotted paths of the physical columns that must be read to get the fields `names`.
+    `stored` has the paths of all physical columns of the file."""
     leaves = [path for field in schema for path in _leaves(field.type, (field.name,))]
     if len(leaves) != len(stored):
         leaves = [(path[0],) for path in stored]
@@ -34,13 +36,14 @@ def columns_for(schema: Any, stored: Sequence[Sequence[str]], names: Sequence[st
 
 
 def column_types(schema: Any) -> list[tuple[str, str]]:
-    """Return (path, type) of the columns and their parts, for messages; first those of text."""
+    """Return (dotted path, type) for each column of a schema and each field nested in it, for error
+    messages. Text columns come first."""
     found = [pair for field in schema for pair in _types(field.type, field.name)]
     return sorted(found, key=lambda pair: pair[1] != TEXT_TYPE)[:_TYPES_MAX]
 
 
 def column_text(batch: Any, name: str, separator: bytes, as_label: bool) -> Extracted:
-    """Return the texts of a field in the rows of a batch."""
+    """Extract the text of the field `name` from every row of an Arrow batch."""
     column, rows = _values_at(batch, _keys(name, batch.schema))
     if column is None or (column := _as_text(column, as_label)) is None:
         return pack([None] * batch.num_rows, separator)
@@ -58,7 +61,11 @@ def _keys(name: str, schema: Any) -> tuple[str, ...]:
 
 
 def _values_at(batch: Any, keys: tuple[str, ...]) -> tuple[Any, Any]:
-    """Return the values at a path or None, and their rows if the path goes through a list."""
+    """Follow the nested `keys` in an Arrow batch, and return (values, rows).
+
+    `values` is the array at that path, or None if there is none. If the path leads through a list,
+    `rows` has the row number of each value; otherwise it is None.
+    """
     if not keys or keys[0] not in batch.schema.names:
         return None, None
     column, rows, left = batch.column(batch.schema.names.index(keys[0])), None, list(keys[1:])
@@ -85,7 +92,8 @@ def _values_at(batch: Any, keys: tuple[str, ...]) -> tuple[Any, Any]:
 
 
 def _as_text(column: Any, as_label: bool) -> Any:
-    """Return an array of strings or bytes with offsets, or None if its values are not text."""
+    """Convert an Arrow array to a plain string or binary array. Returns None if its values are not
+    text; with `as_label`, other values are cast to text if possible."""
     if str(column.type).startswith("dictionary<"):
         column = column.dictionary_decode()
     if _is_text(column.type):
@@ -101,7 +109,8 @@ def _is_text(kind: Any) -> bool:
 
 
 def _leaves(kind: Any, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
-    """Yield the keys that lead to each stored column of a type, in the order of the file."""
+    """Yield the path of keys to each physical Parquet column inside a possibly nested Arrow type,
+    in the order of the file."""
     kind = getattr(kind, "storage_type", kind)
     if not kind.num_fields:
         yield path

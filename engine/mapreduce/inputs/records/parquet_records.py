@@ -1,12 +1,15 @@
 """Parquet: cuts a file into splits by its row groups, and reads their rows as dicts.
 
-Splits are byte ranges, so the rows are spread evenly over the bytes of the file: offset `n` stands
-for row `n * rows // size`. A row group that is too large for the memory is cut into several splits.
-It can only be decoded from its beginning, so a reader keeps its position in the group for its next
-split, and decodes each group at most once. The data of a block is a batch in Arrow's IPC format;
-for a range of `map_batch`, which never leaves its worker, it is the batch itself.
+The rest of the engine describes a split as a range of bytes. For Parquet, these offsets are
+proportional to row numbers: offset `n` means row `n * rows // size`.
 
-A file that consists mostly of one large group is a stream instead: one worker decodes it for all.
+A row group that is too large for memory is cut into several splits. It can only be decoded from its
+beginning, so a reader keeps its position in the group for its next split, and decodes each group at
+most once. If a file consists mostly of one large group, one worker decodes it and passes the rows
+to the others.
+
+The data of a block is an Arrow batch in the IPC format. If the job has `map_batch` and the block
+stays in its worker, the data is the batch object itself.
 """
 
 from __future__ import annotations
@@ -40,25 +43,31 @@ _BATCH_ROWS, _FIELD_BATCH_ROWS, _ARROW_BATCH_ROWS = 1024, 8192, 65536
 _BATCH_BYTES = 1 << 20
 _WHOLE_GROUP_BYTES = 128 << 20
 _STREAM_BYTES_MIN, _STREAM_SHARE = 16 << 20, 0.75
-"""A file is a stream if one row group has more uncompressed bytes, and more of those of all."""
+"""One worker decodes a whole file for all others if a single row group has more than
+`_STREAM_BYTES_MIN` uncompressed bytes, and more than `_STREAM_SHARE` of the file's data."""
 _FOOTER_BYTES_MAX = 256 << 10
-"""A larger footer has many row groups, and would delay the planner."""
+"""The planner looks for one dominant row group only in footers up to this size. A larger footer
+means many row groups, and would take long to parse."""
 _ROW_GROUPS, _TOTAL_BYTE_SIZE = 4, 2
-"""Numbers of fields in `parquet.thrift`."""
+"""The Thrift field numbers of `FileMetaData.row_groups` and `RowGroup.total_byte_size` in a Parquet
+footer."""
 _ARROW_STEPS, _ARROW_BYTES = 8, 48 << 20
-"""For `map_batch`, a row group is cut only above this many splits, or this much decoded data."""
+"""For a job with `map_batch`, a row group stays in one split unless it is larger than
+`_ARROW_STEPS` ordinary splits, or decodes to more than `_ARROW_BYTES`."""
 _SAMPLE_ROWS = 64
 _BUFFER_BYTES = 64 << 10
-"""Buffer for each column; without one, a column of a whole row group is read at once."""
+"""Size of pyarrow's read buffer for each column. Without a buffer, it would read a column of a
+whole row group into memory at once."""
 _VALUE_BYTES = 8
-"""A value counts as this many bytes of a text, in addition to its data."""
+"""Bytes that are added for each value when the decoded size of a row group is estimated."""
 _ENCRYPTED_MAGIC = b"PARE"
 """First and last bytes of a file whose footer is encrypted."""
 _DECRYPT = "decrypt it with the program that has its keys"
 
 
 class ParquetReader(FieldReader):
-    """Reader of `records = "parquet"`: of the field, the `parquet_columns`, or all columns."""
+    """Reader of `records = "parquet"`. It reads only the columns that `--field` or
+    `parquet_columns` names, or all columns if neither is set."""
 
     counts_lines = False
     needs_file = True
@@ -67,10 +76,12 @@ class ParquetReader(FieldReader):
     def __init__(self, reading: Reading) -> None:
         super().__init__(reading)
         self.columns: dict[str, None] = {}
-        """With `parquet_columns`, the columns of all files that were opened, also nested ones."""
+        """The names of all columns, including nested ones, of the files opened so far. They are
+        collected only if the job sets `parquet_columns`, to check that setting."""
         self._selected = list(reading.parquet_columns) or None
         self._cursor: _Cursor | None = None
-        """The cursor of the last range, which may be inside a row group."""
+        """The position at which the last range has ended. The next range can continue from there,
+        even in the middle of a row group."""
 
     def prefers_stream(self, file: BinaryIO, size: int) -> bool:
         """Return whether most of a file is one row group that is larger than a split."""
@@ -78,7 +89,8 @@ class ParquetReader(FieldReader):
         return max(sizes, default=0) > max(_STREAM_BYTES_MIN, _STREAM_SHARE * sum(sizes))
 
     def split_ends(self, path: str, file: BinaryIO, size: int, step: int) -> Sequence[int] | None:
-        """Return ranges of about `step` bytes of the file, and `split_bytes` of decoded data."""
+        """Cut a file into ranges, and return their end offsets. Each range covers about `step`
+        bytes of the file, and about `split_bytes` of decoded data at most."""
         if self.reading.field:  # then the planner need not import pyarrow: see `group_boundary`
             return super().split_ends(path, file, size, step)
         with _explain_errors(path):
@@ -96,7 +108,8 @@ class ParquetReader(FieldReader):
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the rows that a range stands for."""
+        """Yield blocks with the rows that correspond to bytes [start, end). Byte offsets are
+        converted to row numbers in proportion to the file's size."""
         cursor, self._cursor = self._cursor, None
         with _explain_errors(document.path):
             if cursor is None or cursor.document != document:
@@ -161,7 +174,8 @@ class ParquetReader(FieldReader):
         return column_text(batch_of(block), name, separator, as_label)
 
     def field_types(self, block: Block, position: int) -> dict[str, str]:
-        """Return the columns of the file; one of text is null in a row that lacks its text."""
+        """Return the type of each column, for error messages. A requested text column is reported
+        as "null" if the row at `position` has no value in it."""
         types, batch = dict(block.document.layout), batch_of(block).slice(position, 1)
         for name in (*field_names(self.reading.field), self.reading.group_field):
             if types.get(name) == TEXT_TYPE and column_text(batch, name, b"\n", False)[2]:
@@ -169,16 +183,17 @@ class ParquetReader(FieldReader):
         return types
 
     def position(self, block: Block, index: int) -> int:
-        """Return the row in its block."""
+        """Return `index` unchanged: positions in a Parquet block count rows, and not bytes."""
         return index
 
     def place(self, block: Block, position: int) -> str:
-        """Return the number of a row."""
+        """Describe a position in a block for an error message, such as "row 7" of the file."""
         return f"row {block.offset + position + 1}"
 
 
 def _group_sizes(file: BinaryIO, size: int) -> list[int]:
-    """Return the uncompressed sizes of the row groups without pyarrow; none if that fails."""
+    """Return the uncompressed size of each row group, read from the footer without importing
+    pyarrow. The list is empty if the footer is invalid or too large."""
     tail = os.pread(file.fileno(), 8, max(0, size - 8))
     length = int.from_bytes(tail[:4], "little")
     if tail[4:] != PARQUET_MAGIC or length > min(_FOOTER_BYTES_MAX, size - 8):
@@ -191,7 +206,8 @@ def _group_sizes(file: BinaryIO, size: int) -> list[int]:
 
 
 def _row_groups(table: Any) -> list[Any]:
-    """Return the metadata of the row groups; some writers leave the rows of the file at 0."""
+    """Return the metadata of each row group of a `ParquetFile`. Rows are counted from these,
+    because some writers leave the file's total at 0."""
     metadata = table.metadata
     return list(map(metadata.row_group, range(metadata.num_row_groups)))
 
@@ -207,7 +223,8 @@ def _column_paths(fields: Any, prefix: str = "") -> Iterator[str]:
 
 
 def _top_column(path: str, names: Sequence[str]) -> str:
-    """Return the one of `names` that is or contains a column, or else the path itself."""
+    """Return the top-level column among `names` that contains the nested column `path`, such as "a"
+    for "a.b". If there is none, return `path`."""
     if path in names:
         return path
     return next((name for name in names if path.startswith(f"{name}.")), path)
@@ -216,7 +233,7 @@ def _top_column(path: str, names: Sequence[str]) -> str:
 def _decoded_sizes(
     table: Any, selected: list[str] | None, row_bytes: float
 ) -> Iterator[tuple[int, float]]:
-    """Yield the rows of each row group, and an estimate of their memory."""
+    """Yield (number of rows, estimated bytes when decoded) for each row group."""
     prefixes = tuple(f"{name}." for name in selected) if selected else ""
     paths = (".".join(path) + "." for path in table.reader.column_paths)
     numbers = [number for number, path in enumerate(paths) if path.startswith(prefixes)]
@@ -232,8 +249,12 @@ def _decoded_sizes(
 def _cut_groups(
     groups: list[tuple[int, float]], size: int, joined: tuple[int, int], whole: tuple[int, int]
 ) -> list[int]:
-    """Return the ends of ranges. Row groups are `joined`, and left `whole`, up to these numbers of
-    (stored, decoded) bytes."""
+    """Divide a file's row groups into ranges, and return their end offsets. `groups` has the rows
+    and the decoded bytes of each group.
+
+    `joined` and `whole` are limits of the form (stored bytes, decoded bytes). Consecutive small
+    groups share a range up to `joined`. A group above `whole` is cut into several ranges.
+    """
     rows = sum(count for count, _ in groups)
     cuts, row, filled = [], 0, 0.0
     for count, decoded in groups:
@@ -262,22 +283,26 @@ class _Cursor:
         self.rows: int = self._starts[-1]
         self.schema = self._file.schema_arrow
         self.layout: tuple[Any, ...] = tuple(self.schema.names)
-        """That of the document: the names of the columns, or for fields (path, type)."""
+        """The value for `Document.layout`: the names of the file's columns or, if the job has
+        `--field`, (path, type) of each column."""
         self._columns, self._batch_rows = columns, batch_rows
         self._row = self._group_end = 0
         self._batches: Iterator[Any] = iter(())
         self._rest: Any = None
-        """Rows from `_row` on that have been decoded."""
+        """The rows that were already decoded but not yet returned, as an Arrow batch that starts at
+        `_row`, or None."""
 
     def select_fields(self, names: list[str]) -> None:
-        """Read only the columns that some fields need."""
+        """Restrict reading to the columns that hold the fields `names`."""
         self.layout = tuple(column_types(self.schema))
         self._columns = columns_for(self.schema, self._file.reader.column_paths, names)
 
     def group_boundary(self, row: int) -> int:
-        """Return the first row from `row` on that begins a row group, or is in a very large one.
+        """Round `row` up to the start of the next row group, so that one task reads the whole
+        group. A row inside a very large group is returned unchanged.
 
-        A column takes about as long to decode as to count, so it rarely pays to share a group.
+        Decoding a column takes about as long as counting its words, so it rarely pays for two tasks
+        to decode the same group.
         """
         number = bisect_left(self._starts, row)
         if self._starts[number] == row:
@@ -286,7 +311,11 @@ class _Cursor:
         return row if is_large else self._starts[number]
 
     def read(self, first: int, last: int, at_once: bool) -> Iterator[Any]:
-        """Yield the rows [first, last) in batches, and an empty batch for each skipped one."""
+        """Yield the rows [first, last) in Arrow batches.
+
+        To reach `first` inside a row group, earlier batches must be decoded and dropped. An empty
+        batch is yielded for each of them, so that the caller can keep its lease.
+        """
         while first < last:
             if not self._row <= first < self._group_end:
                 self._open_group(first, last - first, at_once)
@@ -331,7 +360,8 @@ def batch_of(block: Block) -> Any:
 
 
 def readable_rows(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
-    """Return the rows of a batch, with "" for those that Python cannot represent."""
+    """Convert the rows of an Arrow batch to dicts. A row with a value that Python cannot represent
+    is reported to `on_unreadable`, and replaced by ""."""
     try:
         return rows_of(batch)
     except (ValueError, OverflowError):  # such as a date after the year 9999
@@ -346,7 +376,8 @@ def readable_rows(batch: Any, on_unreadable: OnUnreadable) -> list[Any]:
 
 
 def _open(path: str, file: BinaryIO, location: str = "") -> Any:
-    """Open a file; with a `location`, the result stays usable when `file` is closed."""
+    """Open `file` as a `pyarrow.parquet.ParquetFile`. If its local path is given as `location`,
+    pyarrow opens that itself, so the result stays usable after `file` is closed."""
     try:
         import pyarrow.parquet
     except ImportError as error:

@@ -11,7 +11,8 @@ NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
 
 
 def partitions_of(path: str) -> dict[str, str | None]:
-    """Return the columns in the folders of a path. Of two with one name, the inner one counts."""
+    """Return the partition columns in a path, such as {"day": "1"} for `logs/day=1/a.csv`. If a
+    name occurs twice, the inner folder wins."""
     if "=" not in path:
         return {}
     from urllib.parse import unquote
@@ -25,9 +26,11 @@ def partitions_of(path: str) -> dict[str, str | None]:
 
 
 class PartitionedReader:
-    """A `RecordReader` that adds partition columns to the records of another one.
+    """Wrapper around a `RecordReader` that adds partition columns, from folders such as `day=1`, to
+    each record.
 
-    A value in the file has precedence, since it has its type.
+    If the record already has a value for such a column, that value is kept, since it has the proper
+    type.
     """
 
     def __init__(self, reader: RecordReader) -> None:
@@ -37,7 +40,8 @@ class PartitionedReader:
         return getattr(self._reader, name)
 
     def records(self, block: Block, on_unreadable: OnUnreadable) -> list[Any]:
-        """Return the records; those that are dicts get the columns that the job has asked for."""
+        """Return the records of a block. Those that are dicts also get the partition columns that
+        the job has asked for."""
         records, reading = self._reader.records(block, on_unreadable), self._reader.reading
         named = reading.parquet_columns if block.document.format == "parquet" else ()
         for name, value in partitions_of(block.document.path).items():

@@ -1,4 +1,5 @@
-"""The table of record formats. A new format is a row here, and a `RecordReader` in a file."""
+"""The table of record formats. To add a format, add a row to `FORMATS`, and a `RecordReader` in a
+file of this package."""
 
 from __future__ import annotations
 
@@ -14,11 +15,13 @@ if TYPE_CHECKING:
     from engine.mapreduce.inputs.records.csv_settings import CsvSettings
 
 RECORD_BYTES_MAX = 64 << 20
-"""A longer line is an error, because several copies of it would have to fit into memory."""
+"""Maximum size of one record. A longer one is an error, because several copies of it would have to
+fit into memory."""
 PARQUET_MAGIC = b"PAR1"
 
 TEXT, BINARY, RAW = "text", "binary", "raw"
-"""Content of a file: unpacked and decoded, only unpacked, or read as it is."""
+"""How the files of a format are prepared for its reader. `TEXT` is decompressed and converted to
+UTF-8, `BINARY` is only decompressed, and `RAW` is read unchanged."""
 
 
 class RecordFormat(Record):
@@ -27,12 +30,13 @@ class RecordFormat(Record):
     reader: str
     """`module:Class` in this package; it is imported when a file of the format is read."""
     suffixes: tuple[str, ...] = ()
-    """Ends of the names by which `records = "auto"` chooses the format."""
+    """The file suffixes for which `records = "auto"` chooses this format."""
     content: str = TEXT
     has_lines: bool = False
-    """Carriage returns end its lines in a text without newlines."""
+    """True if the format is based on lines. In a file that has carriage returns but no newlines,
+    these are then converted to newlines."""
     has_fields: bool = False
-    """`--field` can name a part of its records."""
+    """True if the records have named fields, which `--field` can select."""
 
 
 LINES, WORDS, AUTO, EXTRACTED = "lines", "words", "auto", "documents"
@@ -41,7 +45,8 @@ TEXTS = (LINES, WORDS, *WHOLE_TEXTS)
 """Formats of running text, into which documents such as HTML can be extracted."""
 MEMORY_LIST, MEMORY_TABLE = "engine-list", "engine-table"
 MEMORY_SUFFIXES = (f".{MEMORY_LIST}", f".{MEMORY_TABLE}")
-"""Ends of the files of data in memory, which have their format whatever `Job.records` is."""
+"""Suffixes of the files in which `run` saves in-memory inputs. The suffix decides the format of
+such a file, whatever `Job.records` is."""
 FORMATS = {
     LINES: RecordFormat("line_records:LineReader", has_lines=True),
     "files": RecordFormat("line_records:FileReader"),
@@ -63,7 +68,8 @@ _BY_SUFFIX = {suffix: name for name, row in FORMATS.items() for suffix in row.su
 
 
 def format_suffix(path: str) -> str:
-    """Return the suffix of a file in lower case, without those of compression: ".csv"."""
+    """Return the suffix of a file in lower case, ignoring suffixes of compression: ".csv" for
+    `a.CSV.gz`."""
     rest, suffix = os.path.splitext(path.lower())
     suffix = suffix.partition("#")[0]  # the number of a URL that differs only in its query
     while suffix in COMPRESSED_SUFFIXES:
@@ -72,12 +78,16 @@ def format_suffix(path: str) -> str:
 
 
 def format_by_name(path: str) -> str:
-    """Return the format that the name of a file shows, or that of lines."""
+    """Return the record format that a file's suffix indicates, or "lines" if it indicates none."""
     return _BY_SUFFIX.get(format_suffix(path), LINES)
 
 
 def format_by_text(head: bytes, field: str, csv: CsvSettings | None = None) -> str:
-    """Return the format with this field that the beginning of a file suggests, or that of lines."""
+    """Guess the record format of a file from its first bytes, for a job with `--field`.
+
+    The result is "parquet" or "jsonl" if the bytes look like that, and "csv" if the job has CSV
+    settings or the first line names `field`. Otherwise it is "lines".
+    """
     import re
 
     if head.startswith(PARQUET_MAGIC):
@@ -93,7 +103,8 @@ def format_by_text(head: bytes, field: str, csv: CsvSettings | None = None) -> s
 
 
 def format_advice(path: str, name: str) -> str:
-    """Return a remark for messages if a file that is read as `name` has another suffix."""
+    """Return a hint for an error message if a file is read in the format `name` although its suffix
+    suggests another one. Otherwise return ""."""
     named = format_by_name(path)
     return "" if named in (name, LINES) else f' (its name suggests records = "{named}")'
 

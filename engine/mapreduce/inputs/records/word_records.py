@@ -1,7 +1,9 @@
-"""Text for the kernels of the word count: cut between any words, so a line may have any length.
+"""Reads text for the compiled word count. Blocks are cut between any two words, so a line may have
+any length.
 
-An n-gram belongs to the block with its last word. So a block begins with a *context*: the words
-before it that may begin an n-gram. For a job with a `WordRule`, it is a token text.
+An n-gram is counted in the block that has its last word. So each block begins with a *context*: a
+copy of the preceding words with which such an n-gram may begin. If the job has a `WordRule`, the
+context is already tokenized (see `engine.kernels.tokens`).
 """
 
 from __future__ import annotations
@@ -21,41 +23,47 @@ if TYPE_CHECKING:
     from engine.mapreduce.apps.word_finder import WordFinder
 
 _CONTEXT_BYTES = 4096
-"""Bytes before a range that are searched first for its context."""
+"""How many bytes before a block are searched first for the preceding words that its n-grams
+need."""
 _RANGE_BLOCK_BYTES = 128 << 10
-"""Small enough that a text and its tokens leave most of the cache to the table."""
+"""Size of the blocks in which a byte range is read. It is small, so that a block and its tokens
+leave most of the CPU cache to the table of counts."""
 _separator = re.compile(rb"[^A-Za-z\x80-\xff]")
 _space, _line_end = re.compile(rb"[\0- ]"), re.compile(rb"\n")
 
 
 class WordReader(RecordReader):
-    """Reader of the format `WORDS`."""
+    """Reader for the compiled word count. It cuts text into blocks between words, and does not
+    parse records."""
 
     counts_lines = False
 
     def record_end(self, document: Document, data: bytes, size: int) -> int:
-        """Return the position after the first byte at which the job's rule lets a text be cut."""
+        """Return the first offset in `data` that is at least `size` and at which the text can be
+        cut without splitting a word, or 0 if there is none."""
         rule = self.reading.word_rule
         end = _separator if rule is None else _line_end if rule.pattern else _space
         found = end.search(data, size - 1)
         return found.end() if found else 0
 
     def too_long(self, offset: int) -> str:
-        """Return the message for a word above the limit."""
+        """Return the error message for a word near `offset` that is longer than 64 MiB."""
         what = "line" if self.reading.word_rule and self.reading.word_rule.pattern else "word"
         return f"the {what} around byte {offset} is longer than 64 MiB; is this a text file?"
 
     def read_range(
         self, document: Document, file: BinaryIO, start: int, end: int, block_bytes: int
     ) -> Iterator[Block]:
-        """Yield the words that begin in a range, which is moved to the next separators."""
+        """Yield blocks with the words that begin in bytes [start, end). Both ends are moved forward
+        to the next boundary between words."""
         blocks = self._read_blocks(document, file, start, end, min(block_bytes, _RANGE_BLOCK_BYTES))
         return blocks if self.reading.ngram[0] == 1 else self._with_context(blocks, file)
 
     def _read_blocks(
         self, document: Document, file: BinaryIO, start: int, end: int, size: int
     ) -> Iterator[Block]:
-        """Yield blocks whose ends are found first, so that their bytes need no further copy."""
+        """Yield the blocks of a byte range. The end of each block is found first, so that its bytes
+        can be read with one call and need no further copy."""
         start, file_size = (
             self.first_record(document, file, start, end),
             os.fstat(file.fileno()).st_size,
@@ -96,7 +104,11 @@ class WordReader(RecordReader):
     def _context(
         self, block: Block, end: int, read: Callable[[int, int], bytes], before: bytes
     ) -> bytes:
-        """Return the context after `end` bytes of a text, which has the context `before`."""
+        """Return the last words before offset `end` of a text, which n-grams that continue after
+        `end` need.
+
+        `read(size, offset)` reads the text. `before` has the words that precede the text itself.
+        """
         window = _CONTEXT_BYTES
         while True:
             self.reading.beat()
@@ -111,7 +123,8 @@ class WordReader(RecordReader):
             window *= 4
 
     def _context_of(self, block: Block, before: bytes, text: bytes) -> tuple[bytes, bool]:
-        """Return the context after a text, and whether no earlier text could change it."""
+        """Return the last words of `before + text` that following n-grams need, and whether they
+        are complete, so that reading further back could not change them."""
         if self.reading.word_rule is None:
             from engine.kernels.ngrams import ngram_context
 

@@ -1,4 +1,4 @@
-"""Index pages of HTTP servers, which stand for folders."""
+"""Reads the HTML index pages of HTTP servers, so that a URL can be used as a folder."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ PAGE_BYTES_MAX = 256 << 20
 
 
 class IndexPage(Record):
-    """The links of a page that lead below its folder."""
+    """The files and subfolders to which an HTML index page links. Links that lead outside its
+    folder are left out."""
 
     url: str
     """URL of the page after redirects."""
     entries: list[str]
-    """Paths relative to the folder, as the links write them. Those of folders may end with "/"."""
+    """The linked paths, relative to the folder and still percent-encoded. The path of a subfolder
+    may end with "/"."""
     doubt: str
-    """The reason why files may be missing, or ""."""
+    """The reason why the page may not list all files, such as further pages, or ""."""
 
 
 class _Links(HTMLParser):
@@ -52,7 +54,8 @@ class _Links(HTMLParser):
 
 
 def read_index(url: str) -> IndexPage:
-    """Return the page at the URL of a folder. Raises NotFoundError if it is not an HTML page."""
+    """Download and parse the index page at the URL of a folder. Raises NotFoundError if it is not
+    an HTML page."""
     links, size = _Links(), 0
     with closing(Reply(url)) as reply:
         if not reply.info["is_page"]:
@@ -93,7 +96,8 @@ def read_index(url: str) -> IndexPage:
 
 
 def _segments(url: str) -> list[str]:
-    """Return the server and the path of a URL. Links behind a proxy may have the other scheme."""
+    """Split a URL into its host and the components of its path. The scheme is dropped, because
+    links from behind a proxy may use http in place of https, or the reverse."""
     parts = urlsplit(url)
     server = re.sub(":(80|443)$", "", parts.netloc.rpartition("@")[2].lower())
     return [server, *(parts.path or "/").split("/")[1:]]

@@ -1,7 +1,7 @@
-"""`Reply`: the reply to one HTTP request, if it is the file or a part of it.
+"""`Reply`: sends one HTTP request for a file or a part of it, and reads the response.
 
-Requests use the session of fsspec, but not its methods, which take any status below 400 for the
-file, rewrite the escapes of a redirect, and drop the headers of a download.
+Requests use fsspec's session but not its methods. Those treat any status below 400 as the file,
+change the percent-escapes of a redirect, and do not return the headers of a download.
 """
 
 from __future__ import annotations
@@ -39,13 +39,16 @@ _ENCODINGS = {
     "zstd": "zstd",
     "br": "brotli",
 }
-"""Compressions by Content-Encoding. Other values are mistakes of servers, such as "utf-8"."""
+"""Maps the values of `Content-Encoding` to the names of compressions. Other values, such as
+"utf-8", are mistakes of servers, and are ignored."""
 
 
 class Reply:
-    """A reply whose body has not been read. Raises an EngineError for any other status.
+    """The response to one HTTP request. The constructor sends the request and reads the headers. It
+    raises an EngineError unless the status is 200, 203 or 206.
 
-    With `part`, the request is for bytes [start, end); the server may send others, or all.
+    `part` requests only the bytes [start, end). The server may send another range, or the whole
+    file.
     """
 
     def __init__(self, url: str, method: str = "GET", part: tuple[int, int] | None = None) -> None:
@@ -76,9 +79,11 @@ class Reply:
         is_chunked = "chunked" in found.get("Transfer-Encoding", "").lower()
         size = None if is_chunked else response.content_length
         self.has_end = is_chunked or size is not None or bool(self.encodings)
-        """A cut body can be told from a complete one."""
+        """True if a truncated body can be detected, because the response has a length, or is
+        chunked or compressed."""
         self.start, self.end, self.is_whole = 0, size, True
-        """The body has bytes [start, end) of the file."""
+        """The body holds the bytes [start, end) of the file. `is_whole` is True if that is the
+        whole file."""
         if response.status == _PARTIAL:
             self.start, self.end, size = _parse_range(found.get("Content-Range", ""), size)
             self.is_whole = size is not None and (self.start, self.end) == (0, size)
@@ -92,12 +97,14 @@ class Reply:
         }
 
     def read(self, size: int) -> bytes:
-        """Return bytes of the body as it is sent: fewer than `size` only at its end or an error."""
+        """Return the next `size` bytes of the body, without decompressing them. Fewer are returned
+        only at its end, or before an error."""
         data: bytes = self._run(_read, self._response.content, size)
         return data
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the whole file without its encodings. Raises an EngineError."""
+        """Yield the whole file, decompressed if it has a `Content-Encoding`. Raises an EngineError
+        if it is incomplete or damaged."""
         if not self.is_whole:
             raise request_failed(self._url, "HTTP status 206, with only a part of the file")
         pieces: Iterator[bytes] = iter(partial(self.read, PIECE_BYTES), b"")
@@ -126,12 +133,13 @@ class Reply:
             raise request_failed(self._url, f"the reply is cut or damaged: {error}") from None
 
     def close(self) -> None:
-        """End the reply; its connection is kept if the body has arrived."""
+        """Release the response. The connection is kept for reuse if the whole body has arrived."""
         self._loop.call_soon_threadsafe(self._response.release)  # a finalizer must not wait
 
 
 def name_with_target(url: str, target: str) -> str:
-    """Return the name of a URL for a message, with that to which it was redirected, if any."""
+    """Return a URL for a message, without credentials. If it was redirected to another path,
+    "(redirected to TARGET)" follows."""
     is_same = path_of_url(url).rstrip("/") == path_of_url(target).rstrip("/")
     return public_name(url) + ("" if is_same else f" (redirected to {public_name(target)})")
 
@@ -147,7 +155,8 @@ def http_info(url: str) -> Info:
 
 
 def _request_info(url: str) -> Info:
-    """Return the headers of HEAD, or of GET if HEAD fails or has no length, as for many scripts."""
+    """Return the size, version and type of a remote file from a HEAD request. GET is used instead
+    if HEAD fails or gives no length, as happens with many server-side scripts."""
     try:
         with explain_errors(url), closing(Reply(url, "HEAD")) as head:
             if head.info["size"]:
@@ -160,7 +169,8 @@ def _request_info(url: str) -> Info:
 
 
 def _parse_range(text: str, length: int | None) -> tuple[int, int, int | None]:
-    """Return the start, end and total size in a Content-Range; no bytes if it is not valid."""
+    """Parse a `Content-Range` header into (start, end, total size). An invalid header gives the
+    empty range (0, 0, None)."""
     found = re.fullmatch(r"bytes[ =]([0-9]+)-([0-9]+)/(?:([0-9]+)|\*)", text.strip().lower())
     if not found or length not in (None, int(found[2]) + 1 - int(found[1])):
         return 0, 0, None
@@ -168,7 +178,8 @@ def _parse_range(text: str, length: int | None) -> tuple[int, int, int | None]:
 
 
 def _inflate(source: Source) -> Iterator[bytes]:
-    """Yield the data of the encoding "deflate", which some servers send without its header."""
+    """Decompress a body with the `Content-Encoding` "deflate". It may lack the zlib header, which
+    some servers omit."""
     head = source.fill(2)[:2]
     has_header = int.from_bytes(head) % 31 == 0 and head[:1] and head[0] & 15 == zlib.DEFLATED
     decoder = zlib.decompressobj(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
@@ -184,7 +195,8 @@ def _inflate(source: Source) -> Iterator[bytes]:
 async def _send(
     system: Any, method: str, url: str, headers: dict[str, str], redirects: list[str]
 ) -> Any:
-    """Return the response after all `redirects`. Other servers do not get the credentials."""
+    """Send a request, follow its redirects, and return the final response. Each redirect's target
+    is appended to `redirects`. Credentials are not passed on to another server."""
     session = await system.set_session()
     options = system.kwargs | {"headers": headers, "allow_redirects": False}
     target = _as_written(url, keeps_brackets="%" in url.partition("?")[2])
@@ -205,7 +217,8 @@ async def _send(
 
 
 def _as_written(url: str, *, keeps_brackets: bool) -> Any:
-    """Return a URL in which only forbidden characters are escaped, as a signature needs it."""
+    """Return a `yarl.URL` that keeps the percent-escapes of `url` as they are, and escapes only
+    forbidden characters. Normalizing them would break a signed URL."""
     parts, make = urlsplit(url), import_module("yarl").URL
     rest = re.sub("%(?![0-9A-Fa-f]{2})", "%25", parts.path + (parts.query and f"?{parts.query}"))
     safe = "%/?:@!$&'()*+,;=" + ("[]" if keeps_brackets else "")

@@ -1,4 +1,5 @@
-"""The settings of fsspec that a program has made in its own process, which its workers need too."""
+"""Passes the fsspec configuration that the user's program has set in memory on to its workers, and
+keeps its credentials out of messages."""
 
 from __future__ import annotations
 
@@ -9,7 +10,7 @@ from engine.mapreduce.request import NotForWorkers
 from engine.static_typing import Any
 
 _SECRET_NAMES = ("key", "secret", "token", "pass", "auth", "credential", "connection", "cookie")
-"""Parts of the names of settings whose values are credentials."""
+"""A setting of fsspec counts as a credential if its name contains one of these words."""
 _SECRET_LENGTH_MIN = 4
 
 
@@ -18,7 +19,8 @@ def _configuration() -> dict[str, Any]:
 
 
 def fsspec_settings() -> dict[str, str]:
-    """Return the settings of each protocol in `fsspec.config.conf` that JSON can hold."""
+    """Return the settings of each protocol in `fsspec.config.conf` as JSON. Protocols whose
+    settings cannot be converted to JSON are left out."""
     found = {}
     for protocol, options in _configuration().items():
         import json  # fsspec has imported it
@@ -31,12 +33,14 @@ def fsspec_settings() -> dict[str, str]:
 
 
 def fsspec_variables() -> dict[str, str]:
-    """Return the `fsspec_settings` as variables of the environment."""
+    """Return this process's fsspec settings as environment variables, such as `FSSPEC_S3`, from
+    which fsspec reads them in a worker."""
     return {f"FSSPEC_{protocol.upper()}": text for protocol, text in fsspec_settings().items()}
 
 
 def shows_credentials(text: str) -> bool:
-    """Return whether a text has a URL with a user, or credentials from the settings of fsspec."""
+    """Return whether a text would reveal credentials: it has a URL with a user name, or a secret
+    from fsspec's settings."""
     import re
 
     if re.search(r"://[^/\s]*@", text):
@@ -55,7 +59,8 @@ def _secrets(value: Any, is_secret: bool = False) -> Iterator[str]:
 
 
 def check_file_systems(inputs: Iterable[str]) -> None:
-    """Raise NotForWorkers if only this process can read one of the inputs."""
+    """Raise NotForWorkers if an input is on an fsspec file system that a new process could not
+    open, such as `memory://`."""
     if (fsspec := sys.modules.get("fsspec")) is None:
         return
     for protocol in sorted({name.partition("://")[0] for name in inputs if "://" in name}):

@@ -1,11 +1,11 @@
-"""Downloads of inputs at URLs. Workers read a file while they download it.
+"""Downloads inputs at URLs. Workers read a file while they download it.
 
-A file is identified by its size and version (ETag or time). In an object store, another version is
-another content. HTTP servers also give several versions to one content, so there the content is
-compared instead.
+A file is identified by its size and its version (an ETag or a time). In an object store, a new
+version means that the file has changed, and the job fails.
 
-The worker then downloads the whole file, and compares it with checksums of what the job has read.
-These checksums survive a kill, but not always a power loss.
+An HTTP server may report different versions for the same content. If it does, the worker downloads
+the whole file, and compares it with checksums of all parts that the job has read so far. These
+checksums survive a kill, but not always a power loss.
 """
 
 from __future__ import annotations
@@ -38,19 +38,23 @@ from engine.mapreduce.inputs.remote.url_names import is_http, path_of_url, query
 from engine.storage.files import OpenFile, write_at
 
 _FIRST_BYTES, _REQUEST_BYTES_MAX = 4 << 20, 16 << 20
-"""Sizes of requests to an object store, for a file that is read from its beginning."""
+"""The size of the first request to an object store when a file is read sequentially, and the size
+up to which later requests grow."""
 _SKIP_MAX = 1 << 20
-"""Reading over this many bytes is cheaper than a new request."""
+"""A forward seek of up to this many bytes reads and discards the data, which is cheaper than a new
+request."""
 _COPY_MEMORY_BYTES = 1 << 20
 BLOCK_BYTES = 16 << 10
 _ENTRY_BYTES, _IS_KNOWN = 8, 1 << 32
 
 
 class RemoteFile(io.RawIOBase):
-    """The file at a URL, read while it is downloaded. A broken connection continues where it was.
+    """A seekable, read-only file at a URL, which is downloaded as it is read. After a broken
+    connection, the download continues where it stopped.
 
-    `scratch` is a folder for a copy, and `shared` one that all tasks reach which read the file.
-    Raises JobFailed if the file has changed, and another EngineError if it cannot be read.
+    `scratch` is a folder for a temporary copy, if one is needed. `shared` is a folder that all
+    workers can reach, for the file's checksums. Reading raises JobFailed if the file has changed,
+    and another EngineError if it cannot be downloaded.
     """
 
     def __init__(
@@ -64,16 +68,18 @@ class RemoteFile(io.RawIOBase):
         )
         self._position = self._sought = 0
         self._blocks, self._blocks_start = b"", 0
-        """The last blocks that were read, and their position."""
+        """Buffer with the data that was downloaded last, and its offset in the file."""
         self._stream_position = self._stream_end = 0
-        """The open request has these bytes left."""
+        """The range of the file that the open request has yet to deliver: from `_stream_position`
+        to `_stream_end`."""
 
     def check_unchanged(self) -> None:
-        """Raise JobFailed if the file has changed, which may have been during its download."""
+        """Raise JobFailed if the remote file has changed since it was listed. Call this after
+        reading too, to detect a change during the download."""
         self._file.check_unchanged()
 
     def has_ranges(self) -> bool:
-        """Return whether the server sends parts of the file, so that a seek is cheap."""
+        """Return whether the server supports range requests, so that a seek is cheap."""
         if not is_http(self._url) or self._size <= BLOCK_BYTES:
             return True
         retry(self._url, partial(self._request, 1, 2))
@@ -109,7 +115,8 @@ class RemoteFile(io.RawIOBase):
         return len(data)
 
     def _read_blocks(self, start: int, end: int) -> bytes:
-        """Return at least the first block of bytes [start, end)."""
+        """Download bytes [start, end), or a prefix of them. A prefix consists of one or more whole
+        blocks of `BLOCK_BYTES`."""
         try:
             data = self._read(start, end)
             while len(data) < min(BLOCK_BYTES, end - start):
@@ -138,7 +145,8 @@ class RemoteFile(io.RawIOBase):
                 return data
 
     def _read_ahead(self) -> int:
-        """Return the size of a request. It is small after a seek, as between columns of Parquet."""
+        """Return how many bytes the next request should ask for. That is many for sequential
+        reading, and few right after a seek, as between the columns of a Parquet file."""
         if self._sought:
             return min((self._position - self._sought) // 4, _REQUEST_BYTES_MAX)
         if is_http(self._url):
@@ -155,7 +163,8 @@ class RemoteFile(io.RawIOBase):
 
 
 class _StoredFile:
-    """A file of fsspec, other than over HTTP."""
+    """Access to a file in an object store, or in any other fsspec file system except HTTP, for
+    `RemoteFile`."""
 
     def __init__(self, url: str, identity: Identity) -> None:
         self._url, self._identity = url, identity
@@ -163,7 +172,8 @@ class _StoredFile:
         self._reply = io.BytesIO()
 
     def request(self, start: int, end: int) -> tuple[int, int]:
-        """Prepare `read` for bytes [start, end), and return these numbers."""
+        """Download bytes [start, end) for the following calls of `read`, and return (start,
+        end)."""
         if self._file is None:
             system, path = open_system(self._url)
             self._file = system.open(path, cache_type="none")
@@ -176,7 +186,8 @@ class _StoredFile:
         return self._reply.read(size)
 
     def check_blocks(self, start: int, data: bytes) -> None:
-        """Do nothing, since the version shows a change."""
+        """Do nothing. In an object store the version shows whether a file has changed, so no
+        checksums are needed."""
 
     def check_unchanged(self) -> None:
         system, path = open_system(self._url)
@@ -195,11 +206,12 @@ class _StoredFile:
 
 
 class _HttpFile:
-    """A file over HTTP.
+    """Access to a file on an HTTP server, for `RemoteFile`.
 
-    Replies with the listed version are read as they arrive. After any other, the whole file is
-    downloaded in one reply, compared with all blocks that the job has read, and read from a copy.
-    So the job's result is always that of one content.
+    Responses with the version that the file had when it was listed are read as they arrive. If a
+    response has another version, the whole file is downloaded to a temporary copy, and compared
+    with the checksums of all that the job has read. Reading continues from that copy. So the job
+    never mixes two different contents.
     """
 
     def __init__(self, url: str, identity: Identity, scratch: str | None, shared: str) -> None:
@@ -210,10 +222,12 @@ class _HttpFile:
         self._reply: Reply | None = None
         self._copy: IO[bytes] | None = None
         self._compared = identity
-        """Identity of the last reply that was compared as a whole."""
+        """The size and version of the last download that was compared in full with what the job has
+        read, and found equal."""
 
     def request(self, start: int, end: int) -> tuple[int, int]:
-        """Prepare `read` for bytes [start, end); return the range that it has, which may differ."""
+        """Request bytes [start, end) for the following calls of `read`. Return the range that will
+        really be delivered, which may start earlier and end elsewhere."""
         self.disconnect()
         if self._copy is None:
             reply = self._reply = self._request_part(start, end)
@@ -231,7 +245,8 @@ class _HttpFile:
         return self._copy.seek(start), self._size
 
     def _request_part(self, start: int, end: int) -> Reply | None:
-        """Return the reply, or None if the server refuses the range."""
+        """Request bytes [start, end) of the file. Return the response, or None if the server
+        rejects the range."""
         if (start, end) == (0, self._size):
             return Reply(self._url)
         try:
@@ -246,7 +261,12 @@ class _HttpFile:
         return not reply.encodings and identity_of(reply.info | {"size": size}) == self._identity
 
     def _compare_whole(self, reply: Reply | None = None, copy: IO[bytes] | None = None) -> None:
-        """Read the whole file from a reply or a new one, and compare it with the job's blocks."""
+        """Download the whole file, and raise JobFailed if it differs from the parts that the job
+        has already read.
+
+        `reply` is a response with the whole file, if one is already open. The data is also written
+        to `copy`, if that is given.
+        """
         if reply is None:
             self.disconnect()
         self._reply = None
@@ -342,9 +362,10 @@ def _download_once(url: str, file: IO[bytes]) -> str:
 
 
 class BlockChecksums:
-    """The checksum of each block of a file, as its first download had it.
+    """The checksum of each 16 KiB block of a remote file, as it was first downloaded. Later
+    downloads are compared with these.
 
-    With a `folder`, they are in a file there, which all workers share.
+    If a `folder` is given, the checksums are kept in a file there, which all workers share.
     """
 
     def __init__(self, name: str, folder: str | None) -> None:
@@ -353,7 +374,11 @@ class BlockChecksums:
         self._known: dict[int, int] = {}
 
     def add(self, start: int, data: bytes) -> bool:
-        """Record whole blocks, or the file's last; return whether they equal the earlier ones."""
+        """Record the checksums of `data`, which starts at the offset `start`. Return False if they
+        differ from those of an earlier download.
+
+        `data` must consist of whole blocks, except at the end of the file.
+        """
         first, view = start // BLOCK_BYTES, memoryview(data)
         starts = range(0, len(data), BLOCK_BYTES)
         sums = array("Q", (crc32c(view[at : at + BLOCK_BYTES]) | _IS_KNOWN for at in starts))

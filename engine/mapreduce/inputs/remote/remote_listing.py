@@ -53,15 +53,17 @@ from engine.mapreduce.outputs.output_committer import (
 from engine.waiting import pause
 
 DEPTH_MAX = 32
-"""Levels of index pages. Links may form a cycle, in which each page has a new URL."""
+"""Maximum depth of nested index pages that are followed. It ends the search if links form a cycle
+in which each page has a new URL."""
 _HADOOP_FOLDER = "_$folder$"
 
 
 class RemoteFinder:
-    """Finds the files of the URLs of one job.
+    """Finds the files that the URLs among a job's INPUTs name.
 
-    `on_output` gets each folder that is the output of a job, with its manifest, and `on_unfinished`
-    each output that has no files yet. `paths` has the job's patterns.
+    `on_output` is called with each folder that is the output of another job, and with its manifest.
+    `on_unfinished` is called with each such folder that has no files yet. `paths` has the patterns
+    of `--include` and `--exclude`.
     """
 
     def __init__(
@@ -75,7 +77,8 @@ class RemoteFinder:
         self._warn, self._on_output, self._on_unfinished = warn, on_output, on_unfinished
         self._rules = FolderRules(self._list_names, warn)
         self._query = ""
-        """Query of the current pattern, which all its requests have."""
+        """The query string of the URL pattern that is being expanded. It is appended to every
+        request for that pattern."""
 
     def find(self, url: str) -> list[InputFile]:
         """Return the file at a URL, or the files of a folder or pattern, sorted by their URLs."""
@@ -108,7 +111,8 @@ class RemoteFinder:
         return tree
 
     def _walk_pages(self, tree: _Tree, folder: str, above: tuple[str, ...]) -> None:
-        """Add the entries of an index page, and of those below it. `above` has their URLs."""
+        """Add the entries of a folder's index page to `tree`, and recursively those of its
+        subfolders. `above` has the URLs of the parent pages, to detect cycles."""
         url = tree.root + folder + self._query
         if len(above) == DEPTH_MAX:
             raise UsageError(
@@ -128,7 +132,9 @@ class RemoteFinder:
                 self._walk_pages(tree, f"{below}/", (*above, page.url))
 
     def _examine_link(self, tree: _Tree, path: str) -> Info | None:
-        """Return the information on the file of a link without a final slash; None for a folder."""
+        """Find out whether a link without a trailing slash leads to a file or a folder. Return the
+        file's size and version, or None for a folder. A link that the job does not need gives {}.
+        """
         url, has_suffix = tree.root + path + self._query, "." in path.rpartition("/")[2]
         is_wanted = tree.match(path) is not None
         if not is_wanted and not (tree.may_contain(path) and not has_suffix):
@@ -146,7 +152,8 @@ class RemoteFinder:
         return info
 
     def _warn_of_index(self, url: str, info: Info) -> None:
-        """Warn of a file that may be the index of a folder. It may also be the reply of an API."""
+        """Warn if a URL that ends with a slash is read as a file, since it may be the listing of a
+        folder. That is no error, because it may also be the response of an API."""
         if _has_slash(info) and info["media_type"].endswith(("html", "json", "xml", "javascript")):
             advice = "put * after its slash" if info["is_page"] else "name its files"
             self._warn(
@@ -189,7 +196,8 @@ class RemoteFinder:
         return _make_input(url, info)
 
     def _choose_files(self, url: str, tree: _Tree) -> list[InputFile]:
-        """Return the files of a tree that match, once `folder_rules` has accepted their folders."""
+        """Return the files in `tree` that the job must read. Raises an error if there are none, or
+        if they belong to a table or an unfinished output (see `folder_rules`)."""
         depths, checked = {}, set()
         if not tree.pattern:
             checked.add("")
@@ -225,7 +233,8 @@ class RemoteFinder:
     def _read_manifests(
         self, tree: _Tree, paths: list[str]
     ) -> Iterator[tuple[str, dict[str, Any]]]:
-        """Yield the manifests that are among the files or describe them, by paths in the tree."""
+        """Download the manifest of each folder in which one of `paths` is named like a job's output
+        file. Yield (path of the manifest in the tree, its content)."""
         names = (path.rpartition("/") for path in paths)
         marks = (OUTPUT_PREFIX, MANIFEST)
         folders = {above + slash for above, slash, name in names if name.startswith(marks)}
@@ -253,9 +262,10 @@ class RemoteFinder:
 
 
 class _Tree:
-    """The entries below the URL `root` in which a pattern may match; without one, all do.
+    """The files and folders found below the URL `root`, as far as a glob `pattern` may match them.
+    Without a pattern, all entries match.
 
-    Paths are relative to the root, and as they are written in URLs. Those of folders end with "/".
+    Paths are relative to the root, and written as in URLs. Those of folders end with "/".
     """
 
     def __init__(self, root: str, paths: PathFilter | None, pattern: str = "") -> None:
@@ -263,10 +273,11 @@ class _Tree:
 
         self.root, self.pattern = root, pattern.rstrip("/")
         self._paths, self.has_left_out = paths, False
-        """`--include` or `--exclude` has left out a file or folder."""
+        """`has_left_out` becomes True once `--include` or `--exclude` has left out a file or
+        folder."""
         self.files: dict[str, Info] = {}
         self.names: defaultdict[str, dict[str, None]] = defaultdict(dict)
-        """The real names in each folder, also hidden ones."""
+        """The names in each folder, including hidden ones, with their percent-escapes decoded."""
         self._decode: Callable[[str], str] = decode_names if is_http(root) else str
         parts = self.pattern.split("/") if pattern else []
         if any("**" in part and part != "**" for part in parts):
@@ -275,7 +286,8 @@ class _Tree:
         self._matches = re.compile(glob_translate(self.pattern)).match
         fixed = parts[: parts.index("**")] if "**" in parts else parts
         self.levels = [re.compile(glob_translate(part)).match for part in fixed]
-        """Patterns of the first names of a path; below these, any name may follow."""
+        """One matching function for each component of the pattern before its first `**`. Deeper
+        components of a path are not checked by these."""
 
     def add_name(self, path: str) -> None:
         """Record the name of an entry, and those of the folders above it."""
@@ -285,7 +297,9 @@ class _Tree:
             folder += f"{name}/"
 
     def match(self, path: str) -> int | None:
-        """Return the number of first names of a file that match; None if it is not to be read."""
+        """Return how many leading components of a file's path the pattern matches, or None if the
+        job does not read the file. A pattern may match a folder above the file; without a pattern,
+        the result is 0."""
         if is_hidden_match(name := self._decode(path), self.pattern):
             return None
         parts = name.split("/")
@@ -339,7 +353,8 @@ def _walk_store(tree: _Tree, folder: str) -> None:
 
 
 def _list_stored(url: str, *, is_whole: bool) -> list[tuple[str, Info]]:
-    """Return the relative paths in a folder, or those of all files below it in one listing."""
+    """List a folder of an object store, and return (relative path, information) for each entry.
+    With `is_whole`, one recursive listing returns all files below the folder."""
     system, path = open_system(url)
     folder = path.rstrip("/") + "/"
     try:
@@ -365,7 +380,8 @@ def _has_slash(info: Info) -> bool:
 
 
 def _examine(url: str) -> Info:
-    """Return `http_info`. Raises NotFoundError for a web page in place of a file of data."""
+    """Return the size, version and type of the file at an HTTP URL. Raises NotFoundError if the URL
+    names a data file, but the server sends a web page, such as a login form."""
     info = http_info(url)
     is_folder = _has_slash(info) and _names_data(info["url"].partition("?")[0].rstrip("/"))
     # Scripts often send data as text/html, so the type alone is no proof.
@@ -379,7 +395,7 @@ def _examine(url: str) -> Info:
 
 
 def _names_data(url: str) -> bool:
-    """Return whether the suffix of a URL is that of a table or a plain text."""
+    """Return whether a URL has the suffix of a data file, such as `.csv` or `.txt`."""
     path = urlsplit(url).path
     return format_by_name(path) != LINES or format_suffix(path) in (".txt", ".log", ".json")
 
@@ -393,7 +409,9 @@ def _begins_with_tag(url: str) -> bool:
 
 
 def _is_generated(url: str, info: Info) -> bool:
-    """Return whether each request gives another version, so that it may give other data too."""
+    """Return whether a URL seems to be generated anew for each request, because its version is
+    missing or changes every time. Its content may then change too, so it must be downloaded only
+    once."""
     seen = [identity_of(info)]
     changed, now = parse_time(info["Last-Modified"]), parse_time(info["Date"])
     may_be_clock = not info["ETag"] and changed and now and abs(now - changed) <= 1

@@ -1,6 +1,6 @@
-"""Requests to the file systems of fsspec: opens these, explains their errors, and retries.
+"""Opens fsspec's file systems, retries failed requests, and turns their errors into clear messages.
 
-Credentials in a URL reach fsspec and nothing else: messages have the URL without them.
+Credentials in a URL are passed only to fsspec. Messages show the URL without them.
 """
 
 from __future__ import annotations
@@ -29,15 +29,19 @@ from engine.waiting import pause
 FAILURE_PAUSES = (0.0, 0.5, 1.0)
 """Seconds before each retry of a request whose connection has failed."""
 BUSY_PAUSES: tuple[float, ...] = (0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0)
-"""Seconds before each retry if the server is busy or has failed, unless it requests more."""
+"""Seconds to wait before each retry if the server is busy or reports an internal error. A longer
+`Retry-After` takes precedence."""
 RETRY_AFTER_MAX = 600
-"""A server that requests a pause of more seconds fails the job."""
+"""The longest `Retry-After`, in seconds, for which a job waits. If a server asks for more, the job
+fails."""
 SILENCE_SECONDS = 60
-"""Timeout of an HTTP server that sends nothing; a download as a whole has none."""
+"""A request fails if an HTTP server sends nothing for this many seconds. There is no limit for a
+download as a whole."""
 _NOTICE_SECONDS = 10
 _UPLOAD_PART_BYTES, _UPLOAD_PARTS_MAX = 8 << 20, 10_000
 _VERSION_FIELDS = "ETag", "etag", "generation", "Last-Modified", "LastModified", "mtime", "created"
-"""Entries of fsspec's file information that change with the content; the first one is used."""
+"""The keys of fsspec's file information that can serve as a file's version, because they change
+with its content. The first one that is present is used."""
 
 Info = dict[str, Any]
 _Result = TypeVar("_Result")
@@ -45,7 +49,8 @@ _jitter = random.SystemRandom()  # forked workers must differ, and a job may hav
 
 
 class RequestFailed(ConnectionFailed):
-    """A failed request, with the `pauses` before its retries and the one that the server wants."""
+    """Raised for a failed request that may be retried. `pauses` has the seconds to wait before each
+    retry, and `retry_after` the wait that the server has asked for."""
 
     pauses: tuple[float, ...] = ()
     retry_after = 0.0
@@ -57,7 +62,8 @@ class MissingBucket(NotFoundError):
 
 
 def identity_of(info: Mapping[str, Any]) -> Identity | None:
-    """Return the identity of a file, or None if the server gives no size or no version."""
+    """Return (size, hash of the version, 0) for a remote file, by which a change to it is detected.
+    Returns None if the server reports no size or no version."""
     version = next((info[field] for field in _VERSION_FIELDS if info.get(field)), None)
     if version is None or info.get("size") is None:
         return None
@@ -99,7 +105,9 @@ def open_system(url: str, access: str = "read") -> tuple[Any, str]:
 
 
 def upload_file(url: str, system: Any, local: str, path: str) -> None:
-    """Copy a local file to the `path` of a URL. By default, s3fs would hold 500 MB of it."""
+    """Upload the file `local` to `path` on the fsspec file system of `url`. For S3, the size and
+    number of concurrent parts are limited, since s3fs would otherwise hold up to 500 MB in memory.
+    """
     part_bytes = max(_UPLOAD_PART_BYTES, os.path.getsize(local) // _UPLOAD_PARTS_MAX + 1)
     limits = {"chunksize": part_bytes, "max_concurrency": 4} if is_s3(url) else {}
     system.put_file(local, path, **limits)
@@ -119,9 +127,9 @@ def _http_options() -> dict[str, Any]:
 
 
 def retry(url: str, request: Callable[[], _Result], *, is_optional: bool = False) -> _Result:
-    """Return the result of a request, which is repeated after errors that may pass.
+    """Call `request` and return its result. After a temporary error, wait and call it again.
 
-    A request that `is_optional` is only repeated if the server is busy.
+    With `is_optional`, it is retried only if the server says that it is busy (status 429 or 503).
     """
     failures = 0
     while True:
@@ -148,7 +156,8 @@ def parse_time(text: str | None) -> float | None:
 
 
 def _retry_after(headers: Mapping[str, str]) -> float:
-    """Return the seconds of the header Retry-After. A date counts by the clock of the server."""
+    """Return the seconds that the header `Retry-After` asks to wait, or 0. If it holds a date, the
+    wait is measured from the server's own `Date` header."""
     text = headers.get("retry-after", "").strip()
     if re.fullmatch(r"[0-9]+(\.[0-9]*)?", text):
         return float(text)
@@ -161,7 +170,8 @@ def _retry_after(headers: Mapping[str, str]) -> float:
 def request_failed(
     url: str, reason: str, pauses: tuple[float, ...] = FAILURE_PAUSES, advice: str = ""
 ) -> RequestFailed:
-    """Return the error of a request that is retried after each of the `pauses`."""
+    """Return the `RequestFailed` error for a URL that cannot be read. `pauses` are the seconds that
+    `retry` waits before each further attempt."""
     advice = advice or "check the URL and the server"
     error = RequestFailed(f"{public_name(url)}: cannot be read ({reason}); {advice}.")
     error.pauses = pauses
@@ -169,7 +179,8 @@ def request_failed(
 
 
 def status_error(url: str, status: int, headers: Mapping[str, str]) -> EngineError:
-    """Return the error for a reply that is not the file."""
+    """Return the error for an HTTP response whose status is not a success. The error says whether,
+    and after which pauses, to retry."""
     reason = f"HTTP status {status}"
     if status in (404, 410):
         return NotFoundError(f"{public_name(url)}: not found; check the URL.")
@@ -189,7 +200,8 @@ def status_error(url: str, status: int, headers: Mapping[str, str]) -> EngineErr
 
 
 def s3_reply(error: BaseException | None) -> dict[str, Any]:
-    """Return the reply of S3 that has caused an error, as botocore has parsed it, or nothing."""
+    """Return the S3 response, as botocore has parsed it, that caused an exception or one of its
+    causes. Returns {} if there is none."""
     while error is not None and not isinstance(getattr(error, "response", None), dict):
         error = error.__cause__
     return getattr(error, "response", {})
@@ -204,7 +216,8 @@ def check_bucket(url: str, error: BaseException) -> None:
 
 @contextmanager
 def explain_errors(url: str) -> Iterator[None]:
-    """Convert the errors of fsspec and its drivers, which share no class, to one sentence."""
+    """Convert any exception that fsspec or one of its drivers raises in the `with` block to an
+    EngineError with a one-sentence message. A full local disk stays an OSError."""
     try:
         yield
     except EngineError:
@@ -240,9 +253,11 @@ def _access_denied(url: str, reason: str) -> NotFoundError:
 
 
 def _without_secrets(url: str, error: BaseException) -> str:
-    """Return the text of an error, or its type if the text may contain credentials.
+    """Return the text of an exception, or only the name of its type if the text may contain
+    credentials.
 
-    These may also be in the query of a URL to which the server has redirected.
+    Any text with a query string counts as unsafe, since the server may have redirected to a signed
+    URL.
     """
     text = " ".join(str(error).split()).rstrip(".")
     password = re.search(r"://[^/:]*:([^@]+)@", url)

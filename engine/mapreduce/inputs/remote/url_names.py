@@ -1,4 +1,5 @@
-"""The name of an input at a URL, and the part of its query that identifies it."""
+"""Derives the name of an input from its URL, and a hash of the part of the query that identifies
+the file."""
 
 from __future__ import annotations
 
@@ -17,8 +18,11 @@ _SIGNATURES = {
     "key-pair-id": r"key-pair-id|expires|policy|signature",
     "sig sv": r"sig|s[eiprstv]|sip|spr|srt|sdd|ses|scid|s[aku]oid|sktid|sk[estv]",
 }
-"""Parameters that show a presigned URL of S3, Google Cloud Storage, CloudFront or Azure, and a
-pattern of those that may change when it is signed again."""
+"""How to recognize presigned URLs of S3, Google Cloud Storage, CloudFront and Azure.
+
+Each key has the query parameters that identify such a URL. Its value is a pattern for all
+parameters that may change when the same file is signed again.
+"""
 
 
 def is_http(url: str) -> bool:
@@ -27,34 +31,39 @@ def is_http(url: str) -> bool:
 
 
 def canonical_url(url: str) -> str:
-    """Return a URL with the usual one of the schemes that name the same store."""
+    """Replace an alternative scheme by the usual one: `s3a://` by `s3://`, and `gcs://` by
+    `gs://`."""
     return re.sub("^gcs://", "gs://", re.sub("^s3a://", "s3://", url))
 
 
 def path_of_url(url: str) -> str:
-    """Return the `input_path` of a URL: its public name, with the real names of its files."""
+    """Return the path under which a job sees the file at a URL: the URL without credentials and,
+    for HTTP, without its query and percent-escapes."""
     return decode_path(public_name(url))
 
 
 def decode_path(name: str) -> str:
-    """Return the public name of an HTTP URL without its escapes, and any other name as it is."""
+    """Decode the percent-escapes in an HTTP URL. Any other URL or path is returned unchanged."""
     return decode_names(name) if is_http(name) else name
 
 
 def decode_names(path: str) -> str:
-    """Return a path without its escapes, but for those that no file name can contain."""
+    """Decode the percent-escapes in a path, except those of "/" and NUL, which a file name cannot
+    contain."""
     return unquote(re.sub("%(2[Ff]|00)", r"%25\1", path), errors="surrogateescape")
 
 
 def released_path(entry: InputFile) -> str:
-    """Return the path that release 0.2 gave to an input that is not spooled yet."""
+    """Return the path under which release 0.2 knew an input, so that a resumed job finds the copy
+    that 0.2 has saved. For HTTP, that path kept its percent-escapes."""
     if not is_http(entry.source):
         return entry.path
     return public_name(entry.source) + entry.path.removeprefix(path_of_url(entry.source))
 
 
 def query_digest(url: str) -> str:
-    """Return a digest of the query of an HTTP URL without its signature, or "" if none is left."""
+    """Return a hash of the query of an HTTP URL, ignoring the parameters of a signature. Returns ""
+    if the URL has no other parameters."""
     query = url.partition("#")[0].partition("?")[2] if is_http(url) else ""
     fields = [(field.partition("=")[0].lower(), field) for field in query.split("&") if field]
     names = {name for name, _ in fields}
