@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from functools import partial
+from itertools import chain, islice, pairwise
 from operator import indexOf, itemgetter
 from typing import Any
 
 from engine.kernels.numpy_values import python_scalar
 from engine.mapreduce.aggregations import Aggregate
 from engine.mapreduce.batch_aggregation import aggregate_batch
-from engine.mapreduce.columns import Column, columns_of, items_of, length_of, tree_of
-from engine.mapreduce.job import Job, Pair
-from engine.mapreduce.outputs.output_notes import KEY_TYPES, TWO_TUPLES, notes_of
+from engine.mapreduce.columns import Column, columns_of, items_of, length_of, to_arrow, tree_of
+from engine.mapreduce.job import Job, Pair, has_method
+from engine.mapreduce.loading.step_classes import place_of
+from engine.mapreduce.outputs.arrow_types import follows_from_values
+from engine.mapreduce.outputs.output_notes import KEY_TYPES, LOST_TYPE, TWO_TUPLES, notes_of
 
 KEYS_CHECKED = 1024
 """Keys of a list whose types stand for all; a library gives one type to a whole column."""
@@ -55,6 +58,30 @@ def _convert(yielded: Iterable[Any], job: Job) -> Iterator[Iterable[Pair]]:
     for (line, index), names in key_types.items():
         if names:
             notes[f"{KEY_TYPES}{line}.{index}:{','.join(sorted(names))}"] = 1
+
+
+def noting_lost_types(yielded: Iterable[Any], job: Job) -> Iterator[Any]:
+    """Pass on the items that `map_batch` yields, and note columns that will lose their type.
+
+    That happens if the next step of a pipeline infers the types of its batches from Python values.
+    The note becomes a warning of the job.
+    """
+    return map(partial(_note_lost_type, job), yielded)
+
+
+def _note_lost_type(job: Job, item: Any) -> Any:
+    if isinstance(item, tuple) and len(item) == 2 and _next_step_infers_types(job):
+        fields = getattr(to_arrow(item[1]), "schema", ())
+        if lost := next((one for one in fields if not follows_from_values(one.type)), None):
+            column = f"{lost.name!r:.80} that {type(job).__name__} yields"
+            notes_of(job)[f"{LOST_TYPE}{column} as {lost.type!s:.80}"] = 1
+    return item
+
+
+def _next_step_infers_types(job: Job) -> bool:
+    steps = place.written if (place := place_of(job)) else ()
+    later = (second for first, second in pairwise(steps) if type(job).__base__ is first)
+    return any(has_method(step, "map_batch") and not step.batch_columns for step in later)
 
 
 def _type_names(column: Column) -> Iterator[set[str]]:

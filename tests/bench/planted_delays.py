@@ -26,7 +26,7 @@ PLANTS = {
     "execution.text_executors:split_lines": "map",
     "execution.executor:RunWriter.close": "shuffle",
     "execution.shuffle_reader:ShuffleReader._find_segments": "shuffle",
-    "execution.python_executor:GroupReader": "shuffle",
+    "execution.task_output:GroupReader": "shuffle",
     "execution.sort_executor:record_sort.merge_to_output": "shuffle",
     "execution.native_executor:count_merge.merge_to_text": "reduce",
     "outputs.arrow_output:encode_table": "reduce",
@@ -192,7 +192,8 @@ def main():
 
     def plant_and_attach(executor):
         with open("executors", "a") as file:
-            print(type(executor).__name__, file=file)
+            parts = [executor, executor.output] if hasattr(executor, "output") else [executor]
+            print("+".join(type(part).__name__ for part in parts), file=file)
         plant_in_imported_modules()
         attach(executor)
 

@@ -26,6 +26,7 @@ from engine.bench.job_limits import PARTS, PartTime, TaskTime, divide_time, read
 from engine.bench.stopwatch import Measurement, TreeSample, TreeSampler, measure
 from engine.mapreduce import execution
 from engine.mapreduce.execution.executor import Executor
+from engine.mapreduce.execution.task_output import TaskOutput
 from engine.mapreduce.request import PROBE_VARIABLE
 
 pytestmark = pytest.mark.forked_programs()
@@ -81,17 +82,17 @@ CASES = [
     ("TokenExecutor", "count lines.txt"),
     ("TokenExecutor", "count lines.jsonl --field=text --by=document"),
     ("SortExecutor", "mr run sort lines.txt"),
-    ("GrepExecutor", "mr run grep lines.txt --set pattern=line"),
-    ("IndexExecutor", "mr run index lines.jsonl --field=text"),
-    ("StreamExecutor", f"mr run stream lines.txt {COMMANDS}"),
-    ("PythonExecutor", "mr run slow.py:AllMethods lines.txt"),
-    ("PythonExecutor", "mr run slow.py:Sampled lines.txt"),
-    ("PythonExecutor", "mr run slow.py:Sampled lines.txt --on=inline"),
-    ("PythonExecutor", "mr run slow.py:Steps lines.txt"),
-    ("OrderedExecutor", "mr run slow.py:MapOnly lines.txt"),
-    ("BatchExecutor", "mr run slow.py:ReducedBatches lines.txt"),
-    ("OrderedBatchExecutor", "mr run slow.py:Batches lines.txt"),
-    ("TableExecutor", "mr run slow.py:Batches lines.txt --format=parquet"),
+    ("GrepExecutor+GroupedOutput", "mr run grep lines.txt --set pattern=line"),
+    ("IndexExecutor+GroupedOutput", "mr run index lines.jsonl --field=text"),
+    ("StreamExecutor+GroupedOutput", f"mr run stream lines.txt {COMMANDS}"),
+    ("PythonExecutor+GroupedOutput", "mr run slow.py:AllMethods lines.txt"),
+    ("PythonExecutor+GroupedOutput", "mr run slow.py:Sampled lines.txt"),
+    ("PythonExecutor+GroupedOutput", "mr run slow.py:Sampled lines.txt --on=inline"),
+    ("PythonExecutor+GroupedOutput", "mr run slow.py:Steps lines.txt"),
+    ("PythonExecutor+OrderedOutput", "mr run slow.py:MapOnly lines.txt"),
+    ("BatchExecutor+GroupedOutput", "mr run slow.py:ReducedBatches lines.txt"),
+    ("BatchExecutor+OrderedOutput", "mr run slow.py:Batches lines.txt"),
+    ("BatchExecutor+TableOutput", "mr run slow.py:Batches lines.txt --format=parquet"),
 ]
 
 
@@ -115,14 +116,16 @@ def test_each_planted_delay_counts_for_its_part(bytecode, executor, command):
     assert all(one.end <= later.start for one, later in pairwise(in_order))
 
 
-def test_cases_cover_all_executors():
+def test_cases_cover_all_executors_and_outputs():
     for module in pkgutil.iter_modules(execution.__path__):
         import_module(f"{execution.__name__}.{module.name}")
-    classes = [Executor]
+    classes = [Executor, TaskOutput]
     for cls in classes:
         classes += cls.__subclasses__()
     names = {cls.__name__ for cls in classes if cls.__module__.startswith("engine.")}
-    assert names - {"Executor", "CountExecutor", "_TextExecutor"} == {name for name, _ in CASES}
+    covered = {name for parts, _ in CASES for name in parts.split("+")}
+    assert names - {"Executor", "CountExecutor", "_TextExecutor", "TaskOutput"} == covered
+    assert all(len(cls.__bases__) == 1 for cls in classes)
 
 
 @pytest.mark.parametrize("members", [{}, {"stages": {"_renamed": "map"}}])

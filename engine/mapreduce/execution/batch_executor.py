@@ -5,24 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextvars import Context
 from functools import cache, partial
-from itertools import pairwise
 from typing import Any
 
 from engine.mapreduce import progress
 from engine.mapreduce.batch_pairs import pairs_of_columns
-from engine.mapreduce.columns import to_arrow
 from engine.mapreduce.execution.executor import AttemptFailed
-from engine.mapreduce.execution.ordered_executor import OrderedExecutor
 from engine.mapreduce.execution.python_executor import PythonExecutor
+from engine.mapreduce.execution.task_output import TaskOutput
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.arrow_batches import BatchReader
 from engine.mapreduce.inputs.records.parquet_records import batch_of
-from engine.mapreduce.job import Job, MapFunction, Pair, has_method
+from engine.mapreduce.job import Job, MapFunction, Pair
 from engine.mapreduce.loading.job_errors import describe_cause, explain_error, user_traceback
-from engine.mapreduce.loading.step_classes import place_of
 from engine.mapreduce.messages import JobConfig, Map, Scanned
-from engine.mapreduce.outputs.arrow_types import follows_from_values
-from engine.mapreduce.outputs.output_notes import LOST_TYPE, NANOSECONDS, notes_of
+from engine.mapreduce.outputs.output_notes import NANOSECONDS, notes_of
 from engine.mapreduce.outputs.parquet_values import ON_CUT
 
 ARROW_FACTOR = 4
@@ -34,8 +30,10 @@ class BatchExecutor(PythonExecutor):
 
     stages: Mapping[str, str] = {}
 
-    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
-        super().__init__(config, job, page)
+    def __init__(
+        self, config: JobConfig, job: Job, page: memoryview, output_class: type[TaskOutput]
+    ) -> None:
+        super().__init__(config, job, page, output_class)
         self._batches = BatchReader(type(job).__name__, job.batch_columns)
         self._halves: list[tuple[Any, Sequence[int]]] = []
         """Batches that are left of the block, the next one last, with their records' indexes."""
@@ -55,6 +53,8 @@ class BatchExecutor(PythonExecutor):
         return lambda name, batch: self._pairs_of(self.job.map_batch(name, batch)), document
 
     def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
+        if isinstance(yielded, Iterator | list):  # anything else is an error of the job
+            yielded = self.output.prepare_columns(yielded, self.output_format)
         return pairs_of_columns(yielded, self.job)
 
     def _final_pairs(self) -> Iterator[Pair]:
@@ -113,28 +113,3 @@ class BatchExecutor(PythonExecutor):
             subject = report.describe_rows(block, indexes[0], indexes[-1])
             text = explain_error(self.job, "map_batch", subject, error)
             raise AttemptFailed("user", text, 0, user_traceback(error)) from error
-
-
-class OrderedBatchExecutor(BatchExecutor, OrderedExecutor):
-    """Executor of jobs with `map_batch` and without `reduce`."""
-
-    stages: Mapping[str, str] = {}
-
-    def _pairs_of(self, yielded: Any) -> Iterator[Pair]:
-        is_valid = isinstance(yielded, Iterator | list)
-        return super()._pairs_of(map(self._prepare, yielded) if is_valid else yielded)
-
-    def _prepare(self, item: Any) -> Any:
-        """Return (keys, values), and note a type that the batches of the next step will lack."""
-        if isinstance(item, tuple) and len(item) == 2 and _next_step_infers_types(self.job):
-            fields = getattr(to_arrow(item[1]), "schema", ())
-            if lost := next((one for one in fields if not follows_from_values(one.type)), None):
-                column = f"{lost.name!r:.80} that {type(self.job).__name__} yields"
-                notes_of(self.job)[f"{LOST_TYPE}{column} as {lost.type!s:.80}"] = 1
-        return item
-
-
-def _next_step_infers_types(job: Job) -> bool:
-    steps = place.written if (place := place_of(job)) else ()
-    later = (second for first, second in pairwise(steps) if type(job).__base__ is first)
-    return any(has_method(step, "map_batch") and not step.batch_columns for step in later)

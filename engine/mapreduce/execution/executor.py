@@ -112,6 +112,13 @@ class Executor:
         self._last_task = -2
         self._first_task = 0
 
+    def method_stages(self) -> dict[str, str]:
+        """Return the `stages` of this executor's class together with those of its base classes."""
+        stages: dict[str, str] = {}
+        for cls in reversed(type(self).__mro__):
+            stages |= vars(cls).get("stages", {})
+        return stages
+
     def set_up(self) -> None:
         """Call the job's `setup` unless that was done, as each task does. Raises AttemptFailed."""
 

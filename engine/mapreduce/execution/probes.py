@@ -102,10 +102,7 @@ class StageTimer:
 
     def time_executor(self, executor: Executor) -> None:
         """Time the methods that an executor and its bases declare, and the rows of its output."""
-        stages: dict[str, str] = {}
-        for cls in reversed(type(executor).__mro__):
-            stages |= vars(cls).get("stages", {})
-        for name, stage in stages.items():
+        for name, stage in executor.method_stages().items():
             setattr(executor, name, self._timed_part(getattr(executor, name), stage))
         form = executor.output_format
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import closing
 from typing import Any
 
 from engine.kernels.lines import is_utf8
-from engine.kernels.shuffle import GroupReader, GroupTable, MapLoop, merge_to_section
+from engine.kernels.shuffle import merge_to_section
 from engine.mapreduce import progress
 from engine.mapreduce.execution.executor import (
+    REDUCE,
     SHUFFLE,
     AttemptFailed,
     Executor,
@@ -19,11 +19,10 @@ from engine.mapreduce.execution.executor import (
 from engine.mapreduce.execution.field_text import field_values
 from engine.mapreduce.execution.hook_runner import HookRunner
 from engine.mapreduce.execution.input_report import SAMPLES_MAX
-from engine.mapreduce.execution.partition_reducer import PartitionReducer
+from engine.mapreduce.execution.task_output import GroupedOutput, Partition, TaskOutput
 from engine.mapreduce.inputs.blocks import Block
 from engine.mapreduce.inputs.records.record_formats import FORMATS, TEXT
 from engine.mapreduce.job import (
-    Aggregation,
     Job,
     MapFunction,
     Pair,
@@ -58,25 +57,37 @@ class PythonExecutor(Executor):
         "_map_records": SHUFFLE,
         "_end_split": SHUFFLE,
         "_feed": SHUFFLE,
-        "_reduce_groups": SHUFFLE,
+        "_make_room": SHUFFLE,
+        "_write_partition": SHUFFLE,
     }
 
-    def __init__(self, config: JobConfig, job: Job, page: memoryview) -> None:
+    def __init__(
+        self,
+        config: JobConfig,
+        job: Job,
+        page: memoryview,
+        output_class: type[TaskOutput] = GroupedOutput,
+    ) -> None:
         check_job(job)
         super().__init__(config, job, page)
-        self._skipped_keys: list[str] = []
+        self.output = output_class(config, job)
+        """Stores the pairs that the job yields, and writes the output files from them."""
         self._saved_counters: dict[str, int] = {}
-        self._ranges = config.ranges if job.total_order is True else None
         reading = self.documents.reading
         has_dicts = reading.records in ("csv", "jsonl", "json") and not reading.batches
         self._block_bytes = DICT_BLOCK_BYTES if has_dicts else reading.split_bytes
         self._first_record = self._next_record = 0
         """Numbers in their split of the first record of this block, and of the next one."""
-        self._aggregation: Any = job.reduce if isinstance(job.reduce, Aggregation) else None
         self._hooks = HookRunner(job, page)
         self._split_document: tuple[int, int, str] | None = None
         """File, chunk and document for which `start_split` was called."""
         self._clear_table()
+
+    def method_stages(self) -> dict[str, str]:
+        stages = super().method_stages()
+        if self.output.formats_rows:  # these methods then group nothing: they write the output
+            stages |= dict.fromkeys(("_map_records", "_end_split", "_write_partition"), REDUCE)
+        return stages
 
     def set_up(self) -> None:
         """Call the job's `setup`; see `Executor.set_up`."""
@@ -95,10 +106,7 @@ class PythonExecutor(Executor):
         super().abandon()
 
     def _clear_table(self) -> None:
-        config = self.config
-        self._table = GroupTable(config.partitions, config.memory, self.job.keys, self._aggregation)
-        self._loop: GroupTable | MapLoop = self._table
-        """Calls `map`, and takes its pairs."""
+        self._table, self._loop = self.output.new_table(self.output_format)
 
     @property
     def keys(self) -> int:
@@ -117,6 +125,8 @@ class PythonExecutor(Executor):
         self._next_record = 0
         report = super()._read_split(task)
         self._end_split()
+        if self.output.formats_rows:  # its rows are stored under the number of this split
+            self._make_room()
         return report
 
     def _start_split(self, block: Block) -> None:
@@ -232,12 +242,16 @@ class PythonExecutor(Executor):
         return save_and_map
 
     def _make_room(self) -> None:
-        """Combine the table, and spill it unless that has freed enough memory."""
+        """Move buffered rows into the table. If the table is then full, run the job's combiner, and
+        write the table to disk unless the combiner has freed half of the memory."""
+        self.output.flush(self.page[progress.TASK])
+        if not self._table.full:
+            return
         if not self._combine_if_possible() or self._table.memory * 2 >= self._table.limit:
             self._spill()
 
     def _combine_if_possible(self) -> bool:
-        combine = (self._aggregation or self.job).combine
+        combine = (self.output.aggregation or self.job).combine
         if combine is None or not self._table.can_combine:
             return False
         self._combine(combine)
@@ -271,7 +285,7 @@ class PythonExecutor(Executor):
         self._combine_if_possible()
         place = (writer.fd, writer.position, self.config.job, task, attempt)
         try:
-            return self._table.write_section(*place, self.job.partition, self._ranges)
+            return self._table.write_section(*place, self.job.partition, self.output.ranges)
         except JOB_EXCEPTIONS as error:
             raise self._wrap_error("partition", error) from error
 
@@ -279,22 +293,22 @@ class PythonExecutor(Executor):
 
     def reduce(self, task: Reduce) -> Reduced:
         """Merge a partition of all runs into a private file; see `Executor.reduce`."""
-        self._skipped_keys = []
+        self.output.skipped_keys = []
         report = super().reduce(task)
-        skipped = self._skipped_keys
+        skipped = self.output.skipped_keys
         return report._replace(skipped=len(skipped), samples=tuple(skipped[:SAMPLES_MAX]))
 
     def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
-        return self._reduce_groups(segments, out, task, self.output_format)
+        return self._write_partition(segments, out, task, self.output_format)
 
-    def _reduce_groups(
+    def _write_partition(
         self, segments: list[SegmentRange], out: int, task: Reduce, form: OutputFormat
     ) -> MergedPart:
-        reader = GroupReader(segments, codec=self.job.keys, **self._merge_arguments(task))
-        with closing(reader):
-            reducer = PartitionReducer(self.job, self.config, reader, task.skip)
-            self._skipped_keys = reducer.skipped_keys
-            return reducer.write(out, form)
+        partition = Partition(segments, self._merge_arguments(task), task.skip)
+        return self.output.write_partition(partition, out, form)
+
+    def _convert(self, path: str) -> tuple[int, int] | None:
+        return self.output.convert(path, self.output_format)
 
 
 def _estimate_memory(records: list[Any], size: int) -> int:

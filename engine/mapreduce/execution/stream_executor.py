@@ -122,7 +122,7 @@ class StreamExecutor(PythonExecutor):
         variables = self._task_variables(task.partition, is_map=False)
         variables["ENGINE_PARTITION"] = str(task.partition)
         with self._temporary_file() as source:
-            keys = self._reduce_groups(segments, source.fileno(), task, OutputFormat())[0]
+            keys = self._write_partition(segments, source.fileno(), task, OutputFormat())[0]
             if keys:
                 with closing(self._run_command("reduce", source, subject, variables)) as batches:
                     for batch in batches:

@@ -17,6 +17,10 @@ from engine.mapreduce.execution.job_files import flush_job_files
 from engine.mapreduce.job import Job, hooks_of, is_map_only, takes_batches
 from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.mapreduce.request import PROBE_VARIABLE
+from engine.static_typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from engine.mapreduce.execution.task_output import TaskOutput
 
 
 class TaskRunner:
@@ -117,22 +121,31 @@ def make_executor(config: messages.JobConfig, page: memoryview, job: Job | None 
 
         return StreamExecutor(config, job, page)
     if takes_batches(job):
-        if is_map_only(job) and OutputFormat(*config.output_format).has_layout:
-            from engine.mapreduce.execution.table_executor import TableExecutor
+        from engine.mapreduce.execution.batch_executor import BatchExecutor
 
-            return TableExecutor(config, job, page)
-        from engine.mapreduce.execution.batch_executor import BatchExecutor, OrderedBatchExecutor
-
-        return (OrderedBatchExecutor if is_map_only(job) else BatchExecutor)(config, job, page)
+        return BatchExecutor(config, job, page, _output_class(config, job))
     if is_map_only(job):
-        from engine.mapreduce.execution.ordered_executor import OrderedExecutor
-
-        return OrderedExecutor(config, job, page)
+        return PythonExecutor(config, job, page, _output_class(config, job))
     if isinstance(job, TextJob) and not hooks_of(type(job)):
         from engine.mapreduce.execution.text_executors import make_text_executor
 
         return make_text_executor(config, job, page)
     return PythonExecutor(config, job, page)
+
+
+def _output_class(config: messages.JobConfig, job: Job) -> type[TaskOutput]:
+    """Choose how a Python job's pairs reach its files: grouped, in order, or as Arrow tables."""
+    if not is_map_only(job):
+        from engine.mapreduce.execution.task_output import GroupedOutput
+
+        return GroupedOutput
+    if takes_batches(job) and OutputFormat(*config.output_format).has_layout:
+        from engine.mapreduce.execution.table_output import TableOutput
+
+        return TableOutput
+    from engine.mapreduce.execution.ordered_output import OrderedOutput
+
+    return OrderedOutput
 
 
 def attach_any_probe(executor: Executor) -> None:

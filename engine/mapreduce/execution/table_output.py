@@ -1,13 +1,16 @@
-"""Executor of jobs with `map_batch` and without `reduce`, whose output has columns.
+"""Output of jobs that have `map_batch` and no `reduce`, and write CSV, JSON lines or Parquet.
 
-Tables pass through the runs as `outputs.arrow_output` encodes them, between the rows of whatever
-else the job yields. A piece of a table has a third item: whether it is the last one.
+A table that the job yields is encoded by `outputs.arrow_output` and cut into pieces. These lie in
+the runs between the pieces of ordinary rows (see `ordered_output`). A piece of a table is a tuple
+(number of rows, bytes, whether it is the table's last piece).
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -15,25 +18,25 @@ import pyarrow as pa
 
 from engine.kernels.shuffle import MapLoop
 from engine.kernels.shuffle_values import is_instance
-from engine.mapreduce import progress
 from engine.mapreduce.columns import to_arrow
-from engine.mapreduce.execution.batch_executor import OrderedBatchExecutor
 from engine.mapreduce.execution.executor import MergedPart
-from engine.mapreduce.execution.ordered_executor import PIECE_BYTES
+from engine.mapreduce.execution.ordered_output import PIECE_BYTES, OrderedOutput
+from engine.mapreduce.execution.task_output import Partition
 from engine.mapreduce.job import Job
-from engine.mapreduce.messages import Reduce
 from engine.mapreduce.outputs import arrow_output
-from engine.mapreduce.outputs.output_formats import RowFunction, measure_file
+from engine.mapreduce.outputs.output_formats import OutputFormat, RowFunction, measure_file
 from engine.mapreduce.outputs.output_rows import row_builder
 from engine.mapreduce.outputs.pair_files import decode_pairs
 from engine.mapreduce.outputs.parquet_values import numbered
-from engine.storage.sorted_runs import SegmentRange
 
 _is_arrow_dtype = re.compile(r"[<|]([biuf][1248]|[mM]8\[[mun]?s]|M8\[D])").fullmatch
 
 
 class _Encoded:
-    """A table among the rows of the map loop, which takes its length for its memory."""
+    """An encoded Arrow table, which the compiled loop around `map` buffers as if it were one row.
+
+    Its `len` is its size in bytes, because the loop adds up `len` to know when its buffer is full.
+    """
 
     def __init__(self, rows: int, data: memoryview) -> None:
         self.rows, self.data = rows, data
@@ -42,65 +45,65 @@ class _Encoded:
         return len(self.data)
 
 
-class TableExecutor(OrderedBatchExecutor):
-    """Keeps tables in Arrow until they are Parquet, CSV or JSON lines."""
-
-    stages: Mapping[str, str] = {}
+class TableOutput(OrderedOutput):
+    """Output of a job without `reduce` that writes the tables of `map_batch` as Parquet, CSV or
+    JSON lines, without making a Python object of each row."""
 
     # --- map ---
 
-    def _make_loop(self, row: RowFunction) -> MapLoop:
+    def _make_loop(self, row: RowFunction, form: OutputFormat) -> MapLoop:
         def row_or_table(key: Any, value: Any) -> Any:
             return value if type(value) is _Encoded else row(key, value)
 
         return MapLoop(row_or_table, object)
 
-    def _prepare(self, item: Any) -> Any:
-        form = self.output_format
+    def prepare_columns(self, yielded: Iterable[Any], form: OutputFormat) -> Iterable[Any]:
+        return map(partial(self._encode_if_table, form), yielded)
+
+    def _encode_if_table(self, form: OutputFormat, item: Any) -> Any:
         has_types = form.name == "parquet" and isinstance(self.job.output_columns, Mapping)
         if (has_types and self.job.output_columns) or (table := _table_of(self.job, item)) is None:
             return item
         return None, _Encoded(len(table), arrow_output.encode_table(table, form))
 
-    def _add_pieces(self, rows: list[Any]) -> None:
+    def _add_pieces(self, rows: list[Any], split: int) -> None:
         for cls, group in groupby(rows, type):
             if cls is not _Encoded:
-                super()._add_pieces(list(group))
+                super()._add_pieces(list(group), split)
                 continue
             for table in group:
                 for start in range(0, len(table), PIECE_BYTES):
                     data = bytes(table.data[start : start + PIECE_BYTES])
                     piece = (0 if start else table.rows, data, start + PIECE_BYTES >= len(table))
-                    self._table.add(self.page[progress.TASK], piece)
+                    self._table.add(split, piece)
 
     # --- reduce ---
 
-    def _merge_partition(self, segments: list[SegmentRange], out: int, task: Reduce) -> MergedPart:
-        form, pieces = self.output_format, self._pieces(segments, task)
-        self._is_final = form.name != "jsonl" and any(len(piece) == 3 for piece in pieces)
-        pieces.close()
+    def write_partition(self, partition: Partition, out: int, form: OutputFormat) -> MergedPart:
+        with closing(self._pieces(partition, form)) as pieces:
+            self._is_final = form.name != "jsonl" and any(len(piece) == 3 for piece in pieces)
         if not self._is_final:
-            return super()._merge_partition(segments, out, task)
+            return super().write_partition(partition, out, form)
         with open(out, "wb", closefd=False) as file:
-            arrow_output.write_tables(self.job, form, lambda: self._tables(segments, task), file)
+            arrow_output.write_tables(self.job, form, lambda: self._tables(partition, form), file)
         return self._row_count, self._row_count, 0, 0
 
-    def _tables(self, segments: list[SegmentRange], task: Reduce) -> Iterator[Any]:
+    def _tables(self, partition: Partition, form: OutputFormat) -> Iterator[Any]:
         parts, self._row_count = [], 0
-        for count, data, *is_last in self._pieces(segments, task):
+        for count, data, *is_last in self._pieces(partition, form):
             parts.append(data)
             self._row_count += count
             if is_last == [True]:
                 yield arrow_output.decode_table(b"".join(parts))
             elif not is_last and data.endswith(b"\n"):
                 rows = [row for _, row in decode_pairs(b"".join(parts))]
-                yield arrow_output.table_of_rows(rows, self.output_format)
+                yield arrow_output.table_of_rows(rows, form)
             else:
                 continue
             parts = []
 
-    def _convert(self, path: str) -> tuple[int, int] | None:
-        return measure_file(path) if self._is_final else super()._convert(path)
+    def convert(self, path: str, form: OutputFormat) -> tuple[int, int] | None:
+        return measure_file(path) if self._is_final else super().convert(path, form)
 
 
 def _table_of(job: Job, item: Any) -> Any:
