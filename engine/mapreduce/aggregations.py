@@ -421,8 +421,8 @@ class Top(BuiltInAggregation):
         return [one[1] if type(one) is tuple else one for one in self.merge(partials)]
 
 
-class Max(Top):
-    """The largest value of a key, optionally by a `key` function. It compares as `Top` does."""
+class _Extreme(Top):
+    """Base class of `Max` and `Min`: keeps one value of a key, and returns it without a list."""
 
     def __init__(self, key: Callable[[Any], Any] | None = None) -> None:
         super().__init__(1, key)
@@ -431,8 +431,20 @@ class Max(Top):
         return next(iter(super().result(partials)), None)
 
 
-class Min(Max):
-    """The smallest value of a key, optionally by a `key` function. It compares as `Top` does."""
+class Max(_Extreme):
+    """The largest value of a key: `reduce = Max()`.
+
+    With a function as `key`, its results are compared instead of the values. The rules for None,
+    NaN, ties and mixed types are those of `Top`.
+    """
+
+
+class Min(_Extreme):
+    """The smallest value of a key: `reduce = Min()`.
+
+    With a function as `key`, its results are compared instead of the values. The rules for None,
+    NaN, ties and mixed types are those of `Top`.
+    """
 
     kernel = "smallest"
 

@@ -138,6 +138,7 @@ def test_other_types_than_plain_numbers():
     assert str(aggregate(Sum(), cents)) == "3.10"
     assert aggregate(Mean(), [Decimal(1), Decimal(2), None]) == Decimal("1.5")
     assert aggregate(Min(), ["b", "a"]) == "a"
+    assert not isinstance(Min(), Max)
     assert aggregate(Distinct(), [("b", 1), "a", ("b", 1)]) == ["a", ("b", 1)]
     rows = [{"price": price, "at": at} for at, price in enumerate([1, 5, 3, 5, 3])]
     assert [row["at"] for row in aggregate(Top(3, lambda row: row["price"]), rows)] == [1, 3, 2]
