@@ -181,45 +181,36 @@ def run(
 ) -> Result:
     """Run a job on every core and return its result.
 
-    `job` is a class, or a name such as "wordcount". An input is a path or URL, a list of these, a
-    `Result` (for `records = "pairs"`), or data in memory as `Records` describes it. The other
-    arguments are the flags of `engine mr run`, with these differences:
+    `job` is a subclass of `Job`, or the name of a built-in job such as "wordcount". Each input is
+    a path or URL, a list of these, data in memory (see `Records`), or the `Result` of another job
+    (for a job with `records = "pairs"`). The other arguments are the flags of `engine mr run`, with
+    these differences:
 
-    * Without `out`, the pairs are kept in a temporary folder, below `scratch` if that is given. On
-      Spark, `scratch` can be a URL.
-    * `options` is a dict for `--set`. It also takes CSV flags, as in `{"csv-quote": "none"}`.
-    * `on` can also be a `SparkSession`. "spark", or the address of its master, takes the active
-      one. `conf` is a dict of settings for a new session.
+    * Without `out`, the pairs are kept in a temporary folder, which is inside `scratch` if that is
+      given. On Spark, `scratch` can be a URL.
+    * `options` is a dict that replaces `--set`. It also takes the CSV flags, as in
+      `{"csv-quote": "none"}`.
+    * `on` can also be a `SparkSession`. The program's active session is used if `on` is "spark", or
+      the address of that session's master. `conf` is a dict of settings for a new session.
     * `memory` is in bytes, and `output_format` is `--format`.
     * `include` and `exclude` are each a pattern or a list of patterns.
 
-    Raises an `engine.errors.EngineError`, such as `JobFailed`; warnings go to stderr.
+    Raises an `engine.errors.EngineError`, such as `JobFailed`. Warnings are printed to stderr.
     """
-    if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
-        raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")
-    if out is None and (output_format or compress or spreadsheet or manifest or resume):
-        raise UsageError(
-            "output_format, compress, spreadsheet, manifest and resume are about files; "
-            "give `out` too."
-        )
-    if not isinstance(on, str) and not hasattr(on, "createDataFrame"):
-        raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
+    needs_out = bool(output_format or compress or spreadsheet or manifest or resume)
+    _check_arguments(job, on, lacks_out=needs_out and out is None)
     end_import_of(job)
     forget_dataclasses()
     lists = [_inputs_of(one) for one in inputs]
-    request = Request(
-        job if isinstance(job, str) else job_name_of(job),
-        (),
-        "",
-        job=None if isinstance(job, str) else job,
+    request = program_request(
+        job,
         options=as_text(options) + selection_options(include, exclude, skip_unreadable),
         reducers=reducers,
         workers=workers,
-        on=on if isinstance(on, str) else "spark",
-        spark_session=None if isinstance(on, str) else on,
-        fork=True,
+        on=on,
+        conf=conf,
         memory=memory,
-        scratch=None if scratch is None else os.fspath(scratch),
+        scratch=scratch,
         skip_bad=skip_bad,
         record_timeout=record_timeout,
         encoding=encoding,
@@ -227,10 +218,60 @@ def run(
         compress=compress,
         force=force,
         resume=resume,
-        spark_settings=as_text(conf),
         spreadsheet=spreadsheet,
         manifest=manifest,
     )
+    return _run_and_warn(job, request, lists, out)
+
+
+def _check_arguments(job: object, on: object, *, lacks_out: bool) -> None:
+    if not isinstance(job, str) and not (isinstance(job, type) and issubclass(job, Job)):
+        raise UsageError(f"run takes a subclass of Job or the name of a job, not {job!r:.80}.")
+    if lacks_out:
+        raise UsageError(
+            "output_format, compress, spreadsheet, manifest and resume are about files; "
+            "give `out` too."
+        )
+    check_on(on)
+
+
+def check_on(on: object) -> None:
+    """Raise UsageError unless `on`, of `run` or `count`, is a text or a Spark session."""
+    if not isinstance(on, str) and not hasattr(on, "createDataFrame"):
+        raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
+
+
+def program_request(
+    job: type[Job] | str,
+    *,
+    on: Any,
+    conf: Mapping[str, object] | None,
+    scratch: Path | None,
+    inputs: tuple[str, ...] = (),
+    **fields: Any,
+) -> Request:
+    """Convert the arguments of `run` or `count` to a `Request`, which has no output folder yet.
+
+    `fields` are the arguments that need no conversion.
+    """
+    return Request(
+        job if isinstance(job, str) else job_name_of(job),
+        inputs,
+        "",
+        job=None if isinstance(job, str) else job,
+        on=on if isinstance(on, str) else "spark",
+        spark_session=None if isinstance(on, str) else on,
+        spark_settings=as_text(conf),
+        scratch=None if scratch is None else os.fspath(scratch),
+        fork=True,
+        **fields,
+    )
+
+
+def _run_and_warn(
+    job: type[Job] | str, request: Request, lists: list[list[Any]], out: Path | None
+) -> Result:
+    """Run the job into `out` or into a temporary folder, and print its warnings."""
     with _registered_module(job):
         if out is None:
             result = _run_to_temporary_folder(request, lists)

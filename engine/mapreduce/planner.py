@@ -185,96 +185,198 @@ def make_plan(
     kept: tuple[tuple[str, str], ...] = (),
     reader: PlanReader | None = None,
 ) -> Plan:
-    """Load the job, record its inputs and cut the splits; compare all that with the journal.
+    """Load the job, list its inputs and cut them into splits.
 
-    Without a `handover`, the job runs in this process. `kept`: entries of the journal of a job that
-    starts over, on which its output depends.
+    With `resume`, the result is compared with the journal of the killed job. If that job's work
+    cannot be used, its files are deleted, and the plan is that of a new job. Such a new job takes
+    over the journal entries in `kept`, because its output depends on them.
+
+    `handover` says how the workers get the job. Without it, the job runs in this process.
     """
-    app, reader = absolute_job_name(request.app), reader or PlanReader()
     handover = handover or keep_here(request)
-    selection = selection_for(request)
-    inputs = find_inputs(request.inputs, selection)
-    check_outside_output(inputs, output.path, request.out)
-    records = output.read_journal() if resume else ()
-    journaled = dict(records[0].extra) if records else {}
-    cls = request.job or request.loaded or find_job_class(app)
-    if _TWO_PASSES in journaled:
-        selection = selection._replace(has_two_passes=True)
-    options = request.options + selection._replace(input_count=len(inputs)).options_for_workers()
-    if is_released := bool(records) and "splits" not in journaled:
-        from engine.mapreduce.inputs import released_journals
+    planner = _Planner(request, output, resume, workers, handover, kept, reader or PlanReader())
+    return planner.plan()
 
-        if released_journals.is_from_e89d710(records[0]):
-            released_journals.add_hidden_files(inputs, records[0], request.inputs)
-            if cls.options.get("words") == "marks":
-                options = (("words", "letters"), *options)  # the only rule at that time
-    job = _create_checked_job(cls, app, options, request)
-    planned_workers = workers
-    if depends_on_splits(job):
-        planned_workers = max(FIXED_WORKERS, request.reducers)
-    extra = job_fingerprint(job, request, handover, output_format_of(request, job))
-    extra["queries"] = checksum(ascii(inputs.queries).encode())
-    extra |= {_TWO_PASSES: "yes"} if selection.has_two_passes else {}
-    if records:
-        check_fingerprint(app, job, journaled, extra)
-    elif resume:
-        output.reset_job()
-    if inputs.has_streams:
+
+class _Planner:
+    """The steps of `make_plan`. The constructor lists the inputs and reads the journal."""
+
+    def __init__(
+        self,
+        request: Request,
+        output: OutputDirectory,
+        resume: bool,
+        workers: int,
+        handover: Handover,
+        kept: tuple[tuple[str, str], ...],
+        reader: PlanReader,
+    ) -> None:
+        self._request, self._output, self._resume, self._workers = request, output, resume, workers
+        self._handover, self._kept, self._reader = handover, kept, reader
+        self._app = absolute_job_name(request.app)
+        self._selection = selection_for(request)
+        self._inputs = find_inputs(request.inputs, self._selection)
+        check_outside_output(self._inputs, output.path, request.out)
+        self._records = output.read_journal() if resume else ()
+        """The journal of the killed job, beginning with its `JobPlanned`; empty for a new job."""
+        self._journaled = dict(self._records[0].extra) if self._records else {}
+        """The fingerprint that the killed job has written to its journal; empty for a new job."""
+        self._fingerprint: dict[str, str] = {}
+        """The fingerprint of the job that is being planned. Several steps add entries to it."""
+        self._class = request.job or request.loaded or find_job_class(self._app)
+        if _TWO_PASSES in self._journaled:
+            self._selection = self._selection._replace(has_two_passes=True)
+
+    def plan(self) -> Plan:
+        """Run the steps of planning in order, and return the plan."""
+        job, options = self._create_job()
+        self._take_fingerprint(job)
+        if self._records:
+            check_fingerprint(self._app, job, self._journaled, self._fingerprint)
+        elif self._resume:
+            self._output.reset_job()
+        if self._inputs.has_streams:
+            self._save_pipes(job)
+        documents = self._inspect_inputs(job)
+        has_begun = bool(self._records or self._kept)
+        names = _display_names(job, self._inputs, self._journaled or dict(self._kept), has_begun)
+        draft = self._draft(job, options)
+        if self._has_old_journal():
+            splits = self._splits_of_old_journal(documents, names)
+        else:
+            splits = self._cut_splits(draft, documents, names)
+        comparison = compare_work(job, self._records, self._fingerprint, self._inputs)
+        if splits is None or not comparison.is_usable:
+            return self._start_over(has_other_splits=splits is None)
+        _save_for_workers(draft, self._output)
+        plan = draft._replace(
+            planned=self._records[0] if self._records else self._first_record(draft, names),
+            recovered=RecoveredJob(self._records[1:], resumed=bool(self._records)),
+            splits=splits,
+            warnings=comparison.warnings,
+        )
+        if self._workers > 1 and not self._request.is_on_spark:
+            return _with_room_for_decoders(plan)
+        return plan
+
+    def _has_old_journal(self) -> bool:
+        """Return whether the job that is resumed was begun by release 0.1 or 0.2."""
+        return bool(self._records) and "splits" not in self._journaled
+
+    def _create_job(self) -> tuple[Job, tuple[tuple[str, str], ...]]:
+        """Create the job and check it. Return it with the options that its workers will get.
+
+        A job that release 0.1 has begun keeps that release's hidden inputs and rule for words.
+        """
+        request, selection = self._request, self._selection._replace(input_count=len(self._inputs))
+        options = request.options + selection.options_for_workers()
+        if self._has_old_journal():
+            from engine.mapreduce.inputs import released_journals
+
+            if released_journals.is_from_e89d710(self._records[0]):
+                released_journals.add_hidden_files(self._inputs, self._records[0], request.inputs)
+                if self._class.options.get("words") == "marks":
+                    options = (("words", "letters"), *options)  # the only rule at that time
+        return _create_checked_job(self._class, self._app, options, request), options
+
+    def _take_fingerprint(self, job: Job) -> None:
+        """Fill in the entries of the fingerprint that are known before any input is read."""
+        form = output_format_of(self._request, job)
+        self._fingerprint = job_fingerprint(job, self._request, self._handover, form)
+        self._fingerprint["queries"] = checksum(ascii(self._inputs.queries).encode())
+        if self._selection.has_two_passes:
+            self._fingerprint[_TWO_PASSES] = "yes"
+
+    def _save_pipes(self, job: Job) -> None:
+        """Copy the inputs that can be read only once, such as pipes, into the job's folder."""
         from engine.mapreduce.inputs.spooling import spool_streams
 
-        reader.before_spooling(inputs)
-        folder = os.path.join(output.job_path, "inputs")
-        inputs = spool_streams(inputs, job, folder, planned=bool(records), resume=request.resume)
-    documents = DocumentReader(reading_of(job, extra["encoding"]), len(inputs) > 1)
-    documents.check_packages(inputs)
-    extra["inputs"] = inputs_checksum(inputs)
-    extra["workers"] = journaled.get("workers", str(planned_workers))
-    reading = documents.reading
-    if (reading.parquet_columns or reading.partition_columns) and not reading.batches:
-        from engine.mapreduce.inputs.records.named_columns import check_named_columns
+        self._reader.before_spooling(self._inputs)
+        folder = os.path.join(self._output.job_path, "inputs")
+        self._inputs = spool_streams(
+            self._inputs, job, folder, planned=bool(self._records), resume=self._request.resume
+        )
 
-        check_named_columns(type(job).__name__, inputs, documents)
-    if is_join(type(job)):
-        extra["sides"] = _plan_sides(job, request, inputs, documents)
-    names = _display_names(job, inputs, journaled or dict(kept), bool(records or kept))
-    memory = request.memory or default_memory(workers)
-    check_lemmas_fit(job, memory)
-    planned = JobPlanned(0, app, request.options, request.reducers, "", (), tuple(extra.items()))
-    draft = Plan(request, job, inputs, planned, RecoveredJob(()), memory, handover, (), options)
-    splits: Sequence[tuple[Any, ...]] | None
-    if is_released:
-        is_same = released_journals.has_same_inputs(records[0], inputs, documents)
-        check_same_request(request, records[0], is_same)
-        splits = released_journals.ranges_of(records[0], inputs, documents, names.name_of)
-    else:
-        if records:
-            check_same_request(request, records[0], journaled["inputs"] == extra["inputs"])
-        cutter = reader.cutter(draft, documents)
-        cut = Splits(inputs, split_bytes_of(job), int(extra["workers"]), cutter, names.name_of)
-        extra["splits"] = _splits_checksum(cut, extra.get(EXTRACTION, ""))
-        splits = cut if journaled.get("splits", extra["splits"]) == extra["splits"] else None
-    comparison = compare_work(job, records, extra, inputs)
-    if splits is None or not comparison.is_usable:
+    def _inspect_inputs(self, job: Job) -> DocumentReader:
+        """Check that the job can read its inputs, and add them to the fingerprint.
+
+        Returns the reader that is needed to cut the inputs into splits.
+        """
+        inputs, fingerprint = self._inputs, self._fingerprint
+        documents = DocumentReader(reading_of(job, fingerprint["encoding"]), len(inputs) > 1)
+        documents.check_packages(inputs)
+        fingerprint["inputs"] = inputs_checksum(inputs)
+        workers = self._workers
+        if depends_on_splits(job):
+            workers = max(FIXED_WORKERS, self._request.reducers)
+        fingerprint["workers"] = self._journaled.get("workers", str(workers))
+        reading = documents.reading
+        if (reading.parquet_columns or reading.partition_columns) and not reading.batches:
+            from engine.mapreduce.inputs.records.named_columns import check_named_columns
+
+            check_named_columns(type(job).__name__, inputs, documents)
+        if is_join(type(job)):
+            fingerprint["sides"] = _plan_sides(job, self._request, inputs, documents)
+        return documents
+
+    def _draft(self, job: Job, options: tuple[tuple[str, str], ...]) -> Plan:
+        """Return a plan that still lacks the splits, the key ranges and the job's number."""
+        request, extra = self._request, tuple(self._fingerprint.items())
+        memory = request.memory or default_memory(self._workers)
+        check_lemmas_fit(job, memory)
+        planned = JobPlanned(0, self._app, request.options, request.reducers, "", (), extra)
+        recovered = RecoveredJob(())
+        return Plan(
+            request, job, self._inputs, planned, recovered, memory, self._handover, (), options
+        )
+
+    def _cut_splits(
+        self, draft: Plan, documents: DocumentReader, names: DisplayNames
+    ) -> Sequence[tuple[Any, ...]] | None:
+        """Cut the inputs into splits. Return None if the killed job had cut them differently."""
+        fingerprint, journaled = self._fingerprint, self._journaled
+        if self._records:
+            has_same_inputs = journaled["inputs"] == fingerprint["inputs"]
+            check_same_request(self._request, self._records[0], has_same_inputs)
+        cutter, workers = self._reader.cutter(draft, documents), int(fingerprint["workers"])
+        splits = Splits(self._inputs, split_bytes_of(draft.job), workers, cutter, names.name_of)
+        fingerprint["splits"] = _splits_checksum(splits, fingerprint.get(EXTRACTION, ""))
+        if self._records and journaled["splits"] != fingerprint["splits"]:
+            return None
+        return splits
+
+    def _splits_of_old_journal(
+        self, documents: DocumentReader, names: DisplayNames
+    ) -> Sequence[tuple[Any, ...]] | None:
+        """Return the splits that a journal of release 0.1 or 0.2 lists; None to start over."""
+        from engine.mapreduce.inputs import released_journals
+
+        planned = self._records[0]
+        has_same_inputs = released_journals.has_same_inputs(planned, self._inputs, documents)
+        check_same_request(self._request, planned, has_same_inputs)
+        return released_journals.ranges_of(planned, self._inputs, documents, names.name_of)
+
+    def _start_over(self, *, has_other_splits: bool) -> Plan:
+        """Delete the work of the killed job, and plan the job again as a new one."""
+        output, handover, reader = self._output, self._handover, self._reader
         output.reset_job()
-        kept = tuple(item for item in journaled.items() if item[0] in KEPT and splits is None)
-        request = request._replace(job=cls, selection=selection)
-        return make_plan(request, output, False, workers, handover, kept=kept, reader=reader)
-    _save_for_workers(draft, output)
-    if records:
-        planned = records[0]
-    else:
-        extra |= {"given": json_text(names.roots())} if names.has_names else {}
-        extra |= dict(kept)
-        if job.total_order is True and "ranges" not in extra:
-            extra["ranges"] = _plan_ranges(draft, output, reader, names)
+        kept: tuple[tuple[str, str], ...] = ()
+        if has_other_splits:
+            kept = tuple(item for item in self._journaled.items() if item[0] in KEPT)
+        request = self._request._replace(job=self._class, selection=self._selection)
+        return make_plan(request, output, False, self._workers, handover, kept=kept, reader=reader)
+
+    def _first_record(self, draft: Plan, names: DisplayNames) -> JobPlanned:
+        """Return the first journal record of a new job. For `total_order`, sample the keys."""
+        fingerprint = self._fingerprint
+        if names.has_names:
+            fingerprint["given"] = json_text(names.roots())
+        fingerprint.update(self._kept)
+        if draft.job.total_order is True and "ranges" not in fingerprint:
+            fingerprint["ranges"] = _plan_ranges(draft, self._output, self._reader, names)
         number = int.from_bytes(os.urandom(8), "little")
-        scratch = _scratch_path(request, output, number)
-        planned = planned._replace(job=number, scratch=scratch, extra=tuple(extra.items()))
-    recovered = RecoveredJob(records[1:], resumed=bool(records))
-    plan = draft._replace(
-        planned=planned, recovered=recovered, splits=splits, warnings=comparison.warnings
-    )
-    return _with_room_for_decoders(plan) if workers > 1 and not request.is_on_spark else plan
+        scratch = _scratch_path(self._request, self._output, number)
+        return draft.planned._replace(job=number, scratch=scratch, extra=tuple(fingerprint.items()))
 
 
 def _splits_checksum(splits: Splits, extraction_version: str) -> str:

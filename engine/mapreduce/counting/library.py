@@ -15,8 +15,7 @@ from engine.kernels.frequencies import Batch
 from engine.mapreduce.counting.sorted_table import PIECE_ROWS
 from engine.mapreduce.counting.word_counts import WordCounts
 from engine.mapreduce.counting.work_folder import WorkFolder
-from engine.mapreduce.library import Path, as_text, input_names, selection_options
-from engine.mapreduce.request import Request
+from engine.mapreduce.library import Path, check_on, input_names, program_request, selection_options
 from engine.terminal import print_notice
 
 
@@ -44,67 +43,94 @@ def count(
 ) -> Any:
     """Count the words of files, folders, archives or URLs on every core.
 
-    Returns a `Counter` of words, most frequent first, or with `by` one of (group, word). With
-    `arrow` it returns a `pyarrow.Table` with the columns of `engine count --out`, which takes far
-    less memory. For a result that does not fit into memory, use that command.
+    Returns a `Counter` of words, most frequent first. With the option `by`, its keys are tuples
+    (group, word). With `arrow=True`, the result is a `pyarrow.Table` with the columns of
+    `engine count --out`, which takes far less memory. For a result that does not fit into memory,
+    use that command.
 
-    `top` limits the rows of each group, and `min_documents` leaves out those of fewer documents.
-    `against` is a corpus to compare with, and `collocations` ranks pairs of words; both require
-    `arrow`. `stop_words` is a language, a file or the words themselves. `lemmas` is a file, or a
-    dict with the lemma of each form. `options` are the flags of `engine count` for words and
-    fields, such as `lower=True`, `ngram="1-3"`, `field="text"` or `by="document"`. The other
-    arguments are those of `run`.
+    * `top` limits the number of rows, in each group if there are groups.
+    * `min_documents` leaves out the words that occur in fewer documents.
+    * `against` is a second corpus to compare with, and `collocations` ranks pairs of words. Both
+      require `arrow=True`.
+    * `stop_words` is a language, a file, or the words themselves.
+    * `lemmas` is a file, or a dict that maps each form to its lemma.
+    * `options` are the flags of `engine count` for words and fields, such as `lower=True`,
+      `ngram="1-3"`, `field="text"` or `by="document"`.
+    * The other arguments mean the same as for `run`.
 
-    Raises an `engine.errors.EngineError`; warnings go to stderr.
+    Raises an `engine.errors.EngineError`. Warnings are printed to stderr.
     """
     others = input_names([against or ()])
-    if others and not arrow:
-        raise UsageError("A comparison has several figures for each word; add arrow=True.")
-    if collocations and not arrow:
-        raise UsageError("Collocations have several scores for each pair; add arrow=True.")
+    if not arrow:
+        _check_fits_counter(is_comparison=bool(others), collocations=collocations)
     _check_limits(top=top, min_documents=min_documents)
-    if not isinstance(on, str) and not hasattr(on, "createDataFrame"):
-        raise UsageError(f"on is a SparkSession, or a text as for --on, not {on!r:.80}.")
+    check_on(on)
     if arrow and find_spec("pyarrow") is None:  # it is not imported yet, since workers are forked
         raise UsageError(f"arrow=True needs pyarrow; {install_advice('parquet')}")
-    request = Request(
+    request = program_request(
         "wordcount",
-        input_names(inputs),
-        "",
+        inputs=input_names(inputs),
         options=selection_options(include, exclude, skip_unreadable),
         workers=workers,
         reducers=reducers or 0,
-        on=on if isinstance(on, str) else "spark",
-        spark_session=None if isinstance(on, str) else on,
-        spark_settings=as_text(conf),
-        fork=True,
+        on=on,
+        conf=conf,
         memory=memory,
-        scratch=None if scratch is None else os.fspath(scratch),
+        scratch=scratch,
         skip_bad=skip_bad,
         encoding=encoding,
     )
     with WorkFolder(None, request) as folder:
-        if isinstance(stop_words, str | os.PathLike | None):
-            options["stop_words"] = stop_words
-        elif listed := list(map(str, stop_words)):
-            options["stop_words"] = _saved_list(folder, "stop-words.json", listed)
-        if isinstance(lemmas, Mapping):
-            _check_lemmas(lemmas)
-            lemmas = _saved_list(folder, "lemmas.json", dict(lemmas))
-        options["lemmas"] = lemmas
+        options |= _word_list_options(folder, stop_words, lemmas)
         request = request._replace(options=(*request.options, *_job_options(options)))
         counts = WordCounts(
             request, others, collocations=bool(collocations), min_documents=min_documents or 1
         )
-        with counts.session():
-            counts.run(folder)
-            for warning in counts.warnings():
-                print_notice(warning)
-            if not arrow:
-                return _counter(counts.batches(top))
-            from engine.mapreduce.counting.arrow_tables import arrow_table
+        return _run_and_collect(counts, folder, top, arrow=arrow)
 
-            return arrow_table(counts.columns, counts.batches(top, PIECE_ROWS))
+
+def _check_fits_counter(*, is_comparison: bool, collocations: bool) -> None:
+    """Raise UsageError if the result has several numbers per key, which a `Counter` cannot hold."""
+    if is_comparison:
+        raise UsageError("A comparison has several figures for each word; add arrow=True.")
+    if collocations:
+        raise UsageError("Collocations have several scores for each pair; add arrow=True.")
+
+
+def _word_list_options(
+    folder: WorkFolder,
+    stop_words: Path | Iterable[str] | None,
+    lemmas: Path | Mapping[str, str] | None,
+) -> dict[str, object]:
+    """Return the job's options `stop_words` and `lemmas`.
+
+    The job reads both from files, so words that the caller has in memory are saved in `folder`.
+    """
+    options: dict[str, object] = {}
+    if isinstance(stop_words, str | os.PathLike | None):
+        options["stop_words"] = stop_words
+    elif listed := list(map(str, stop_words)):
+        options["stop_words"] = _saved_list(folder, "stop-words.json", listed)
+    if isinstance(lemmas, Mapping):
+        _check_lemmas(lemmas)
+        lemmas = _saved_list(folder, "lemmas.json", dict(lemmas))
+    options["lemmas"] = lemmas
+    return options
+
+
+def _run_and_collect(
+    counts: WordCounts, folder: WorkFolder, top: int | None, *, arrow: bool
+) -> Any:
+    """Run the count, print its warnings, and return its rows as an Arrow table or a `Counter`."""
+    with counts.session():
+        counts.run(folder)
+        for warning in counts.warnings():
+            print_notice(warning)
+        if not arrow:
+            return _counter(counts.batches(top))
+        from engine.mapreduce.counting.arrow_tables import arrow_table
+
+        return arrow_table(counts.columns, counts.batches(top, PIECE_ROWS))
 
 
 def _check_limits(**limits: object) -> None:

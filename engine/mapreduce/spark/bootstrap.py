@@ -1,7 +1,12 @@
-"""The function that PySpark sends to executors. It gets the engine from the job's archive.
+"""The function that PySpark sends to executors, which imports engine from the job's archive.
 
-PySpark sends it by value, so it may use nothing of this package but plain data. Spark's own ways
-to send files would stay in the caller's session for good.
+Executors need no installation of engine. Spark's own ways to send files are not used, since the
+files would stay in the caller's session for good.
+
+PySpark sends a nested function with its code, but a function or class at the top level of a module
+only by its name, which an executor without engine could not import. So each step is a nested
+function, which a `_make_…` function creates on the driver. A nested function may use the standard
+library, plain data and other nested functions, but no function or class of engine.
 """
 
 from __future__ import annotations
@@ -20,16 +25,44 @@ from engine.mapreduce.spark.messages import SENTENCE_MARK, SHARED_STORAGE, Archi
 
 
 def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iterator[Any]]:
-    """Return the function for `mapInArrow`, which calls `run_tasks` with the `arguments`."""
-    path, digest, library = archive
-    shown, wanted = public_name(path), sysconfig.get_config_var("EXT_SUFFIX")
-    version, built_for = __version__, sysconfig.get_platform()
-    remote_packages = " and ".join(PACKAGES["remote"])
+    """Return the function that Spark's `mapInArrow` runs as a task.
+
+    On an executor, it unpacks the job's archive and imports engine from it, unless an earlier task
+    has done so. Then it calls `tasks.run_tasks` with the `arguments`.
+    """
+    _, digest, library = archive
+    unpack, import_engine = _make_unpack(archive), _make_import_engine(library)
+
+    def run(batches: Iterable[Any]) -> Iterator[Any]:
+        from pyspark import SparkFiles
+
+        root = os.path.realpath(f"{SparkFiles.getRootDirectory()}/engine-{digest[:16]}")
+        if not os.path.isdir(root):
+            unpack(root)
+        if getattr(sys.modules.get("engine"), "_archive_library", "") != library:
+            import_engine(f"{root}/lib")
+        from engine.mapreduce.spark.tasks import run_tasks
+
+        return run_tasks(root, batches, *arguments)
+
+    return run
+
+
+def _make_failure() -> Callable[[str], Exception]:
+    """Return a function that builds an error for the user, which names the executor's host."""
 
     def failure(text: str) -> Exception:
         import socket
 
         return RuntimeError(f"{SENTENCE_MARK}An executor on {socket.gethostname()} {text}")
+
+    return failure
+
+
+def _make_download(path: str) -> Callable[[], Any]:
+    """Return a function with which an executor opens the archive at this path or URL."""
+    failure, shown = _make_failure(), public_name(path)
+    remote_packages = " and ".join(PACKAGES["remote"])
 
     def download() -> Any:
         if "://" not in path:
@@ -47,6 +80,14 @@ def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iter
         except Exception as error:
             advice = "give the executors credentials, as with spark.executorEnv.AWS_ACCESS_KEY_ID"
             raise failure(f"cannot read {shown} ({type(error).__name__}); {advice}.") from None
+
+    return download
+
+
+def _make_unpack(archive: ArchiveFile) -> Callable[[str], None]:
+    """Return a function with which an executor verifies the archive and unpacks it to a folder."""
+    failure, download = _make_failure(), _make_download(archive.path)
+    shown, digest = public_name(archive.path), archive.digest
 
     def unpack(root: str) -> None:
         import hashlib
@@ -70,6 +111,16 @@ def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iter
                 if not os.path.isdir(root):  # else another task was faster
                     raise
 
+    return unpack
+
+
+def _make_load_error() -> Callable[[str], str]:
+    """Return a function that tries to load the compiled kernels in a folder on an executor.
+
+    That function returns the reason why they cannot be loaded, or "" if they can.
+    """
+    wanted, built_for = sysconfig.get_config_var("EXT_SUFFIX"), sysconfig.get_platform()
+
     def load_error(kernels: str) -> str:
         import ctypes
 
@@ -82,6 +133,17 @@ def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iter
         except OSError as error:
             return str(error).rpartition(": ")[2].partition(" (required by")[0]
         return ""
+
+    return load_error
+
+
+def _make_import_engine(library: str) -> Callable[[str], None]:
+    """Return a function with which an executor imports engine from the unpacked archive.
+
+    If the archive's kernels do not load there, it uses the executor's own installation of the same
+    version. It marks the imported package with `library`, the digest of the archive's engine.
+    """
+    failure, load_error, version = _make_failure(), _make_load_error(), __version__
 
     def import_engine(folder: str) -> None:
         if reason := load_error(f"{folder}/engine/kernels"):
@@ -106,19 +168,7 @@ def task_function(archive: ArchiveFile, *arguments: Any) -> Callable[[Any], Iter
         finally:
             sys.path[:] = [entry for entry in sys.path if entry != folder]
 
-    def run(batches: Iterable[Any]) -> Iterator[Any]:
-        from pyspark import SparkFiles
-
-        root = os.path.realpath(f"{SparkFiles.getRootDirectory()}/engine-{digest[:16]}")
-        if not os.path.isdir(root):
-            unpack(root)
-        if getattr(sys.modules.get("engine"), "_archive_library", "") != library:
-            import_engine(f"{root}/lib")
-        from engine.mapreduce.spark.tasks import run_tasks
-
-        return run_tasks(root, batches, *arguments)
-
-    return run
+    return import_engine
 
 
 def with_fsspec_settings(
