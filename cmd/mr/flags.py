@@ -267,7 +267,9 @@ def _name_and_value(text: str) -> tuple[str, str]:
 
 def _option_text(value: object) -> str:
     """Return the value of a flag as that of an option; those of a repeated flag are lines."""
-    return "yes" if value is True else "\n".join(value) if isinstance(value, list) else str(value)
+    if value is True:
+        return "yes"
+    return "\n".join(value) if isinstance(value, list) else str(value)
 
 
 def fix_hash_seed(flags: Namespace) -> None:

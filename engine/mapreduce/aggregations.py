@@ -139,10 +139,13 @@ class Aggregate(BuiltInAggregation):
 
 def _row_of(split: Split) -> Row:
     layout, columns = split
-    return layout, *[
-        1 if one.kernel == "count" else None if item is None else one.partial(item)
-        for one, item in columns
-    ]
+    row: list[Any] = [layout]
+    for aggregation, item in columns:
+        if aggregation.kernel == "count":
+            row.append(1)
+        else:
+            row.append(None if item is None else aggregation.partial(item))
+    return tuple(row)
 
 
 def as_rows(layout: Row, columns: Iterable[list[Any]]) -> list[Row]:

@@ -79,8 +79,9 @@ def _partials(aggregation: Any, values: Any, groups: RowGroups, known: dict[int,
 
 
 def _scaled(sums: Partials, kind: Any) -> Partials:
-    for one in sums if types.is_decimal(kind) else ():
-        one[1:] = [Decimal(f"{part}E{-kind.scale}") for part in one[1:]]
+    if types.is_decimal(kind):
+        for one in sums:
+            one[1:] = [Decimal(f"{part}E{-kind.scale}") for part in one[1:]]
     return sums
 
 

@@ -108,5 +108,5 @@ def _names_of(keys: list[Any], classes: set[type]) -> set[str]:
 def _type_name(key: Any) -> str:
     """Return a name that a type shares with its subclasses, since their keys are equal."""
     bases = (one for one in type(key).__mro__[:-1] if one.__module__ in ("builtins", "datetime"))
-    zone = " with time zone" * (getattr(key, "tzinfo", None) is not None)
+    zone = "" if getattr(key, "tzinfo", None) is None else " with time zone"
     return next(bases, type(key)).__name__ + zone

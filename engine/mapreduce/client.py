@@ -194,7 +194,7 @@ def _may_be_replaced(request: Request, error: str) -> bool:
     The job has then ended before its decoder could notice that.
     """
     selection = selection_for(request)
-    if ".tar" not in error and ".tgz/" not in error:
+    if selection.has_two_passes or (".tar" not in error and ".tgz/" not in error):
         return False
     from contextlib import suppress
 
@@ -202,7 +202,7 @@ def _may_be_replaced(request: Request, error: str) -> bool:
 
     names = [name for name in request.inputs if name != "-" and not is_url(name)]
     with suppress(EngineError):
-        for entry in () if selection.has_two_passes else find_inputs(names, selection):
+        for entry in find_inputs(names, selection):
             if f"{entry.path}/" in error and entry.size <= _SEARCHED_BYTES_MAX:
                 return has_replaced_members(entry.path)
     return False

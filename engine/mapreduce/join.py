@@ -155,8 +155,12 @@ def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
 def _type_name(key: Any) -> str:
     """Return a name that differs for types whose keys are never equal."""
     if type(key) is tuple:  # only its first items, since the number of counters is limited
-        return f"({', '.join([type(item).__name__ for item in key[:4]] + ['…'] * (len(key) > 4))})"
-    return type(key).__name__ + " with time zone" * (getattr(key, "tzinfo", None) is not None)
+        names = [type(item).__name__ for item in key[:4]]
+        if len(key) > 4:
+            names.append("…")
+        return f"({', '.join(names)})"
+    zone = "" if getattr(key, "tzinfo", None) is None else " with time zone"
+    return type(key).__name__ + zone
 
 
 # --- interface for the engine --------------------------------------------------------------------

@@ -102,7 +102,8 @@ class Result(Closeable):
             first = [f"{record!r:.80}" for record in islice(self, PREVIEW_RECORDS + 1)]
         except (EngineError, OSError):
             return f"<Result in {self.summary.output}, counters={self.counters}>"
-        first[PREVIEW_RECORDS:] = ["…"] * (len(first) > PREVIEW_RECORDS)
+        if len(first) > PREVIEW_RECORDS:
+            first[-1] = "…"
         return f"<Result [{', '.join(first)}], counters={self.counters}>"
 
     def close(self) -> None:
@@ -426,7 +427,7 @@ def selection_options(
                 f"include and exclude are patterns such as '*.txt', not {given!r:.80}."
             )
         texts.append("\n".join(patterns))
-    named = zip(SELECTION_OPTIONS, [*texts, "yes" * bool(skip_unreadable)], strict=True)
+    named = zip(SELECTION_OPTIONS, [*texts, "yes" if skip_unreadable else ""], strict=True)
     return tuple(option for option in named if option[1])
 
 

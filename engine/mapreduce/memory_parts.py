@@ -111,14 +111,8 @@ def _table_parts(table: Any, as_parquet: bool) -> Parts:
         parquet.write_table(table, file := BytesIO(), row_group_size=1 << 16)
         yield 0, file.getvalue()
     elif not len(table):
-        yield (
-            0,
-            ipc_bytes(
-                pa.record_batch(
-                    [pa.nulls(0, one.type) for one in table.schema], schema=table.schema
-                )
-            ),
-        )
+        columns = [pa.nulls(0, one.type) for one in table.schema]
+        yield 0, ipc_bytes(pa.record_batch(columns, schema=table.schema))
     else:
         # Each part repeats the dictionaries, such as the categories of pandas.
         most = (table.nbytes + PART_BYTES) * 2 // (table.slice(0, 1).nbytes + 1)

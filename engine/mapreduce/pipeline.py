@@ -201,7 +201,9 @@ class _PipelineRun:
             step=(number, number + len(self._steps) - index - 1),
             skip_bad=max(0, request.skip_bad - sum(done.skipped for done in self._summaries)),
         )
-        if flow := self._runs[-1] if index == len(place.written) else self._flow:
+        is_final_copy = index == len(place.written)  # the step that is added after a last loop
+        flow = self._runs[-1] if is_final_copy else self._flow
+        if flow:
             request = request._replace(inputs=(flow.output,), input_lists=())
             request = request if index in self._further else request._replace(encoding="")
         if place.further is None:
@@ -215,9 +217,9 @@ class _PipelineRun:
 
     def _inputs_digest(self, index: int) -> str:
         """Return the digest of those inputs of the pipeline that a step reads."""
-        names = self._request.inputs * self._places[index].reads_input + self._further.get(
-            index, ()
-        )
+        names = self._further.get(index, ())
+        if self._places[index].reads_input:
+            names = self._request.inputs + names
         if not names:
             return ""
         selection = self._request.selection
@@ -246,7 +248,9 @@ class _PipelineRun:
         """Replace the manifest of the last step by that of the whole pipeline."""
         manifest = self._folder.finished(summary.output)
         assert manifest is not None
-        first = (self._runs and self._folder.finished(self._runs[0].output)) or manifest
+        first = manifest
+        if self._runs:
+            first = self._folder.finished(self._runs[0].output) or manifest
         manifest |= {name: first[name] for name in ("inputs", "bytes", "records")}
         manifest |= {"app": absolute_job_name(self._request.app), "skipped": summary.skipped}
         manifest["steps"] = len(self._summaries)

@@ -71,7 +71,8 @@ def member_text(page: Sequence[int]) -> str:
     """Return a remark with the name from `show_member`, or ""."""
     size = 0 if page[KEY_SIZE] & 0xFF else page[KEY_SIZE] >> 8
     data = struct.pack(f"={PAGE_WORDS - KEY}Q", *page[KEY:PAGE_WORDS])[:size]
-    return f" (in {'…' * (size > len(data))}{data.decode('utf-8', 'ignore')})" if size else ""
+    ellipsis = "…" if size > len(data) else ""
+    return f" (in {ellipsis}{data.decode('utf-8', 'ignore')})" if size else ""
 
 
 def key_text(page: Sequence[int]) -> str:

@@ -88,7 +88,8 @@ class StepRecords:
         if record and is_finished:
             is_valid = self._compare_program(number, step, has_same_digest=is_valid)
         if not is_valid:
-            if not (is_valid := self.is_released and not record):
+            is_valid = self.is_released and not record  # release 0.3 wrote no records
+            if not is_valid:
                 self.discard(number)
             record = [digest, os.urandom(8).hex().encode(), self._sources]
             self._folder.write(name, b" ".join(record))
@@ -135,7 +136,9 @@ def inputs_digest(inputs: InputList) -> str:
     digest = sha256(ascii(inputs.queries).encode())
     for entry in inputs:
         # The versions that HTTP servers report differ for equal contents.
-        version = () if entry.is_stream else entry.size if is_http(entry.path) else entry.identity
+        version: object = entry.size if is_http(entry.path) else entry.identity
+        if entry.is_stream:
+            version = ()
         digest.update(ascii((entry.path, version)).encode())
     return digest.hexdigest()
 

@@ -38,7 +38,8 @@ class StoreUrl(Record):
         from urllib.parse import quote
 
         cluster = quote(os.fsencode(self.cluster), safe="/:,[]")
-        return SCHEME + cluster + (f"?prefix={quote(self.prefix, safe='/:')}" * bool(self.prefix))
+        query = f"?prefix={quote(self.prefix, safe='/:')}" if self.prefix else ""
+        return SCHEME + cluster + query
 
 
 def is_store_url(text: str) -> bool:

@@ -129,8 +129,10 @@ def _create_token(output: OutputDirectory, request: Request) -> str | None:
 
 
 def _print_join_flags(request: Request, listener: Listener, token: str | None) -> None:
-    credentials = (
-        " --keys KEYS" if request.keys else f" --token {quote_path(token)}" if token else ""
-    )
+    credentials = ""
+    if request.keys:
+        credentials = " --keys KEYS"
+    elif token:
+        credentials = f" --token {quote_path(token)}"
     address = request.advertise or listener.address
     print_notice(f"join with --join {quote(address)}{credentials}")

@@ -75,7 +75,9 @@ def _frequency(character: str) -> float:
     """Estimate how often a character follows the previous one of a literal."""
     if character.isupper() or character == "\u0131":
         return 0.03
-    return 0.3 if character == " " else 0.15 if character.islower() else 0.07
+    if character == " ":
+        return 0.3
+    return 0.15 if character.islower() else 0.07
 
 
 _Run = list[_Choice]

@@ -73,7 +73,11 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
     lower, language = text_option(job, "lower"), text_option(job, "language")
     if lower and fold_case:
         raise UsageError("--lower and --fold-case exclude each other; give --lower for a table.")
-    case = "lower" if lower else "fold" if fold_case else "keep"
+    case = "keep"
+    if lower:
+        case = "lower"
+    elif fold_case:
+        case = "fold"
     words, pattern = job.settings["words"], text_option(job, "word_pattern")
     if pattern is not None:
         _check_pattern(pattern)

@@ -101,9 +101,8 @@ class WordJob(TextJob):
         self._engine_rule = word_rule_of(self, fold_case)
         has_text = self.records in _TEXT_RECORDS or text_option(self, "field")
         if has_text and not has_own_methods(type(self)):
-            vars(self)["_engine_word_rule"] = (
-                self._engine_rule
-            )  # for the executor, in place of `map`
+            # The executor applies this rule with its kernels, and never calls `map`.
+            vars(self)["_engine_word_rule"] = self._engine_rule
 
     def _engine_choose_records(self) -> None:
         """Give a `map` in Python all lines of an n-gram at once; kernels cut documents anyway."""
@@ -274,7 +273,8 @@ def _word_splitter(job: WordJob) -> Find:
         return lambda text: words(job.folded(text), job.settings["words"])
     from engine.mapreduce.apps.word_finder import WordFinder
 
-    finder = WordFinder(rule._replace(sizes=(1, 1), pattern=rule.pattern and r"\S+", numbers=True))
+    pattern = r"\S+" if rule.pattern else ""
+    finder = WordFinder(rule._replace(sizes=(1, 1), pattern=pattern, numbers=True))
     finder.path = "The list of --stop-words"
     return finder.find
 

@@ -83,5 +83,6 @@ def _matches(pattern: list[str], parts: list[str]) -> bool:
         return _matches(pattern[1:], parts) or (
             not is_hidden(part) and _matches(pattern, parts[1:])
         )
-    is_same = first == part or (fnmatchcase(part, first) and is_hidden(part) <= is_hidden(first))
+    may_match = is_hidden(first) or not is_hidden(part)  # as in a shell, * skips hidden names
+    is_same = first == part or (may_match and fnmatchcase(part, first))
     return is_same and _matches(pattern[1:], parts[1:])

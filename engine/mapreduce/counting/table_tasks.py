@@ -136,7 +136,9 @@ def _write(
     first_rows: list[tuple[Any, ...]] = []
 
     def batches(count: int) -> Iterator[frequencies.Batch]:
-        for batch in read_batches(table, count, batch_rows) if table else ():
+        if not table:
+            return
+        for batch in read_batches(table, count, batch_rows):
             if is_first:
                 wanted = min(len(batch), FIRST_ROWS - len(first_rows))
                 first_rows.extend(map(batch.row, range(wanted)))

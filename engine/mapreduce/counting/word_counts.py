@@ -81,8 +81,10 @@ class WordCounts:
         if "-" in request.inputs and "-" in against:
             raise UsageError("Standard input can be only one of the corpora; save the other one.")
         request = request._replace(options=tuple(options.items()))
-        self.requests = [request, request._replace(inputs=against)][: 1 + bool(against)]
+        self.requests = [request]
         """The job of each corpus."""
+        if against:
+            self.requests.append(request._replace(inputs=against))
         self.summaries: list[Summary] = []
         self._stop_words = 0
         self._tables: dict[TableSource, SortedTable] = {}
@@ -178,7 +180,7 @@ class WordCounts:
             has_groups=self.by is not None,
             by_size="-" in self._ngram,
             min_count=self.min_count if corpus is None else 1,
-            top=top and min(top, _NUMBER_MAX),
+            top=None if top is None else min(top, _NUMBER_MAX),
             min_documents=self.min_documents if corpus is None else 1,
             collocations=self.collocations,
             stop_words=self._stop_words if self.collocations else 0,
@@ -336,6 +338,7 @@ def _saved_summary(request: Request, path: str) -> Summary | None:
     files += [*options.get("stop_words", "").split("\n"), options.get("lemmas", "")]
     saved_at = os.stat(path).st_mtime_ns
     changed = (one for one in files if os.path.isfile(one) and os.stat(one).st_ctime_ns > saved_at)
-    if what := "--encoding" if encoding != request.encoding else next(changed, ""):
+    what = "--encoding" if encoding != request.encoding else next(changed, "")
+    if what:
         raise RefusedError(f"{what} has changed since the count began; start over with --force.")
     return summary._replace(warnings=tuple(summary.warnings), samples=tuple(summary.samples))

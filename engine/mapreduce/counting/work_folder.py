@@ -65,8 +65,11 @@ class WorkFolder:
 
     def __init__(self, result: str | None, request: Request) -> None:
         self._result_url = result if result and is_url(result) else None
-        self._result = result and (public_name if self._result_url else os.path.realpath)(result)
-        self._scratch = request.scratch and without_file_scheme(request.scratch)
+        self._result, self._scratch = result, request.scratch
+        if result:
+            self._result = public_name(result) if self._result_url else os.path.realpath(result)
+        if request.scratch:
+            self._scratch = without_file_scheme(request.scratch)
         self._resume, self._force = request.resume, request.force
         self._remote_parent = self._choose_remote_parent(request.is_on_spark)
         self._remote: RemoteWork | None = None

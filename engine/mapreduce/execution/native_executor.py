@@ -105,9 +105,10 @@ class NativeExecutor(CountExecutor):
         if not task.start:
             with open(path, "rb", buffering=0) as file:
                 self._report.inspect(self.job, task.path, file.read(INSPECTED_BYTES))
-        for block in self._input.blocks(task, self._block_bytes) if is_malformed else ():
-            if not is_utf8(block.data):
-                self._report.note_malformed(block)
+        if is_malformed:
+            for block in self._input.blocks(task, self._block_bytes):
+                if not is_utf8(block.data):
+                    self._report.note_malformed(block)
         return True
 
     def _text_of(self, block: Block) -> bytes:

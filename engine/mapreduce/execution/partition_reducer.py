@@ -43,7 +43,7 @@ class PartitionReducer:
 
             load_layout(self._job, self._parts_path)
         row = form.row_function(self._job)
-        aggregation: Any = isinstance(self._job.reduce, Aggregation) and self._job.reduce
+        aggregation: Any = self._job.reduce if isinstance(self._job.reduce, Aggregation) else None
         loop = ReduceLoop(
             self._reader,
             (aggregation or self._job).reduce,
@@ -53,7 +53,7 @@ class PartitionReducer:
             writer.flush,
             self._prepare if self._skip or self._skip_bad or self._job.secondary_sort else None,
             self._check_files,
-            aggregation and aggregation.kernel in ("sum", "count"),
+            aggregation is not None and aggregation.kernel in ("sum", "count"),
         )
         try:
             while failed := _run_until_failure(loop, form.name == "text"):

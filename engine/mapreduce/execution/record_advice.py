@@ -30,7 +30,7 @@ def record_advice(block: Block, record: Any, error: BaseException) -> str:
     if document.path.lower().endswith(".zip"):
         return 'a zip file with one member is read by its own name; set records, such as "csv"'
     advice = format_advice(document.path, LINES)
-    return advice and f"the file is read as lines of text{advice}"
+    return f"the file is read as lines of text{advice}" if advice else ""
 
 
 def _missing_key(block: Block, record: dict[Any, Any], key: Any) -> str:

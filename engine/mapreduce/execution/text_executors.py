@@ -46,7 +46,9 @@ class _TextExecutor(PythonExecutor):
         else:
             text = block.data
             rest = text[text.rfind(b"\n") + 1 :]
-            records = count_lines(text) + bool(rest.replace(BYTE_ORDER_MARK.encode(), b""))
+            records = count_lines(text)
+            if rest.replace(BYTE_ORDER_MARK.encode(), b""):  # a last line without a line end
+                records += 1
         self._records += records
         return text
 

@@ -97,10 +97,13 @@ def sample_ranges(
         if found is None:
             return ()  # the workers will report why the job does not start
         sample += [(key, weight) for keys in found for key, weight in keys]
-        kills += killed
+        done += len(found)
+        if killed:
+            kills += 1
+        else:
+            done += 1  # skips the place at which the process has crashed or hung
         if kills > RETRIES:
             raise JobFailed(f"The process that samples the keys was killed {kills} times.")
-        done += len(found) + (not killed)  # without the place that crashed or hung
     return _quantiles(sorted(sample), config.partitions)
 
 

@@ -153,8 +153,10 @@ class ProgressMeter:
                     continue
                 start, done = self._spans.get(number, (0, 0))
                 if number in worker.in_flight:
-                    on_page = worker.position[progress.ATTEMPT] == number
-                    done = min(done, self._position(worker.position, start, committed) * on_page)
+                    if worker.position[progress.ATTEMPT] == number:
+                        done = min(done, self._position(worker.position, start, committed))
+                    else:
+                        done = 0  # the worker has not begun this split
                 by_split[attempt.item] = max(done, by_split.get(attempt.item, 0))
         return min(self.bytes_total, self._committed_bytes() + sum(by_split.values()))
 

@@ -85,7 +85,8 @@ class WorkerUsage:
             row |= _NOT_RUNNING
             return
         seconds, row["resident_bytes"], row["peak_bytes"] = usage
-        row["cpu_seconds"] = round(seconds - self._own_seconds * (pid == os.getpid()), 2)
+        before_step = self._own_seconds if pid == os.getpid() else 0.0
+        row["cpu_seconds"] = round(seconds - before_step, 2)
         then, before = self._earlier.setdefault(node, (now, seconds))
         if now - then >= SAMPLE_SECONDS / 2:  # the system counts in steps of 10 ms
             row["cpu"] = round((seconds - before) / (now - then), 2)

@@ -62,7 +62,8 @@ def _array_of(values: list[Any], kind: Any) -> Any:
         names = {"names": list(fields)} if kind is None else {"fields": list(kind)}
         return pa.StructArray.from_arrays(parts, mask=nulls, **names)
     if isinstance(kind, pa.ListType | None) and all(isinstance(v, list | tuple) for v in present):
-        items = _array_of([item for one in present for item in one], kind and kind.value_type)
+        item_kind = None if kind is None else kind.value_type
+        items = _array_of([item for one in present for item in one], item_kind)
         offsets = list(accumulate((len(one or ()) for one in values), initial=0))
         return pa.ListArray.from_arrays(offsets, items, kind, mask=nulls)
     if isinstance(kind, pa.TimestampType) or any(isinstance(one, datetime) for one in present):

@@ -37,7 +37,9 @@ def csv_lines(columns: Sequence[Any], special: str) -> bytes:
     for column in columns:
         cells = column.fill_null("")
         if len(columns) == 1 or _has_any(cells, special.encode()):
-            pattern = f"[{special}]" + "|^$" * (len(columns) == 1)  # readers skip an empty line
+            pattern = f"[{special}]"
+            if len(columns) == 1:
+                pattern += "|^$"  # an empty cell is quoted too, since readers skip an empty line
             quoted = _join('"', compute.replace_substring(cells, '"', '""'), '"')
             cells = compute.if_else(compute.match_substring_regex(cells, pattern), quoted, cells)
         parts += [cells, ","]

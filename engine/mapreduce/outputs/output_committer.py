@@ -47,8 +47,9 @@ if TYPE_CHECKING:
     from engine.mapreduce.messages import Publish
 
 MANIFEST = "manifest.json"
-MANIFESTS = (MANIFEST, f"_{MANIFEST}")
+HIDDEN_MANIFEST = f"_{MANIFEST}"
 """Readers of a Parquet dataset fail on any other file, unless its name begins with "_" or "."."""
+MANIFESTS = (MANIFEST, HIDDEN_MANIFEST)
 HIDDEN, BESIDE = "hidden", "beside"
 """Values of `--manifest`."""
 OUTPUT_PREFIX = "mr-out-"
@@ -450,7 +451,8 @@ def _manifest_entry(part: Part, form: OutputFormat) -> dict[str, Any]:
 
 def manifest_name(manifest: dict[str, Any]) -> str:
     """Return the name of the file for a manifest that is inside its folder."""
-    return MANIFESTS["manifest" in manifest or format_of_manifest(manifest).name == "parquet"]
+    is_hidden = "manifest" in manifest or format_of_manifest(manifest).name == "parquet"
+    return HIDDEN_MANIFEST if is_hidden else MANIFEST
 
 
 def path_beside(folder: str) -> str:

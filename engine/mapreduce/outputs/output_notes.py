@@ -87,7 +87,9 @@ def revise_layout(notes: Collection[str], parts_path: str) -> bool:
     )
     if not is_wrong and not (KEYED in notes and KEYLESS in notes):
         return False
-    shown = [KEYED] * (KEYED in notes) + [f"{NAMED}{width}"] * (width is not None)
+    shown = [KEYED] if KEYED in notes else []
+    if width is not None:
+        shown.append(f"{NAMED}{width}")
     write_atomically(os.path.join(parts_path, LAYOUT_FILE), "\n".join(shown).encode())
     return True
 
@@ -126,11 +128,10 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
             "nanoseconds, declare it in output_columns as str."
         )
     if changed := min(_changed_key_types(notes), default=None):
+        example = ', in pandas with .astype("Int64")' if changed == ("int", "float") else ""
         yield (
             f"the keys of map_batch are {changed[0]} in some batches and {changed[1]} in others, "
-            "and keys of different types are different groups; convert them to one type"
-            + ', in pandas with .astype("Int64")' * (changed == ("int", "float"))
-            + "."
+            f"and keys of different types are different groups; convert them to one type{example}."
         )
     if TWO_TUPLES in notes:
         yield (

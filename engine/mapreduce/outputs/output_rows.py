@@ -235,8 +235,9 @@ def json_row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
         return lambda key, value: json_bytes(build_row(key, value))
 
     def encode_row(key: Any, value: Any) -> bytes:
-        is_row = key is None and type(value) is dict
-        return (is_row and plain_json(value)) or json_bytes(build_row(key, value))
+        if key is None and type(value) is dict and (line := plain_json(value)):
+            return line
+        return json_bytes(build_row(key, value))
 
     return encode_row
 
@@ -259,7 +260,9 @@ def cell_text(value: Any) -> str:
     if type(value) is int:
         return str(value)
     plain = to_json(value)
-    return plain if type(plain) is str else "" if plain is None else _encode_json(plain)
+    if type(plain) is str:
+        return plain
+    return "" if plain is None else _encode_json(plain)
 
 
 def to_json(value: Any) -> Any:

@@ -129,8 +129,9 @@ def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compressi
     groups = chain.from_iterable(map(_with_one_dictionary, _row_groups(tables, _CHUNK_BYTES)))
     first = next(groups, None)
     with _writer(target, schema.with_metadata(_OF_TABLES), compression, _encodings(first)) as file:
-        for group in chain([first], groups) if first else ():
-            file.write_table(group)
+        if first:
+            for group in chain([first], groups):
+                file.write_table(group)
 
 
 def _with_one_dictionary(group: Any) -> list[Any]:
@@ -276,7 +277,9 @@ def common_columns(layouts: dict[int, Columns], fetch: Callable[[int], str]) -> 
         check_column_count(len(kinds))
     # Kinds alone do not show whether a double holds the integers of another file.
     mixed = [name for name, some in kinds.items() if len(some - {"null"}) > 1 and "str" not in some]
-    for index in layouts if mixed else ():
+    if not mixed:
+        return _columns_of(profiles)
+    for index in layouts:
         for batch in _File(fetch(index)).batches(mixed):
             for name in mixed:
                 profiles[name].add([row.get(name) for row in batch])

@@ -136,20 +136,20 @@ def converter(kind: Kind) -> Callable[[Any], Any] | None:
     """Return the function that makes a cell acceptable to pyarrow, or None if it is already."""
     if isinstance(kind, str):
         convert = _CONVERSIONS.get(kind)
-        return convert and (lambda cell: None if cell is None else convert(cell))
+        if convert is None:
+            return None
+        return lambda cell: None if cell is None else convert(cell)
     found = {name: converter(part) for name, part in kind.parts}
     if kind.shape == "list":
         item = found["item"]
-        return (
-            (lambda cell: cell if cell is None else [*map(item, _listed(cell))])
-            if item
-            else _listed
-        )
+        if item is None:
+            return _listed
+        return lambda cell: cell if cell is None else [*map(item, _listed(cell))]
     parts = {name: one or (lambda cell: cell) for name, one in found.items()}
     if kind.shape == "map":
         key, value = parts.values()
         return lambda cell: None if cell is None else [(key(k), value(v)) for k, v in cell.items()]
-    return lambda cell: cell and {name: one(cell.get(name)) for name, one in parts.items()}
+    return lambda cell: {name: one(cell.get(name)) for name, one in parts.items()} if cell else cell
 
 
 def _listed(cell: Any) -> Any:

@@ -157,7 +157,8 @@ class AttemptTable:
         self._last_number += 1
         attempt = Attempt(self._last_number, worker.node, kind, item)
         self.current[attempt.number] = attempt
-        self.copies += (kind, item) in self._live
+        if (kind, item) in self._live:
+            self.copies += 1
         self._live.setdefault((kind, item), []).append(attempt)
         if kind == REDUCE:
             self.partition_of[attempt.number] = item

@@ -88,7 +88,8 @@ def _describe_record(task: TrackedTask, page: Sequence[int]) -> str:
         return f"key {key} of {task.describe(None)}"
     member = "" if task.kind == REDUCE else progress.member_text(page)
     is_batch, record = divmod(page[progress.RECORD] - 1, progress.WHOLE_BATCH)
-    return "a row in the batch from " * is_batch + task.describe(record) + member
+    text = task.describe(record) + member
+    return f"a row in the batch from {text}" if is_batch > 0 else text
 
 
 def is_crash(code: int) -> bool:
@@ -169,7 +170,7 @@ class FailureTracker:
         name, how = progress.HOOK_PHASES[phase], describe_exit(code)
         if was_killed(code):
             text = self.on_death(task, f"{how} in {name}")
-            return text and f"{text}; if memory ran out, use fewer --workers"
+            return f"{text}; if memory ran out, use fewer --workers" if text else ""
         what = f"{name} for {task.describe(None)}" if phase in progress.TIMED_HOOKS else name
         self._hook_exits[what] += 1
         if self._hook_exits[what] < CRASHES_MAX:

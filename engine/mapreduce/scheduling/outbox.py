@@ -44,6 +44,7 @@ class Outbox:
         if self._files_to_delete:
             self.start(DeleteFiles(tuple(self._files_to_delete)))
         writes, sends, jobs = tuple(self._writes), tuple(self._sends), tuple(self._jobs)
-        self.ticket += bool(writes)
+        if writes:
+            self.ticket += 1
         self._writes, self._sends, self._jobs, self._files_to_delete = [], [], [], []
         return Ready(writes, sends, (), jobs, wake_at)

@@ -187,9 +187,12 @@ class Scheduler:
     def status(self) -> JobProgress:
         """Return the progress of the job; cheap enough for every loop iteration."""
         job_state = self.job_state
-        phase = "publish" if job_state.publishing else "reduce" if job_state.map_done else "map"
         if self.outcome is not None:
             phase = "done" if self.outcome.ok else "failed"
+        elif job_state.publishing:
+            phase = "publish"
+        else:
+            phase = "reduce" if job_state.map_done else "map"
         unread = self._dispatcher.router.free_chunks()
         unread += sum(map(len, self.attempts.empty_splits.values()))
         return JobProgress(

@@ -41,7 +41,7 @@ class SplitQueue:
         joins_right = at < len(lows) and lows[at] == item + 1
         low = lows[at - 1] if joins_left else item
         high = highs[at] if joins_right else item + 1
-        joined = slice(at - joins_left, at + joins_right)
+        joined = slice(at - 1 if joins_left else at, at + 1 if joins_right else at)
         lows[joined], highs[joined] = [low], [high]
         self.size += 1
 

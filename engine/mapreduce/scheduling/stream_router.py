@@ -139,8 +139,9 @@ class StreamRouter:
 
         A document that two workers share makes a count of documents write a further section.
         """
-        near = sorted(range(task - 4, task + 5), key=lambda other: abs(other - task))
-        for other in near if task - 1 in self._free else ():
+        if task - 1 not in self._free:
+            return task
+        for other in sorted(range(task - 4, task + 5), key=lambda other: abs(other - task)):
             is_inside = other in self._free and other - 1 in self._free
             if is_inside and self.stream_of(other) is None and not Split(*self._tasks[other]).start:
                 return other

@@ -78,7 +78,9 @@ class RemoteSink:
             for name, start in starts.items()
             if is_url(name) and (start.startswith(inside) or inside.startswith(start))
         ]
-        for entry in find_inputs(near) if near and self.inspect().has_data else ():
+        if not near or not self.inspect().has_data:
+            return
+        for entry in find_inputs(near):
             if canonical_url(entry.path).startswith(inside):
                 raise inside_output(entry.path, self.name)
 

@@ -42,7 +42,8 @@ def main(descriptor: int, folder: str) -> None:
 
     try:
         submitter = Submitter(spark := _start_session(dict(inbox.get())))
-        _connected.extend([spark] if is_connect(spark) else [])
+        if is_connect(spark):
+            _connected.append(spark)
         while True:
             try:
                 submission = Submission(*inbox.get())

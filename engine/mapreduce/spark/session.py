@@ -192,7 +192,8 @@ def _driver_environment(settings: Settings, folder: str) -> dict[str, str]:
     if "spark.pyspark.python" in settings:  # only spark-submit reads this setting
         environment["PYSPARK_PYTHON"] = settings["spark.pyspark.python"]
     of_other_sessions = ["SPARK_REMOTE", "SPARK_CONNECT_MODE_ENABLED"]
-    of_other_sessions += [_GATEWAY] if _active_session() is not None else []
+    if _active_session() is not None:
+        of_other_sessions.append(_GATEWAY)
     return {name: value for name, value in environment.items() if name not in of_other_sessions}
 
 
@@ -260,7 +261,8 @@ def session_settings(request: Request) -> Settings:
     """Return the configuration of the Spark session of a request. Raises UsageError."""
     defaults, required = DEFAULT_SETTINGS, {"spark.master": request.on}
     if not request.on.startswith("spark://"):
-        defaults, required = {}, {} if request.on == "spark" else {"spark.remote": request.on}
+        defaults = {}
+        required = {} if request.on == "spark" else {"spark.remote": request.on}
         if request.workers is not None:
             raise UsageError(
                 "--workers cannot limit the cores of this Spark session; leave it out."

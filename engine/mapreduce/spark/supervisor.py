@@ -152,7 +152,11 @@ _idle: dict[_TaskProcess, threading.Timer] = {}
 
 
 def _keep_idle(process: _TaskProcess) -> None:
-    timer = threading.Timer(IDLE_SECONDS, lambda: _idle.pop(process, None) and process.close())
+    def close_if_still_idle() -> None:
+        if _idle.pop(process, None):
+            process.close()
+
+    timer = threading.Timer(IDLE_SECONDS, close_if_still_idle)
     timer.daemon, _idle[process] = True, timer
     timer.start()
 
