@@ -1,4 +1,4 @@
-"""`engine mr`: run MapReduce jobs, alone or with workers that join.
+"""`engine mr`: runs MapReduce jobs, on one machine or with further workers that connect to it.
 
 Each verb converts its flags to one `Request`, passes it to `engine.mapreduce.client` and prints the
 `Summary` (`engine_cmd.mr.results`).
@@ -41,7 +41,10 @@ examples:
 
 
 def main(argv: list[str]) -> int:
-    """Run a verb. An ordinary command line of `run` needs neither `argparse` nor other verbs."""
+    """Run the verb that `argv` names, such as `run` or `worker`, and return the exit code.
+
+    An ordinary command line of `run` is parsed without `argparse`, which is slow to import.
+    """
     if argv[:1] == ["run"]:
         parser = PlainParser()
         run_arguments(parser)
@@ -51,7 +54,7 @@ def main(argv: list[str]) -> int:
 
 
 def verb_group() -> CommandGroup:
-    """Return the verbs; their parsers import `argparse`."""
+    """Return the group of all verbs of `engine mr`. This imports `argparse`."""
     from engine_cmd.flags import CommandGroup
 
     return CommandGroup("mr", EXAMPLES, (run, sequential, coordinator, worker, chaos, apps))
@@ -77,7 +80,10 @@ def run(argv: list[str]) -> int:
 
 
 def run_job(job: type[Job], argv: list[str]) -> int:
-    """Run the job of a program; return the exit code. The flags are those of `run`, without APP."""
+    """Run the job class that a script has passed to `engine.mapreduce.main`; return the exit code.
+
+    `argv` has the flags of `engine mr run`, without the argument APP.
+    """
     from engine.mapreduce.loading.job_loader import job_name_of
     from engine_cmd.flags import Parser
 
@@ -110,7 +116,7 @@ def _options_text(job: type[Job]) -> str | None:
 
 
 def sequential(argv: list[str]) -> int:
-    """run a job in one process with one output file: the reference"""
+    """run a job in one process with one output file, to compare other runs with"""
     parser = _parser("sequential", "Run a job in this process and write one file, mr-out-0.")
     job_arguments(parser, parallel=False)
     parser.set_defaults(on="inline", workers=1, reducers=1)
@@ -118,7 +124,7 @@ def sequential(argv: list[str]) -> int:
 
 
 def coordinator(argv: list[str]) -> int:
-    """coordinate a job; workers join by its address"""
+    """run a job, and print an address at which workers can join it"""
     from engine_cmd.flags import keys_flag
 
     description = "Coordinate a job and print the address that workers join."
@@ -202,7 +208,10 @@ def _run_job(flags: Namespace) -> int:
 
 
 def _point_to_count(flags: Namespace) -> None:
-    """Warn of flags that seem to ask for one table."""
+    """Warn if `--out` or `--format` suggests that the user expects a single table.
+
+    A job writes a folder of files. For a word count, the warning recommends `engine count`.
+    """
     advice = "; for one table of words, use `engine count`" if flags.app == "wordcount" else ""
     if flags.out is None and flags.top and flags.output_format not in ("", "text"):
         print_notice(f"--format is for the files of --out, and --top prints plain text{advice}.")

@@ -1,6 +1,7 @@
 """Flags of the commands that run a job, and their conversion to a `Request`.
 
-They are declared in a `Parser` or in a `PlainParser`, so `argparse` is imported only for an error.
+The same functions declare the flags in a `Parser` (argparse) or in the faster `PlainParser`. So an
+ordinary command line is parsed without importing `argparse`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ if TYPE_CHECKING:
     from engine.mapreduce.request import Request
 
     class Declarations(Protocol):
-        """A `Parser`, a `PlainParser`, or another receiver of the declarations of flags."""
+        """Interface of an object in which flags can be declared, such as a `Parser` or a
+        `PlainParser`."""
 
         def positional(self, name: str, metavar: str, help_text: str, /) -> None: ...
         def positionals(self, name: str, metavar: str, help_text: str, /) -> None: ...
@@ -46,11 +48,13 @@ CSV_FLAGS = {
     "csv-comment": ("TEXT", "beginning of the lines of a CSV file that are comments"),
     "csv-columns": ("A,B,…", "names of the columns of CSV files without a header"),
 }
-"""Flags that replace attributes of the job. They reach it as options with these names."""
+"""The `--csv-…` flags, each with its metavar and its help text. They override the job's `csv_…`
+attributes, and are passed to it as options with the names of the flags."""
 
 
 def run_arguments(parser: Declarations, *, app: bool = True) -> None:
-    """Add the flags of `run`."""
+    """Add the flags of `engine mr run`. With `app=False`, leave out the argument that names the
+    job."""
     job_arguments(parser, app=app)
     place_arguments(parser)
 
@@ -74,9 +78,11 @@ def place_arguments(parser: Declarations) -> None:
 def job_arguments(
     parser: Declarations, *, parallel: bool = True, app: bool = True, repeated: bool = False
 ) -> None:
-    """Add the flags of all verbs that run a job; some only apply to `parallel` ones.
+    """Add the flags that all verbs which run a job have in common.
 
-    A verb whose job is `repeated` chooses the place of each output, and shows its own progress.
+    `parallel=False` leaves out those that need several workers or output files. `repeated` is for
+    verbs that run the job many times, such as `chaos`: they choose the output folders themselves
+    and show their own progress, so they get no flags for that.
     """
     if app:
         parser.positional("app", "APP", APP_HELP)
@@ -160,7 +166,8 @@ def selection_arguments(parser: Declarations) -> None:
 
 
 def text_arguments(parser: Declarations) -> None:
-    """Add the flags that set options of `wordcount`, `index` and `grep`: see `OPTION_FLAGS`."""
+    """Add the flags for words and fields, such as `--lower`, which set options of the built-in jobs
+    `wordcount`, `index` and `grep`."""
     help_text = "read this field of JSON (nested: a.b), or column of CSV or Parquet; repeatable"
     parser.repeatable("--field", "NAME", help_text)
     parser.switch("--extract", "read the text of HTML, PDF and other documents, without markup")
@@ -193,7 +200,7 @@ def text_arguments(parser: Declarations) -> None:
 
 
 def _watch_arguments(parser: Declarations) -> None:
-    """Add the flags that show what a job does."""
+    """Add the flags for the progress line, the status page and the report."""
     help_text = "progress and time left on stderr (default: if it is a terminal)"
     parser.switch("--progress", help_text)
     parser.flag("--status", "serve a status page to this machine, and write OUT-report.html")
@@ -203,7 +210,8 @@ def _watch_arguments(parser: Declarations) -> None:
 
 
 class _Places(tuple[str, ...]):
-    """Choices of `--on`, to which the address of any Spark cluster belongs."""
+    """The choices of `--on` for argparse. Besides its items, it accepts any `spark://` or `sc://`
+    address."""
 
     def __contains__(self, place: object) -> bool:
         return super().__contains__(place) or str(place).startswith(("spark://", "sc://"))
@@ -266,7 +274,10 @@ def _name_and_value(text: str) -> tuple[str, str]:
 
 
 def _option_text(value: object) -> str:
-    """Return the value of a flag as that of an option; those of a repeated flag are lines."""
+    """Convert the value of a flag to the text of a job's option.
+
+    True becomes "yes", and the values of a repeated flag are joined by newlines.
+    """
     if value is True:
         return "yes"
     return "\n".join(value) if isinstance(value, list) else str(value)
@@ -275,8 +286,9 @@ def _option_text(value: object) -> str:
 def fix_hash_seed(flags: Namespace) -> None:
     """Restart the program `engine` with a fixed hash seed before it imports a user's job.
 
-    Workers are copies of this process, and must hash strings alike in every run. A program that
-    only calls this command is not restarted, since it would repeat its own work.
+    Workers are forked from this process, and must hash strings in the same way in every run. If
+    another program calls this command as a function, nothing is restarted, since that program would
+    repeat its own work.
     """
     from engine.mapreduce.apps import BUILT_IN
 
@@ -293,8 +305,11 @@ def fix_hash_seed(flags: Namespace) -> None:
 
 
 def make_request(flags: Namespace) -> Request:
-    """Return the request. Flags have the names of its fields; for flags that a verb lacks, it has
-    defaults."""
+    """Build the `Request` for a job from parsed flags.
+
+    A flag sets the field of the same name. A field for which the verb has no flag keeps its
+    default.
+    """
     from engine.mapreduce.client import Request
     from engine.mapreduce.inputs.input_files import SELECTION_OPTIONS
 

@@ -52,7 +52,8 @@ def print_summary(
 
 
 def print_json_object(value: dict[str, object]) -> None:
-    """Print like `engine_cmd.flags.print_json`, without its slow imports."""
+    """Print a dict as JSON on stdout. It avoids the slow imports of
+    `engine_cmd.flags.print_json`."""
     print_data(printable_json(json_text(value, ensure_ascii=False)), flush=True)
 
 
@@ -73,15 +74,16 @@ def documents_line(summary: Summary) -> str:
 
 
 def job_title(request: Request) -> str:
-    """Return the name of the job as the user knows it."""
+    """Return the job's name for messages. For a job that a script runs, the script's folder is left
+    out."""
     return os.path.basename(request.app) if request.job else request.app
 
 
 class StdoutToStderr:
-    """Context that sends the output of a job to stderr if stdout is `reserved` for a JSON object.
+    """Context in which whatever a job prints goes to stderr, so that stdout is free for `--json`.
 
-    The file descriptors are exchanged too, since worker processes inherit them. In a program with
-    other threads, which may be writing, nothing is changed.
+    It is active only if `reserved` is true. File descriptor 1 is redirected too, since worker
+    processes inherit it. In a program with other threads, which may be writing, nothing is changed.
     """
 
     def __init__(self, reserved: bool) -> None:

@@ -1,4 +1,5 @@
-"""`--status` and `--report` of `engine mr`: runs a job with a monitor, a server and a report."""
+"""`--status` and `--report` of `engine mr`: runs a job while serving a status page, and writes a
+report when it ends."""
 
 from __future__ import annotations
 
@@ -17,7 +18,8 @@ from engine_cmd.mr.results import job_title, summary_json
 
 
 def run_watched(request: Request, port: int | None, report: str | None) -> Summary:
-    """Run a job and write its report; with a `port`, serve its status meanwhile."""
+    """Run a job and write its report. If `port` is given, serve a status page there while it
+    runs."""
     path = default_report_path(request.out) if report is None else report
     check_report_path(path, request.out)
     path = os.path.abspath(path)  # an inline job may change the working directory

@@ -1,16 +1,23 @@
-"""MapReduce on the cores of a computer or on Spark: any map and reduce, fault-tolerant workers.
+"""MapReduce with fault-tolerant workers, on the cores of one computer or on Spark.
+
+This is the lab `mr` of MIT's course 6.824, Distributed Systems. The parts of the lab are here:
+
+* The coordinator: `scheduling` makes its decisions, and `environments/coordinator.py` does its I/O.
+* The workers: `execution`, beginning with `execution/worker.py`.
+* The apps, such as word count and the inverted index: `apps`.
 
 A *job* (`Job`) has `map` and `reduce`. Its inputs are cut into *splits*. The *coordinator* runs the
 *scheduler* (`Scheduler`), which is protocol logic without I/O and assigns splits to *workers*, one
-process per core. A worker adds splits to an in-memory table and *commits* them in groups as *runs*,
-which are sorted files (`Executor`). When all splits are committed, each partition of all runs is
-shuffled to a worker and *reduced* to one output file. Only the coordinator puts outputs in place
-(`OutputDirectory`). The *journal*, a write-ahead log, records each accepted file, so a new
-coordinator can resume the job after a crash.
+process per core. A worker maps splits into an in-memory table. From time to time it *commits* that
+table as a *run*, which is a sorted file (`Executor`). When all splits are committed, each partition
+of all runs is shuffled to a worker and *reduced* to one output file. Only the coordinator puts
+outputs in place (`OutputDirectory`). The *journal*, a write-ahead log, records each accepted file,
+so a new coordinator can resume the job after a crash.
 
-Read `job`, `client` and `planner` first, then `messages` and the packages, which import only those
-before them: `scheduling`, `outputs`, `inputs`, `loading`, `execution`, `monitoring`,
-`environments`, `sinks`, `spark` and `counting`. Guarantees and their limits: `docs/guarantees.md`.
+Read `job`, `client` and `planner` first, then `messages`, and then the packages in this order:
+`scheduling`, `outputs`, `inputs`, `loading`, `execution`, `monitoring`, `environments`, `sinks`,
+`spark` and `counting`. Each package imports only those before it. `docs/guarantees.md` states the
+guarantees and their limits.
 
 Differences from the paper (Dean and Ghemawat, "MapReduce", OSDI 2004)
 
@@ -54,7 +61,8 @@ __all__ = [
     "Count", "CountDistinct", "Distinct", "Job", "JoinJob", "Loop", "Max", "Mean", "Min",
     "Pipeline", "Result", "Stream", "Sum", "Top", "find_words", "main", "run",
 ]  # fmt: skip
-"""`hook` and all of `_MODULES` are public, but `import *` must not replace a program's names."""
+"""The names that `import *` gives. `hook` and the keys of `_MODULES` are public too, but some of
+them are left out here, because they could replace names that a program already has."""
 
 _MODULES = {
     "Aggregate": ".aggregations",
@@ -69,7 +77,8 @@ _MODULES = {
 
 
 def __getattr__(name: str) -> Any:
-    """Import a name when it is first used, since most processes need only `Job`."""
+    """Import a public name when it is first used. Most processes need only `Job`, and start faster
+    this way."""
     if name not in __all__ and name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib
@@ -83,12 +92,13 @@ def main(job: type[Job], argv: Sequence[object] | None = None) -> int:
         if __name__ == "__main__":
             raise SystemExit(main(MyJob))
 
-    The guard is needed because workers that cannot be copies of the program import its file.
-    Globals and class attributes that the program has set before the call have the same values in
-    the workers. `argv` replaces the program's arguments; paths and numbers in it become text.
+    The `__main__` guard is needed because workers that cannot be forked from the program import its
+    file. Globals and class attributes that the program has set before the call have the same values
+    in the workers. `argv` replaces the program's arguments; paths and numbers in it are converted
+    to text.
 
-    After Ctrl-C it returns 130. A script then ends by SIGINT when it has finished, so that a shell
-    loop around it stops.
+    After Ctrl-C, it returns 130. When the script then finishes, its process ends by SIGINT, so that
+    a shell loop around it stops too.
     """
     import importlib
 

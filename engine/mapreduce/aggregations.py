@@ -1,13 +1,14 @@
 """Built-in aggregations, which a job names in place of two methods: `reduce = Sum()`.
 
-`partial` converts a value of `map` to a *partial result*, `merge` replaces some of these by fewer,
-and `result` computes the value of a key from all of them. No result depends on how often and where
-`merge` runs. The table of a worker does the same for plain numbers without calling these methods
-(`ext/shuffle/shuffle_folds.pxi`), so such a number is always its own partial result.
+An aggregation has three steps. `partial` converts a value of `map` to a *partial result*, `merge`
+replaces several partial results by fewer, and `result` computes the final value of a key from them.
+No result depends on how often and where `merge` runs. For plain numbers, a worker's compiled table
+does these steps without calling the methods (`ext/shuffle/shuffle_folds.pxi`). So a plain number
+must always be its own partial result.
 
 The partial result of a value with several columns is a *row*: a tuple of its layout, and a partial
-result or None for each column. The layout is ("tuple", length), ("dict", *names) or
-("array", *shape).
+result or None for each column. The layout is ("tuple", length), ("dict", *names) or ("array",
+*shape).
 """
 
 from __future__ import annotations
@@ -32,11 +33,15 @@ from engine.mapreduce.job import Aggregation, Pair
 
 Row = tuple[Any, ...]
 Split = tuple[Row, Iterable[tuple["BuiltInAggregation", Any]]]
-"""The layout of a value, and each of its columns with the aggregation for it."""
+"""A value with several columns, taken apart: its layout, such as ("tuple", 2), and for each column
+a pair of the aggregation and the item."""
 
 
 class Partial:
-    """A value that is a partial result already, as those of `batch_aggregation` are."""
+    """Wrapper that marks a value as already aggregated, so that `partial` takes it as it is.
+
+    `batch_aggregation` wraps the results that it has computed for a whole Arrow batch in this way.
+    """
 
     __slots__ = ("result",)
 
@@ -45,40 +50,51 @@ class Partial:
 
 
 class BuiltInAggregation(Aggregation):
-    """Base class. Values of None are left out, as in SQL."""
+    """Base class of `Sum`, `Top` and the other built-in aggregations.
+
+    Values of None are left out, as in SQL.
+    """
 
     kernel = ""
-    """Name of the accumulators of the table, or "" if all values go through `partial`."""
+    """Name of the compiled accumulator that a worker's table uses for plain numbers, such as "sum".
+    With "", every value is passed to `partial`."""
     size = 1
     _engine_expansion = 0
-    """Memory that `merge` needs for each stored byte of a partial result."""
+    """Bytes of memory that `merge` needs for each byte that a partial result takes when it is
+    stored."""
 
     def __call__(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
-        """Yield the result for values of `map`, as in a unit test."""
+        """Yield the key with the aggregate of these values, so that a unit test can call
+        `job.reduce(key, values)`."""
         yield from self.reduce(key, map(self.partial, _without_none(values)))
 
     def partial(self, value: Any) -> Any:
-        """Return the partial result of a value. Raises TypeError."""
+        """Convert one value of `map` to a partial result. Raises TypeError for a value that this
+        aggregation cannot take."""
         raise NotImplementedError
 
     def merge(self, partials: Iterable[Any]) -> list[Any]:
-        """Return few partial results that are equivalent to these."""
+        """Combine partial results into as few as possible, without changing the final result."""
         return list(partials)
 
     def result(self, partials: Iterable[Any]) -> Any:
-        """Return the value of a key."""
+        """Compute the final value of a key from all of its partial results."""
         raise NotImplementedError
 
     def combine(self, key: Any, partials: Iterable[Any]) -> list[Pair]:
-        """Return the pairs of `merge`: at least one, so that the key stays."""
+        """Act as the job's combiner: merge the partial results of a key, and return them as pairs.
+
+        There is always at least one pair, so that a key whose values are all None still reaches
+        `reduce`.
+        """
         return [(key, one) for one in self.merge(_without_none(partials)) or [None]]
 
     def reduce(self, key: Any, partials: Iterable[Any]) -> list[Pair]:
-        """Return the pair of `result`."""
+        """Act as the job's `reduce`: return a list with one pair, the key and its final value."""
         return [(key, self.result(_without_none(partials)))]
 
     def _fold(self, values: Iterable[Any]) -> list[Any]:
-        """Return few partial results for values of `map`."""
+        """Convert values of `map` to partial results, and merge these into as few as possible."""
         return self.merge(_without_none(map(self.partial, _without_none(values))))
 
 
@@ -92,9 +108,9 @@ def _without_none(values: Iterable[Any]) -> Iterator[Any]:
 class Aggregate(BuiltInAggregation):
     """One aggregation for each column of the values: `Aggregate(total=Sum(), rows=Count())`.
 
-    A value is a tuple in the order of the aggregations, or a dict with their names. The result is a
-    dict, or a tuple if they have no names. The values of `map` are aggregated in Python, so use
-    `map_batch` for large tables.
+    `map` yields each value as a tuple in the order of the aggregations, or as a dict with their
+    names. The result is a dict, or a tuple if the aggregations have no names. Values from `map` are
+    aggregated in Python, so use `map_batch` for large tables.
     """
 
     _engine_expansion = 8
@@ -149,19 +165,24 @@ def _row_of(split: Split) -> Row:
 
 
 def as_rows(layout: Row, columns: Iterable[list[Any]]) -> list[Row]:
-    """Return one or more rows that have the partial results of each column."""
+    """Turn one list of partial results per column into rows `(layout, cell, cell, …)`.
+
+    Shorter columns are filled with None, and there is always at least one row.
+    """
     return [(layout, *row[1:]) for row in zip_longest([layout], *columns)]
 
 
 def _columns_of(rows: Iterable[Row]) -> list[list[Any]]:
-    """Return the partial results of each column of rows with one layout."""
+    """Turn rows `(layout, cell, cell, …)` of one layout into one list per column, without the
+    Nones."""
     return [[one for one in cells if one is not None] for cells in zip(*rows, strict=True)][1:]
 
 
 def _by_layout(partials: Iterable[Any]) -> tuple[list[Any], dict[Row, list[list[Any]]]]:
-    """Return the partial results that are no rows, and the columns of the others by layout.
+    """Separate the partial results of single values from those of tuples, dicts and arrays.
 
-    All dicts get one layout, which has their names in the order of the input.
+    Returns a list of the former, and a dict that maps each layout of the latter to its columns. All
+    dicts share one layout, which has their names in the order of the input.
     """
     if tuple not in map(type, partials := list(partials)):
         return partials, {}
@@ -186,7 +207,8 @@ def _transposed(rows: list[Row]) -> tuple[Row, list[list[Any]]]:
 
 
 def _value_of(layout: Row, results: list[Any]) -> Any:
-    """Return the tuple, dict or array with the results of its columns."""
+    """Build the tuple, dict or NumPy array that `layout` describes from the result of each
+    column."""
     if layout[0] != "array":
         return dict(zip(layout[1:], results, strict=True)) if layout[0] == "dict" else (*results,)
     import numpy
@@ -209,9 +231,9 @@ def _describe(layout: Row) -> str:
 class Sum(BuiltInAggregation):
     """The sum of a key's ints, floats, Decimals or timedeltas: `reduce = Sum()`.
 
-    It is exact and rounded once, so it depends neither on the order nor on the workers. None is
-    left out, and a sum with NaN is NaN. Tuples, dicts and NumPy arrays are added item by item; sums
-    of arrays have 64 bits, or more where integers need them.
+    The sum is exact and is rounded once, so it depends neither on the order of the values nor on
+    the workers. None is left out, and a sum with NaN is NaN. Tuples, dicts and NumPy arrays are
+    added item by item. The items of an array's sum have 64 bits, or more where integers need them.
     """
 
     kernel = "sum"
@@ -296,13 +318,17 @@ class Mean(Sum):
 
 
 def _count_and_numbers(partials: Iterable[Any]) -> tuple[int, list[Any]]:
-    """Split the partial results of `Mean`: numbers, or tuples of a count and the parts of a sum."""
+    """Return how many values some partial results of `Mean` represent, and the numbers to add up.
+
+    A partial result is a single number, or a tuple (count, term, term, …).
+    """
     tuples = [one if type(one) is tuple else (1, one) for one in partials]
     return sum(one[0] for one in tuples), [number for one in tuples for number in one[1:]]
 
 
 def _exact_parts(numbers: Iterable[Any]) -> list[Any]:
-    """Return few numbers with the same exact sum and the same types."""
+    """Replace numbers by a short list that has exactly the same sum, with terms of each type that
+    occurs among them."""
     by_type: dict[type, list[Any]] = {}
     for number in numbers:
         by_type.setdefault(type(number), []).append(number)
@@ -319,7 +345,11 @@ def _is_duration(value: Any) -> bool:
 
 
 def _duration_parts(durations: list[Any]) -> list[Any]:
-    """Return the whole microseconds of a sum, and the rest, whose type ends at 292 years."""
+    """Add up durations, and return the sum as two terms: whole microseconds, and the remaining
+    nanoseconds.
+
+    They are kept apart because pandas' type for nanoseconds cannot hold more than 292 years.
+    """
     from datetime import timedelta
 
     whole, rest = divmod(sum(sum(nanoseconds_of(one)) for one in durations), 1000)
@@ -383,11 +413,13 @@ def _total(numbers: list[Any]) -> Any:
 class Top(BuiltInAggregation):
     """A list of the `k` largest values of a key, in descending order.
 
-    With a function as `key`, its results are compared. Of equal values, the first in the input
-    wins. None is left out, also as a result of `key`, and NaN is the largest number.
+    With a function as `key`, its results are compared instead of the values. Of equal values, the
+    first in the input wins. A value is left out if it is None, or if `key` returns None for it. NaN
+    counts as the largest number.
 
-    Values are ordered as keys are: ints and floats as numbers, but other mixed types by their type
-    first. So convert these, and the texts of CSV, in `map`.
+    Values are compared in the order that the keys of a job have: ints and floats as numbers, but
+    other mixed types by their type first. So convert mixed types in `map`, and also numbers that
+    CSV gives as text.
     """
 
     kernel = "largest"
@@ -453,7 +485,10 @@ class Min(_Extreme):
 
 
 def _order(partial: Any) -> bytes:
-    """Return the order of a partial result of `Top`: a number, or (encoded order, value)."""
+    """Return the bytes by which a partial result of `Top` is sorted.
+
+    A partial result is a plain number, or a tuple of these bytes and the value.
+    """
     order: bytes = partial[0] if type(partial) is tuple else sort_key(partial)
     return order
 
@@ -474,7 +509,8 @@ def _encode(aggregation: Aggregation, value: Any, advice: str) -> bytes:
 class Distinct(BuiltInAggregation):
     """A sorted list of the different values of a key, without None.
 
-    The values must be of types that keys can have, and are compared and returned as keys are.
+    The values must have types that are allowed for keys. They are also compared and returned as
+    keys would be, so a list comes back as a tuple.
     """
 
     kernel = "distinct"
@@ -492,7 +528,8 @@ class Distinct(BuiltInAggregation):
 
 
 class CountDistinct(Distinct):
-    """The exact number of different values of a key, as `Distinct` finds them."""
+    """The exact number of different values of a key, without None. Values are compared as in
+    `Distinct`."""
 
     def result(self, partials: Iterable[Any]) -> Any:
         return len(set(partials))

@@ -1,6 +1,7 @@
-"""Aggregates the columns of a batch in compiled code, so that only its groups become pairs.
+"""Applies a built-in aggregation such as `Sum()` to a whole batch of `map_batch` in compiled code.
 
-The values of these pairs are exact partial results, so the output is that of one pair for each row.
+The batch then gives pairs for each distinct key, instead of one for each row. Their values are
+exact partial results, so the job's output does not change.
 """
 
 from __future__ import annotations
@@ -19,15 +20,19 @@ from engine.mapreduce.columns import Column, columns_of, items_of
 from engine.mapreduce.job import Pair
 
 PLAIN_GROUP_ROWS = 256
-"""Rows for each group from which grouping pays for one column of ints or floats, which the table
-of a worker also adds in compiled code."""
+"""Average number of rows per key from which it pays to aggregate a single column of ints or floats
+here. The number is high because a worker's table also adds such values in compiled code."""
 
 Partials = list[list[Any]]
-"""The partial results of each group."""
+"""A list of partial results for each distinct key of a batch."""
 
 
 def aggregate_batch(aggregation: Any, keys: Any, values: Any, rows: int) -> Iterable[Pair] | None:
-    """Return few pairs for two trees of columns, or None if their rows should be the pairs."""
+    """Group the rows of a batch by key, and return pairs with the partial results of each key.
+
+    `keys` and `values` come from `columns.tree_of`. Returns None if grouping is not possible or
+    does not pay; the caller then makes one pair of each row.
+    """
     if type(aggregation) not in (Aggregate, Sum, Mean, Min, Max):
         return None
     limit = rows
@@ -51,7 +56,12 @@ def aggregate_batch(aggregation: Any, keys: Any, values: Any, rows: int) -> Iter
 
 
 def _partials(aggregation: Any, values: Any, groups: RowGroups, known: dict[int, Any]) -> Partials:
-    """Return the partial results of a tree. `known` has arrays with their sums, by their ids."""
+    """Aggregate a column, or a tuple or dict of columns, and return the partial results of each
+    group.
+
+    `known` caches the sums of arrays by their `id`, so that `Sum` and `Mean` of one column share
+    them.
+    """
     cls = type(aggregation)
     if cls is Count:
         return [[size] for size in groups.sizes()]
@@ -91,7 +101,8 @@ def _is_number(kind: Any) -> bool:
 
 
 def _array_of(column: Column) -> Any:
-    """Return a column as one array of Arrow, or None."""
+    """Return a column as a single Arrow array, or None if it is not Arrow data or too large for
+    one."""
     data = column.data
     if isinstance(data, pa.ChunkedArray) and data.nbytes < 1 << 30:  # offsets have 31 bits
         return data.chunk(0) if data.num_chunks == 1 else data.combine_chunks()
@@ -99,7 +110,8 @@ def _array_of(column: Column) -> Any:
 
 
 def _buffers_of(array: Any) -> row_groups.Column | None:
-    """Return an array for the kernel, or None if that does not take its type."""
+    """Describe the buffers of an Arrow array for the compiled `RowGroups`; return None if that does
+    not support the array's type."""
     if array is None:
         return None
     kind, name = array.type, str(array.type)
@@ -120,7 +132,8 @@ def _buffers_of(array: Any) -> row_groups.Column | None:
 
 
 def _take(tree: Any, rows: bytearray) -> Any:
-    """Return a tree of arrays and constants with only some rows."""
+    """Select the rows with these 32-bit indexes from a column or a tuple of columns. Constants stay
+    as they are."""
     if type(tree) is tuple:
         return tuple(_take(part, rows) for part in tree)
     indices = pa.Array.from_buffers(pa.uint32(), len(rows) // 4, [None, pa.py_buffer(rows)])

@@ -18,9 +18,11 @@ from engine.mapreduce.outputs.arrow_types import follows_from_values
 from engine.mapreduce.outputs.output_notes import KEY_TYPES, LOST_TYPE, TWO_TUPLES, notes_of
 
 KEYS_CHECKED = 1024
-"""Keys of a list whose types stand for all; a library gives one type to a whole column."""
+"""Number of keys of a list whose types are checked. A sample is enough, since libraries give one
+type to a whole column."""
 KEY_ITEMS_MAX = 16
-"""Items of a key whose types are compared between batches."""
+"""Number of items of a tuple key whose types are compared between batches, to warn if they
+change."""
 
 
 def pairs_of_columns(yielded: Any, job: Job) -> Iterator[Pair]:
@@ -106,7 +108,8 @@ def _names_of(keys: list[Any], classes: set[type]) -> set[str]:
 
 
 def _type_name(key: Any) -> str:
-    """Return a name that a type shares with its subclasses, since their keys are equal."""
+    """Return the name of a key's type. A subclass gets the name of its built-in base, since keys of
+    both compare equal."""
     bases = (one for one in type(key).__mro__[:-1] if one.__module__ in ("builtins", "datetime"))
     zone = "" if getattr(key, "tzinfo", None) is None else " with time zone"
     return next(bases, type(key)).__name__ + zone

@@ -1,4 +1,5 @@
-"""Separates the settings of a job from the other keywords of its class statement."""
+"""Separates engine's settings from other keywords in a class statement such as `class Rows(Job,
+csv_quote="none")`."""
 
 from __future__ import annotations
 
@@ -9,9 +10,10 @@ from engine.static_typing import Any, Sequence
 def take_settings(
     cls: type, keywords: dict[str, Any], known: Sequence[str], mixins: Sequence[type]
 ) -> dict[str, Any]:
-    """Remove the `known` keywords and return them, except for those that one of `mixins` names.
+    """Remove engine's settings, whose names are `known`, from `keywords`, and return them.
 
-    Raises UsageError for a keyword that no base can take.
+    A keyword stays if the `__init_subclass__` of one of the other base classes, `mixins`, mentions
+    its name. Raises UsageError for a keyword that no base class can take.
     """
     methods = (getattr(vars(base).get("__init_subclass__"), "__func__", None) for base in mixins)
     codes = [method.__code__ for method in methods if method is not None]

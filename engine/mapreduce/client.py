@@ -2,13 +2,14 @@
 
 Where a job runs (`engine.mapreduce.runners`):
 
-* `--on inline`: in this process.
-* small inputs: kernels such as word count in this process, since starting workers takes longer
-  than counting 16 MB (`small_word_count`); Python jobs in one supervised child process.
-* else in worker processes on this computer, one per core.
+* With `--on inline`: in this process.
+* With small inputs, a compiled job such as word count runs in this process too, since starting
+  workers takes longer than counting 16 MB (`small_word_count`). A Python job gets one supervised
+  child process.
+* Otherwise: in worker processes on this computer, one per core.
 
-An output for a store or a URL is written to a local directory first (`sinks.staging`), except
-that Spark's executors write to object storage themselves (`spark.object_storage`).
+An output for a store or a URL is written to a local directory first (`sinks.staging`), except that
+Spark's executors write to object storage themselves (`spark.object_storage`).
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ if TYPE_CHECKING:
 __all__ = ["Request", "Summary", "Terminated", "run"]
 
 _SEARCHED_BYTES_MAX = 256 << 20
-"""A larger archive would delay the report of an error for too long."""
+"""Size of the largest tar archive that is searched for replaced members after a job has failed. A
+larger one would delay the error message for too long."""
 
 
 def run(request: Request) -> Summary:
@@ -77,7 +79,11 @@ def run(request: Request) -> Summary:
 
 
 def _run_on_spark(request: Request) -> Summary:
-    """Run all steps in one session. Without a shared folder, they work in object storage."""
+    """Run a job, or all steps of a pipeline, in one Spark session.
+
+    If the output is a URL and there is no `--scratch`, the executors keep their files in object
+    storage. Otherwise they use a folder that all of them reach.
+    """
     from engine.mapreduce.spark.session import shared_session
     from engine.mapreduce.spark.shared_folder import check_file_system
     from engine.mapreduce.store_url import is_store_url
@@ -110,7 +116,8 @@ def _run_steps(
     run_job: Callable[[Request], Summary] | None = None,
     step_folder: Callable[[str], StepFolder] | None = None,
 ) -> Summary:
-    """Run a job, or each step of a pipeline; by default into a local directory."""
+    """Run a job, or each step of a pipeline. Unless `run_job` and `step_folder` are given, the
+    output goes to a local directory."""
     run_job = run_job or _run_job
     if request.app in BUILT_IN:
         return run_job(request)
@@ -170,9 +177,10 @@ def _run_job(request: Request) -> Summary:
 
 
 def _run_exactly(request: Request, run_once: Callable[[Request, bool], Summary]) -> Summary:
-    """Run a job, and again with two passes over tar archives if one of them turns out to need that.
+    """Run a job, and start it over if one of its tar archives turns out to need two passes.
 
-    The second argument of `run_once` is whether this is the first start.
+    That happens, for example, if a later member replaces an earlier one. The second argument of
+    `run_once` is True for the first start.
     """
     from engine.mapreduce.messages import IrregularArchive
 
@@ -189,9 +197,10 @@ def _run_exactly(request: Request, run_once: Callable[[Request, bool], Summary])
 
 
 def _may_be_replaced(request: Request, error: str) -> bool:
-    """Return whether an error may be that of a member of which `tar --update` has added a new one.
+    """Return whether an error names a tar archive in which `tar --update` has replaced a member.
 
-    The job has then ended before its decoder could notice that.
+    The job may then have failed on the outdated member before it reached the newer one, and should
+    start over with two passes.
     """
     selection = selection_for(request)
     if selection.has_two_passes or (".tar" not in error and ".tgz/" not in error):
@@ -209,7 +218,10 @@ def _may_be_replaced(request: Request, error: str) -> bool:
 
 
 def _small_inputs(request: Request) -> InputList | None:
-    """Return the inputs if they are small and the engine chooses where the job runs."""
+    """Return the list of inputs if they are so small that one process is fastest; otherwise None.
+
+    It is also None if the request itself says where the job runs, or on how many workers.
+    """
     if request.on or request.fork or request.workers is not None or request.listen is not None:
         return None
     limits = SMALL_INPUT_BYTES, SMALL_INPUT_FILES

@@ -1,6 +1,6 @@
-"""The columns that `map_batch` yields, whichever library has made them.
+"""Converts the columns that `map_batch` yields, from pyarrow, pandas, Polars or NumPy, to one form.
 
-Keys and values are first brought into one form, a *tree*: a `Column`, or a tuple or dict of trees.
+That form is called a *tree*: a `Column`, or a tuple or dict of trees.
 """
 
 from __future__ import annotations
@@ -19,18 +19,23 @@ from engine.mapreduce.outputs.parquet_values import rows_of, values_of
 from engine.record import Record
 
 _FORMATS = {"int64": "q", "int32": "i", "double": "d"}
-"""Types of Arrow whose buffers a `memoryview` reads."""
+"""The Arrow types whose buffers a `memoryview` can read directly, with the format code of each."""
 
 
 class Column(Record):
-    """A list, an array or table of Arrow, or a constant, which has no length."""
+    """One column that `map_batch` has yielded.
+
+    `data` is a list, an Arrow array or an Arrow table. It can also be a constant that is the same
+    in each row; then `length` is None.
+    """
 
     data: Any
     length: int | None
 
 
 def tree_of(data: Any, *, is_key: bool) -> Any:
-    """Return yielded keys or values as a tree. A table of keys becomes a tuple of its columns."""
+    """Convert the keys or the values that `map_batch` has yielded to a `Column`, or to a tuple or
+    dict of columns. A table of keys becomes a tuple of its columns."""
     if type(data) is list:
         return Column(data, len(data))
     if type(data) is tuple and data:
@@ -49,7 +54,7 @@ def tree_of(data: Any, *, is_key: bool) -> Any:
 
 
 def columns_of(tree: Any) -> list[Column]:
-    """Return all columns of a tree."""
+    """Return a flat list of the `Column`s in a result of `tree_of`."""
     if type(tree) is Column:
         return [tree]
     parts = tree.values() if type(tree) is dict else tree
@@ -57,7 +62,10 @@ def columns_of(tree: Any) -> list[Column]:
 
 
 def length_of(tree: Any) -> int | None:
-    """Return the number of rows, or None if all columns are constants. Raises ValueError."""
+    """Return the number of rows in a result of `tree_of`, or None if all its columns are constants.
+
+    Raises ValueError if the columns differ in length.
+    """
     lengths = [column.length for column in columns_of(tree) if column.length is not None]
     if len(set(lengths)) > 1:
         found = " and ".join(map(str, dict.fromkeys(lengths)))
@@ -66,7 +74,8 @@ def length_of(tree: Any) -> int | None:
 
 
 def items_of(tree: Any) -> Iterable[Any]:
-    """Return the item of each row; those of constants never end."""
+    """Iterate over the rows of a result of `tree_of`, as Python values. A constant is repeated
+    without end."""
     if type(tree) is tuple:
         return zip(*map(items_of, tree), strict=False)
     if type(tree) is dict:
@@ -83,7 +92,10 @@ def items_of(tree: Any) -> Iterable[Any]:
 
 
 def _from_numpy(array: Any) -> Any:
-    """Return an array in Arrow, or else as a list. `pyarrow.array` would import pandas."""
+    """Convert a NumPy array to an Arrow array, or to a list if its type does not allow that.
+
+    Arrays of numbers are wrapped directly, since `pyarrow.array` would import pandas.
+    """
     if array.ndim > 1 or hasattr(array, "_mask"):
         return array_items(array)
     if array.dtype.str in ("<i4", "<i8", "<f4", "<f8"):
@@ -93,7 +105,8 @@ def _from_numpy(array: Any) -> Any:
 
 
 def to_arrow(data: Any) -> Any:
-    """Return a column or table of pyarrow, Polars or pandas in Arrow; else None."""
+    """Convert a column or table of pyarrow, Polars or pandas to Arrow. Return None for anything
+    else."""
     if isinstance(data, pa.Array | pa.ChunkedArray | pa.RecordBatch | pa.Table):
         return data
     if isinstance(data, pa.Scalar):
@@ -114,7 +127,8 @@ def to_arrow(data: Any) -> Any:
 
 
 def _from_frame(frame: Any) -> Any:
-    """Return the table of a frame of pandas, with its index if that has names, as after groupby."""
+    """Convert a pandas DataFrame to an Arrow table. An index with names, as after `groupby`,
+    becomes columns too."""
     for name in filter(None, frame.index.names):
         if name in frame.columns:
             if frame.index.get_level_values(name).to_series(frame.index).equals(frame[name]):
@@ -130,7 +144,11 @@ def _from_frame(frame: Any) -> Any:
 
 
 def _corrected(array: Any, series: Any) -> Any:
-    """Return the array of a series with periods as text, and with exact times for objects."""
+    """Repair the Arrow array that pyarrow has made of a pandas series.
+
+    Periods become text. Times in a series of dtype `object` are converted again without losing
+    precision.
+    """
     kind = array.type.value_type if pa.types.is_dictionary(array.type) else array.type
     if getattr(kind, "extension_name", "") == "pandas.period":
         return pa.array(list(map(str, series)), pa.string(), mask=pa.array(series.isna()))

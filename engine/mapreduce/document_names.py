@@ -1,4 +1,5 @@
-"""The kinds of notes that name documents for the summary of a job, and the limit of their names."""
+"""Kinds of the notes with which a job's summary names unreadable or doubtful documents, and a limit
+on the number of such names."""
 
 from __future__ import annotations
 
@@ -6,7 +7,8 @@ from engine.mapreduce.messages import InputNote
 from engine.static_typing import Iterable
 
 UNREADABLE, PARTLY_READ, NO_TEXT = "unreadable", "partly read", "no text"
-"""Kinds of the notes that name a document that was left out; `detail` is the reason."""
+"""Kinds of `InputNote` for a document that was left out, wholly or in part. The note's `detail` is
+the reason."""
 DOUBTFUL = "doubtful"
 """Kind of the notes that name a document whose text may be wrong; `detail` is the reason."""
 NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT, DOUBTFUL)
@@ -15,9 +17,9 @@ NAMES_MAX = 10_000
 
 
 def limit_names(notes: Iterable[InputNote], named: dict[str, int]) -> tuple[InputNote, ...]:
-    """Return the notes, with only the number of the documents that are beyond `NAMES_MAX`.
+    """Return the notes, in which documents beyond the limit `NAMES_MAX` are counted but not named.
 
-    `named` has the number of names so far for each kind of note, and is updated.
+    `named` holds how many documents of each kind have been named so far, and is updated.
     """
     kept, unnamed = [], dict[str, int]()
     for note in notes:

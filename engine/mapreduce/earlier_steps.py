@@ -1,7 +1,7 @@
 """Gives a step of a pipeline the counters and side results of earlier steps.
 
-Workers get their `StepRun`s as JSON. A process reads a result from the folder of its step when the
-job first asks for it.
+Workers receive a `StepRun` for each earlier step, as JSON. A process reads a side result from the
+folder of its step when the job first calls `result_of` for it.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from engine.record import Record
 
 
 class StepRun(Record):
-    """A finished run of a step."""
+    """One finished execution of a pipeline's step, with its counters and its output folder."""
 
     step: int
-    """Index of the step in `Place.written`."""
+    """Position of the step among all steps of the pipeline, from 0."""
     counters: dict[str, int]
     output: str
 
 
 def earlier_text(runs: Iterable[StepRun]) -> str:
-    """Return the last run of each step, in their order, as JSON."""
+    """Encode the latest execution of each step as JSON, in the order in which they ran."""
     last: dict[int, StepRun] = {}
     for run in runs:
         last.pop(run.step, None)
@@ -34,7 +34,11 @@ def earlier_text(runs: Iterable[StepRun]) -> str:
 
 
 class EarlierSteps:
-    """The steps before the one with this class. Its methods raise ValueError."""
+    """The counters and results of the steps that have run before the pipeline step `cls`.
+
+    `text` comes from `earlier_text`. The methods raise ValueError for a class that is not an
+    earlier step.
+    """
 
     def __init__(self, cls: type[Job], text: str) -> None:
         self.text, place = text, place_of(cls)
@@ -45,12 +49,14 @@ class EarlierSteps:
         self._results: dict[type[Job], dict[Any, Any]] = {}
 
     def counters(self, step: type[Job]) -> dict[str, int]:
-        """Return the counters of a step; none before its first round."""
+        """Return the counters of an earlier step. They are empty if it is in a loop and has not run
+        yet."""
         run = self._last_run(step)
         return run.counters if run else {}
 
     def result(self, step: type[Job]) -> dict[Any, Any]:
-        """Return the pairs of a step; none before its first round."""
+        """Return the output pairs of an earlier step as a dict. It is empty if the step is in a
+        loop and has not run yet."""
         if step not in self._results:
             run = self._last_run(step)
             if step.side_result is not True:

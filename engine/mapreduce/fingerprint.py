@@ -1,9 +1,9 @@
 """The fingerprint of a job in its journal, which decides whether the job can be resumed.
 
-A resumed job must be the same job as before, or its output would be a mixture. So the journal has
-everything on which the output depends: the job's name and options, and under `extra` the version,
-the rule for words, the names of inputs, the hash seed, and checksums of the job's variables, of its
-source files, of the identity of its inputs, and of their splits.
+A resumed job must be the same job as before, or its output would be a mixture. So the journal
+records everything on which the output depends. Besides the job's name and options, that is the dict
+`JobPlanned.extra`: engine's version, the rule for words, the names of the inputs, the hash seed,
+and checksums of the job's variables, source files, inputs and splits.
 """
 
 from __future__ import annotations
@@ -43,9 +43,11 @@ if TYPE_CHECKING:
 
 
 KEPT = ("given", "ranges")
-"""Entries of the journal that a job keeps when it starts over only because of its splits."""
+"""Entries of the fingerprint that a job keeps when it starts over because its inputs are cut
+differently: the names of the inputs, and the key ranges of the output files."""
 EXTRACTION = "extraction"
-"""Entry of a job that extracts the text of documents: the version of that text."""
+"""Name of the fingerprint's entry for the version of the code that extracts text from PDF, HTML and
+other documents. Only jobs that extract text have it."""
 
 
 def stop_words_text(job: Job) -> str:
@@ -54,12 +56,14 @@ def stop_words_text(job: Job) -> str:
 
 
 def checksum(data: bytes) -> str:
-    """Return a checksum as the journal has it."""
+    """Return the CRC-32C of the data as eight hex digits, the form in which the journal stores
+    checksums."""
     return f"{crc32c(data):08x}"
 
 
 def inputs_checksum(inputs: InputList) -> str:
-    """Return the number and a checksum of the inputs' paths and identities."""
+    """Return a text that changes if the inputs do: their number, their total size, and a checksum
+    of their paths and identities (size, time of change and inode)."""
     crc = 0
     for page in inputs.pages():
         rows = [entry[:2] for entry in page]
@@ -100,7 +104,8 @@ _CHANGE_REASONS = {
 def job_fingerprint(
     job: Job, request: Request, handover: Handover, output_format: OutputFormat
 ) -> dict[str, str]:
-    """Return the further properties that must be equal when the job is resumed."""
+    """Return the properties, besides the job's name and options, that are compared when it is
+    resumed."""
     from engine import __version__
 
     extra = [("engine", __version__), ("letters", letters_table(job))]
@@ -140,10 +145,11 @@ def job_fingerprint(
 
 
 def check_fingerprint(app: str, job: Job, journaled: dict[str, str], now: dict[str, str]) -> None:
-    """Refuse a job that has changed. A journal of an earlier version has fewer entries to compare.
+    """Raise RefusedError if the job has changed since it wrote the fingerprint `journaled`.
 
-    The version itself may differ: file formats have versions of their own, and a built-in job is
-    defined by its options and its rule for words.
+    Only the entries in the journal are compared, and an earlier release wrote fewer. The release
+    itself may differ: file formats have versions of their own, and a built-in job is defined by its
+    options and its rule for words.
     """
     from engine.mapreduce.loading.job_sources import is_built_in
 
@@ -172,7 +178,8 @@ _NAMES_MAX = 3
 
 
 class Comparison(Record):
-    """The result of `compare_work`."""
+    """Whether the finished work of a killed job can be reused, with warnings about doubtful
+    cases."""
 
     is_usable: bool
     warnings: tuple[str, ...] = ()
@@ -181,9 +188,10 @@ class Comparison(Record):
 def compare_work(
     job: Job, records: Sequence[Any], now: dict[str, str], inputs: InputList
 ) -> Comparison:
-    """Return whether the runs in a journal are those that the job would write now.
+    """Decide whether a resumed job can reuse the map output that is recorded in its journal.
 
-    `now` is the current fingerprint. If finished work cannot be used, a notice says why.
+    It can if it would write the same files again. `records` is the journal, and `now` is the job's
+    current fingerprint. If finished work has to be discarded, a notice says why.
     """
     if not records:
         return Comparison(is_usable=True)
@@ -241,7 +249,11 @@ def _has_documents(records: Sequence[Any], inputs: InputList) -> bool:
 
 
 def _seed_of(journaled: dict[str, str]) -> str:
-    """Return the hash seed of a journal. Releases 0.2 to 0.4 have "hash", and 0.1 fixed none."""
+    """Return the hash seed with which the job in a journal was run.
+
+    Journals of releases 0.2 to 0.4 may have the entry "hash" instead, and then had the fixed seed.
+    Release 0.1 fixed no seed, so its seed is "unknown".
+    """
     return journaled.get("seed", FIXED_SEED if "hash" in journaled else "unknown")
 
 
@@ -259,7 +271,8 @@ def _variables_of(fingerprint: dict[str, str]) -> dict[str, str]:
 
 
 def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
-    """Return a clause that names the variables whose digests differ, or "" if none does."""
+    """Compare two dicts of digests by variable name, and return a clause such as "LIMIT has
+    changed". Return "" if they agree. Environment variables are ignored."""
     names = [name for name in _differing(before, now) if not name.startswith("$")]
     names = [name for name in names if name in before and name in now] or names
     if not names:
@@ -268,7 +281,10 @@ def changed_variables(before: Mapping[str, str], now: Mapping[str, str]) -> str:
 
 
 def doubts_about(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
-    """Yield warnings about variables that may have changed the results, or may not."""
+    """Yield warnings for a resumed job about variables whose effect on its results is unknown.
+
+    These are variables that could not be compared, and environment variables that have changed.
+    """
     if unreadable := [name for name, digest in now.items() if digest.startswith("?")]:
         yield (
             f"the resumed work is kept, although a change of {_listed(unreadable)} cannot be "

@@ -17,7 +17,8 @@ from engine.static_typing import Any
 
 
 def last_step(request: Request) -> type[Job]:
-    """Return the class of the job that writes the output."""
+    """Return the class that writes the final output: the job itself, or the last step of a
+    pipeline."""
     cls = request.job or request.loaded or find_job_class(request.app)
     return step_classes(cls, request.app)[-1] if issubclass(cls, Pipeline) else cls
 
@@ -63,7 +64,8 @@ def _has_same_inputs(request: Request, manifest: dict[str, Any]) -> bool:
     paths = {entry["path"] for entry in inputs}
 
     def read_today(path: str) -> bool:
-        """Return whether this version reads the file; e89d710 also read some hidden files."""
+        """Return whether this release would read the file. Release 0.1 also read some hidden
+        files."""
         return path in paths or not is_excluded(path, request.inputs)
 
     return inputs == [entry for entry in recorded if read_today(entry["path"])]

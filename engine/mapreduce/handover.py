@@ -1,10 +1,10 @@
-"""Decides how a job gets from its program to its workers.
+"""Decides how a job's code and variables get from the user's program to the workers.
 
-A job must give what it gives in the program itself. So, in this order:
+A job must give the same results in workers as in the program itself. These ways are tried in order:
 
-1. Workers are copies of the program, which have all of its state (`loading.program_copy`).
-2. They are new processes that are sent the job's variables (`loading.program_state`), and a notice
-   says what they lack. For a job that a command names, they only import its file.
+1. Workers are forked from the program, and so have all of its state (`loading.program_copy`).
+2. Workers are new processes that are sent the job's variables (`loading.program_state`), and a
+   notice says what they lack. If the job was named on a command line, they only import its file.
 3. `NotForWorkers` is raised, and the job runs in the program's own process.
 """
 
@@ -28,49 +28,58 @@ if TYPE_CHECKING:
     from engine.runtime.workers.zygote import ForkFunction
 
 FIXED_SEED = "0"
-"""The result of `own_hash_seed` in workers that are new processes."""
+"""The value of `own_hash_seed` in a process with PYTHONHASHSEED=0, such as a worker that is started
+as a new process."""
 _has_explained = False
 
 
 class Handover(Record):
-    """The way in which a job reaches the processes that run it."""
+    """Description of how the workers get a job's code and variables: by a fork of the program, or
+    by receiving them in a new process."""
 
     hash_seed: str
-    """The result of `own_hash_seed` in these processes."""
+    """The value that `own_hash_seed` has in the processes that run the job."""
     variables: Mapping[str, str] | None = None
-    """Digests of the variables that the job uses, if a program has set them and may resume it."""
+    """Digests of the variables that the job uses, by name, for the comparison when it is resumed.
+    None unless a program has started the job and can resume it."""
     copy: ForkFunction | None = None
-    """Forks the zygote, if workers are copies of this process."""
+    """Function that forks this process to make the zygote, from which the workers are forked in
+    turn. None if the workers are new processes."""
     state: ProgramState | None = None
-    """The code and values that are sent to new processes."""
+    """The code and values that are sent to workers which are new processes."""
     warnings: tuple[str, ...] = ()
     threads: int = 1
-    """The share of each local worker in the cores."""
+    """Number of threads that each local worker may use: the cores divided by the workers."""
     supervisor: Supervisor | None = None
-    """Starts these processes; None: the zygote of `fresh_process` does."""
+    """The supervisor that starts the workers. With None, the shared zygote of `fresh_process`
+    starts them."""
 
 
 def own_hash_seed() -> str:
-    """Return a text that is equal in two processes exactly if they hash strings alike."""
+    """Return a text that identifies the hash seed of this process. Two processes get the same text
+    exactly if `hash` gives the same results for strings in both."""
     return f"{hash('seed'):x}" if sys.flags.hash_randomization else FIXED_SEED
 
 
 def needs_fixed_seed(request: Request, *, calls_hash: bool) -> bool:
-    """Return whether the fixed hash seed matters more to local workers than being copies.
+    """Return whether local workers must have the fixed hash seed, even if they then cannot be
+    forked from this process.
 
-    It does for a job that a command names, since no program has set any state, and for a job of
-    `main` that calls `hash`. The workers of `run` must agree with their program instead.
+    That holds for a job named on a command line, where no program has set any state to inherit. It
+    also holds for a job of `main` that calls `hash`. Workers of `run` keep the seed of their
+    program instead.
     """
     return not request.fork and (request.job is None or calls_hash)
 
 
 def keep_here(request: Request) -> Handover:
-    """Return the handover of a job that runs in this process."""
+    """Return the `Handover` for a job that runs in this process, so that nothing has to be sent."""
     return Handover(own_hash_seed(), digest_variables(request))
 
 
 def hand_to_local_workers(request: Request, workers: int) -> Handover:
-    """Return the handover to workers on this computer. Raises NotForWorkers."""
+    """Decide whether workers on this computer are forked or started as new processes, and return
+    the `Handover` for that. Raises NotForWorkers if neither works for this job."""
     from engine.mapreduce.inputs.remote.program_settings import check_file_systems
 
     threads = max(1, usable_cores() // max(1, workers))
@@ -117,7 +126,11 @@ def hand_to_local_workers(request: Request, workers: int) -> Handover:
 
 
 def hand_to_new_processes(request: Request, reason: str) -> Handover:
-    """Return the handover to workers that are no copies, for this reason. Raises NotForWorkers."""
+    """Collect the job's code and variables for workers that cannot be forked from this program.
+
+    `reason` says why they cannot, and is shown in a notice. Raises NotForWorkers if the job cannot
+    be sent.
+    """
     global _has_explained
     cls = _class_of_program(request)
     if cls is None:
@@ -142,7 +155,11 @@ def hand_to_new_processes(request: Request, reason: str) -> Handover:
 
 
 def digest_variables(request: Request, step: type[Job] | None = None) -> dict[str, str] | None:
-    """Return the value of `Handover.variables`, for the job or for one of its steps."""
+    """Return a digest of each variable that the job, or one `step` of it, uses.
+
+    A resume compares these digests. Returns None if no program has started the job, or if it cannot
+    be resumed.
+    """
     cls = _class_of_program(request)
     if cls is None or not request.can_resume:
         return None

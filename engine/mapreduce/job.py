@@ -1,9 +1,9 @@
 """Base class of a user's job: generator methods `map` and `reduce`, and attributes that configure
 it.
 
-The methods run without the engine: `list(MyJob().map("a.txt", "some line"))` is a unit test. The
-same class runs in one process and on workers, with identical output. The manual, with examples, is
-`docs/jobs/writing.md`.
+The methods can be called without engine: `list(MyJob().map("a.txt", "some line"))` is a unit test.
+The same class runs in one process and on workers, with identical output. The manual, with examples,
+is `docs/jobs/writing.md`.
 """
 
 from __future__ import annotations
@@ -31,26 +31,34 @@ Pair = tuple[Any, Any]
 MapFunction = Callable[[str, Any], Iterable[Pair]]
 
 NATIVE_SPLIT_BYTES = 8 << 20
-"""The kernel reads 8 MB in about 8 ms: long compared with a message, short compared with a job."""
+"""Size of a split for compiled jobs such as the word count. They read 8 MB in about 8 ms, which is
+long compared with a message and short compared with a job."""
 TABLE_SETTINGS = (
     *("csv_quote", "csv_escape", "csv_skip_lines", "csv_comment", "csv_columns"),
     *("parquet_columns", "partition_columns"),
 )
-"""Attributes whose names a job for release 0.2 may use for data of its own."""
+"""Attributes of `Job` for reading tables that release 0.2 did not have. A job written for 0.2 may
+use these names for data of its own."""
 KEYWORD_SETTINGS = ("csv_delimiter", *TABLE_SETTINGS)
-"""Settings that a class statement takes as keywords. New settings go here, and get no attribute."""
+"""Settings that can be keywords of a class statement, as in `class Rows(Job, csv_quote="none")`. A
+new setting is added only here: as an attribute, it could clash with a name in an existing job."""
 COUNTERS_MAX = 1000
 """Maximum number of counters of one task; they are sent with each report and journaled."""
 BATCH_TYPES = {
     "str": "string", "bytes": "binary", "int": "int64", "float": "double", "bool": "bool",
     "date": "date32", "datetime": "timestamp[us]",
 }  # fmt: skip
-"""The names of Python's types in `Job.batch_columns`, and those of Arrow's."""
+"""Maps the name of each Python type that `Job.batch_columns` accepts to the name of its Arrow
+type."""
 HOOKS = ("setup", "start_split", "end_split", "teardown")
 
 
 class _InputAttribute:
-    """An attribute that the engine sets; a job may use its name for data of its own."""
+    """Descriptor for `Job.input_path` and `Job.input_name`, whose values engine sets.
+
+    engine stores them under private names, so a job can still assign these attributes for data of
+    its own.
+    """
 
     def __init__(self, text: str) -> None:
         self.__doc__ = text
@@ -77,10 +85,10 @@ class Job:
     The results of the methods must depend only on their arguments and on options, since a task may
     be repeated. Keyword arguments set options, for a unit test: `MyJob(least=5)`.
 
-    Class attributes configure the job. Those that begin with `csv_`, `parquet_columns` and
-    `partition_columns` can also be keywords: `class Rows(Job, csv_quote="none")`. Use the keyword
-    if your methods read the attribute, because engine then takes the attribute (other than
-    `csv_delimiter`) for the job's own data, and ignores it with a warning.
+    Class attributes configure the job. `parquet_columns`, `partition_columns` and those that begin
+    with `csv_` can also be given as keywords: `class Rows(Job, csv_quote="none")`. Use the keyword
+    if your own methods read the attribute. Otherwise engine assumes that the attribute is the job's
+    own data, and ignores it with a warning. `csv_delimiter` is never ignored.
     """
 
     records: ClassVar[str] = "lines"
@@ -102,35 +110,41 @@ class Job:
     with a combining accent, use `unicodedata.normalize`.
     """
     record_bytes: ClassVar[int] = 0
-    """Size of a record if `records` is "fixed". Such files are neither decompressed nor decoded,
-    and the records must fill them exactly. `__init__` may set both attributes, as from an
-    option."""
+    """Size of a record in bytes if `records` is "fixed".
+
+    The input files are then neither decompressed nor decoded, and their sizes must be multiples of
+    this. `__init__` may set `records` and `record_bytes`, for example from an option.
+    """
     csv_delimiter: ClassVar[str] = ""
     """Separator of the fields of CSV inputs. By default it is detected in each file."""
     csv_quote: ClassVar[str] = ""
-    """Quote around CSV fields, or "none". The default is a double quote, unless a TSV file shows
-    that it has no quoting."""
+    """Quote character around the fields of CSV inputs, or "none". The default is a double quote,
+    except in a TSV file whose content shows that it uses no quoting."""
     csv_escape: ClassVar[str] = ""
-    """Character that makes plain text of a quote, a delimiter, a line end or itself. Before other
-    characters it stays, as the backslashes of a Windows path do."""
+    """Escape character of CSV inputs. After it, a quote, a delimiter, a line end or a second escape
+    character is plain text. Before any other character it is kept, as the backslashes of a Windows
+    path should be."""
     csv_skip_lines: ClassVar[int | None] = None
-    """Number of lines above the table of each CSV file. With None, titles are detected."""
+    """Number of lines to skip above the table of each CSV file. With None, engine detects title
+    lines by itself."""
     csv_comment: ClassVar[str] = ""
     """Text that begins a comment in CSV inputs. A comment is a whole line."""
     csv_columns: ClassVar[Sequence[str]] = ()
     """Names of the columns of CSV files without a header.
 
-    If a helper or another attribute of the job also uses this attribute, it is ignored for files
-    whose first row has one of its names. As a keyword of the class statement it always applies.
+    If a helper method or another attribute of the job also uses `csv_columns`, it may be the job's
+    own data. It is then ignored for files whose first row contains one of its names. Given as a
+    keyword of the class statement, it always applies.
     """
     parquet_columns: ClassVar[Sequence[str]] = ()
     """Columns of Parquet inputs to read, by default all. "a.b" is the field b of the struct a.
 
-    A column that a file lacks is None, so one list serves both tables of a join. In an encrypted
-    file with a plain footer, the columns that are not encrypted can be selected.
+    A column that a file lacks is None, so one list can serve both tables of a join. If a file is
+    encrypted but its footer is not, its unencrypted columns can be read by listing them here.
     """
     partition_columns: ClassVar[bool] = False
-    """Add the folders of an input that are named like `day=1` to its records, as columns."""
+    """If True, each folder named like `day=1` in the path of an input adds a column, here `day`, to
+    the records of that input."""
     keys: ClassVar[str] = "any"
     """Restricts the keys of `map` to one type, which finds mistakes early: "text", "bytes",
     "integer" (64 bits with sign) or "tuple"."""
@@ -141,13 +155,18 @@ class Job:
     """Options and their defaults. `--set name=value` sets one, converted to the type of its default
     (str, int, float, or bool as yes or no); `self.settings[name]` reads it."""
     total_order: ClassVar[bool] = False
-    """Give each output file a range of keys, so that the files in their order are sorted.
+    """If True, each output file gets a range of keys, so that the files, read in their order, are
+    sorted as a whole.
 
     The ranges come from a sample: before the job starts, `map` is called for about 1000 records per
     output file. These calls add nothing to counters.
     """
     shipped_files: ClassVar[Sequence[str]] = ()
-    """Files and folders that the job reads, relative to its own file; see `shipped_path`."""
+    """Files and folders that the job's code reads, as paths relative to the file that defines the
+    job.
+
+    They are sent along to Spark's executors. Use `shipped_path` to find them at run time.
+    """
     output_format: ClassVar[str] = "text"
     """Format of the output unless `--format` names one: "text", "csv", "jsonl", "parquet" or
     "pairs"."""
@@ -166,12 +185,14 @@ class Job:
         a                         "k", None         k
         {"a": str, "b": dict}     "k", {"b": 2}     k   {"b":2}
 
-    Types are for Parquet: a type of single values such as `int` or `date`, `list[int]`, `dict` for
-    JSON, or with `parquet_structs` also `dict[str, int]` or a dataclass. `float` takes any number
-    and `str` any value; any other mismatch fails the job.
+    The types apply to Parquet. A type is a simple one such as `int` or `date`, a list such as
+    `list[int]`, or `dict` for a column of JSON. With `parquet_structs`, it can also be `dict[str,
+    int]` or a dataclass. `float` takes any number and `str` any value; any other mismatch fails the
+    job.
 
-    A table of `map_batch` stays in Arrow only if it has no key and this just lists its columns. To
-    rename them, use the table's `rename_columns`.
+    With `output_columns`, a table from `map_batch` is written straight from Arrow only if it is
+    yielded without a key and `output_columns` merely lists its columns. To rename them, use the
+    table's `rename_columns`.
     """
     parquet_structs: ClassVar[bool] = False
     """Write dicts and dataclasses to Parquet as structs and maps, instead of JSON.
@@ -183,32 +204,36 @@ class Job:
     batch_columns: ClassVar[Mapping[str, Any]] = {}  # noqa: RUF012
     """Columns that `map_batch` gets, with their types. Leaving out the others saves time.
 
-    A type is `str`, `bytes`, `int`, `float`, `bool`, `date`, `datetime`, or one of pyarrow. For
-    times with a zone, use `pyarrow.timestamp("us", "UTC")`: as `datetime`, CSV refuses them, and
-    JSON lines give them in UTC without the zone.
+    A type is `str`, `bytes`, `int`, `float`, `bool`, `date`, `datetime`, or a type of pyarrow. For
+    times with a zone, use `pyarrow.timestamp("us", "UTC")`. With `datetime`, such times are refused
+    in CSV, and in JSON lines they are converted to UTC and lose their zone.
 
     * CSV has all columns as text by default. In a column of another type, only an empty field is
       null. An unnamed last column is only in the batches in which it has a value.
     * JSON lines require this attribute. A missing field is null, with a warning if no line has it.
-    * Parquet has its own types by default, but `string` and `binary` in place of their views, which
-      few functions of pyarrow take.
+    * Parquet keeps its own types by default. Only `string_view` and `binary_view` become `string`
+      and `binary`, since few functions of pyarrow take views.
     * "lines", "files" and "fixed" have one column: `line`, `text` or `record`.
-    * "pairs" have `key` and `value`. If the step before has yielded a table,
+    * "pairs" have the columns `key` and `value`. If the step before has yielded a table,
       `{"value": pyarrow.struct(schema)}` restores its types; otherwise a lost type gives a warning.
       Times keep their nanoseconds, unless a type such as `datetime` cuts them.
     """
     side_result: ClassVar[bool] = False
-    """In a pipeline, keep this step's pairs for `result_of`, and give the next step the same input
-    as this one. The result has at most 64 MiB, and is in the memory of each worker that reads
-    it."""
+    """If True, later steps of the pipeline can read this step's pairs with `result_of`, and the
+    next step gets the same input as this one.
+
+    The pairs may take at most 64 MiB, since each worker that reads them holds them in memory.
+    """
     native: ClassVar[str] = ""
-    """Name of the kernel that replaces `map` and `reduce`, or "". If a subclass has methods of its
-    own, these are used."""
+    """Name of the compiled kernel that runs in place of `map` and `reduce`, such as "words", or ""
+    for a Python job. If a subclass has methods of its own, these are used instead of the kernel."""
 
     _engine_settings: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
-    """The keywords of this class statement, without those of its bases; see `class_settings`."""
+    """The settings that this class's own `class` statement has as keywords. `class_settings` adds
+    those of its base classes."""
     _engine_earlier: ClassVar[Any] = None
-    """The `earlier_steps.EarlierSteps` of this class, if it is a step of a pipeline."""
+    """If this class is a step of a pipeline: the `EarlierSteps` that answer `counters_of` and
+    `result_of`."""
 
     input_path = _InputAttribute(
         "Absolute path or URL of the input that `map` is reading. For a member of an archive or a "
@@ -232,19 +257,23 @@ class Job:
     """Optional method `partition(self, key, partitions)`, which returns the number of the key's
     output file, from 0 to `partitions - 1`. The default is a hash of the key.
 
-    It gets the key as bytes. Text is UTF-8, with `keys = "bytes"` the key is unchanged, and with
-    `keys = "integer"` it is eight big-endian bytes with the sign bit flipped;
-    `ext/shuffle/shuffle_keys.pxi` defines the other encodings. An error in it ends the job even
-    with `--skip-bad`.
+    It gets the key as bytes. Text is UTF-8. With `keys = "bytes"` the key is unchanged, and with
+    `keys = "integer"` it is eight big-endian bytes with the sign bit flipped.
+    `ext/shuffle/shuffle_keys.pxi` defines the other encodings. An error in this method ends the job
+    even with `--skip-bad`.
     """
 
     secondary_sort: Callable[[Any], Any] | bool = False
-    """True sorts the values of each key for `reduce`, on disk if necessary. A method
-    `secondary_sort(self, value)` returns what to sort by, which can be anything that a key can be.
-    Equal values keep the order of the input."""
+    """If True, `reduce` gets the values of each key in sorted order. They are sorted on disk if
+    necessary.
+
+    It can also be a method `secondary_sort(self, value)` that returns what to sort by, which may
+    have any type that is allowed for keys. Equal values keep the order of the input.
+    """
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        """Keep the settings among the keywords of a class statement, apart from its attributes."""
+        """Store the settings that a subclass gives as keywords, as in `class Rows(Job,
+        csv_quote="none")`. They do not become attributes of the class."""
         if keywords:
             from engine.mapreduce.class_keywords import take_settings
 
@@ -285,7 +314,8 @@ class Job:
     def map_batch(self, document: str, batch: Any) -> Iterator[Pair]:
         """Yield columns of keys and values for a `pyarrow.RecordBatch`, in place of `map`.
 
-        Each row becomes one pair. The keys and the values are each one of these:
+        Yield `keys, values`, where each row of these columns becomes one pair. Both can have any of
+        these forms:
 
         * An array of pyarrow or NumPy, a series of Polars or pandas, or a list gives its items.
         * A tuple of columns, or a `MultiIndex`, gives tuples.
@@ -301,17 +331,18 @@ class Job:
         raise NotImplementedError  # pragma: no cover
 
     def reduce(self, key: Any, values: Iterable[Any]) -> Iterator[Pair]:
-        """Yield any number of output pairs for one key, also with other keys.
+        """Yield any number of output pairs for one key. The pairs may have other keys.
 
         `values` are in the order of the input, have a length, and can be iterated any number of
         times. They are a list, or are read from disk if they exceed the memory.
 
-        The keys of one output file come in their natural order, ints and floats together, sets by
-        their sorted items and dataclasses by their fields. The yielded pairs are not sorted again.
+        Within one output file, `reduce` is called for the keys in ascending order. Ints and floats
+        are ordered together, sets by their sorted items, and dataclasses by their fields. The
+        yielded pairs are not sorted again.
 
-        `reduce` can also be an aggregation: `reduce = Sum()`. Without it there is no shuffle, and
-        each output file has the pairs of `map` for a range of the input. A compressed file, a URL
-        or a pipe then goes to one file.
+        `reduce` can also be an aggregation: `reduce = Sum()`. A job without `reduce` has no
+        shuffle: each output file has the pairs of `map` for one range of the input. All pairs of a
+        compressed file, a URL or a pipe then go to the same output file.
         """
         raise NotImplementedError  # pragma: no cover
 
@@ -345,22 +376,28 @@ class Job:
     def counters_of(self, step: type[Job]) -> dict[str, int]:
         """Return the counters of an earlier step of the pipeline; this works in `__init__` too.
 
-        In a `Loop`, they are those of the step's last run, and empty before its first.
+        In a `Loop`, they are the counters from the last time that the step ran. Before it has run,
+        the dict is empty.
         """
         counters: dict[str, int] = _earlier_steps(self).counters(step)
         return counters
 
     def result_of(self, step: type[Job]) -> dict[Any, Any]:
-        """Return the pairs of an earlier step with `side_result`; this works in `__init__` too.
+        """Return the output pairs of an earlier step of the pipeline as a dict; this works in
+        `__init__` too.
 
-        In a `Loop`, they are those of the step's last run, and empty before its first.
+        That step must have `side_result = True`. In a `Loop`, they are the pairs from the last time
+        that the step ran. Before it has run, the dict is empty.
         """
         result: dict[Any, Any] = _earlier_steps(self).result(step)
         return result
 
     @classmethod
     def shipped_path(cls, name: str) -> str:
-        """Return the path of one of `shipped_files`, or of a file below one, in this process."""
+        """Return the path at which this process can open a file of `shipped_files`.
+
+        `name` is an entry of that list, or a file inside a folder that is listed there.
+        """
         wanted = os.path.join(os.path.normpath(name), "")
         shipped = tuple(os.path.join(os.path.normpath(one), "") for one in cls.shipped_files)
         if not wanted.startswith(shipped):
@@ -368,19 +405,20 @@ class Job:
         return os.path.join(shipped_folder(cls), name)
 
     def native_pairs(self, path: str) -> Iterator[Pair]:
-        """Yield the pairs in a file that the kernel of a native job has written."""
+        """Read back an output file that a compiled job has written as text, and yield its pairs.
+        engine calls this to convert the file to another format."""
         raise NotImplementedError  # pragma: no cover
 
 
 class Pipeline(Job):
     """Several jobs in a row, which run like one job.
 
-    Each step but the first gets the pairs of the one before, with `map(self, key, value)`; a step
-    without `map` groups them as they are.
+    Each step but the first gets the output pairs of the step before it, through `map(self, key,
+    value)`. A step without `map` groups these pairs unchanged.
 
     The pipeline has the options and counters of all steps, and `--skip-bad` is one limit for all.
-    Its attributes about records apply to the first step, and `total_order` and those about the
-    output to the last.
+    Attributes of the pipeline that describe the input, such as `records`, apply to the first step.
+    `total_order` and those that describe the output apply to the last step.
     """
 
     steps: ClassVar[Sequence[type[Job]]] = ()
@@ -401,22 +439,25 @@ class Pipeline(Job):
 class Loop(Pipeline):
     """Steps of a pipeline that are repeated: `rounds` times, or `until` a condition holds.
 
-    A loop reads pairs, and cannot contain another loop.
+    A loop reads the pairs of another job or step. It cannot contain another loop.
     """
 
     rounds: int = 100
-    """Maximum number of rounds. If the loop defines `until` and that never holds, the job warns."""
+    """Maximum number of rounds. If the loop defines `until`, and that is still false after the last
+    round, the job prints a warning."""
 
     def until(self) -> bool:
-        """Return whether the round that has just ended was the last.
+        """Return True to end the loop. It is called after each round.
 
-        Use only `counters_of`, `result_of` and options, since `--resume` calls this again.
+        Use only `counters_of`, `result_of` and options here: `--resume` calls it again for finished
+        rounds, and must get the same answers.
         """
         return False
 
 
 class Aggregation:
-    """Base class of what can stand for `combine` and `reduce`: `engine.mapreduce.aggregations`."""
+    """Base class of objects that a job can assign to `reduce`, and that then serve as its combiner
+    too. `engine.mapreduce.aggregations` has the subclasses, such as `Sum`."""
 
 
 def hook(method: Method) -> Method:
@@ -429,16 +470,20 @@ def hook(method: Method) -> Method:
 
     * The output is published only after `teardown` has returned in every worker that began `setup`.
       A job that has failed waits 10 s for it.
-    * `teardown` is not called after a failed `setup`, a kill or Ctrl-C. A worker without tasks
-      calls neither, and one that must replace a lost output file afterwards calls both again.
+    * `teardown` is not called after a failed `setup`, a kill or Ctrl-C. A worker that gets no task
+      calls neither hook. If a worker must rewrite a lost output file after its `teardown`, it calls
+      both again.
     * Counters and `--record-timeout` do not apply to these two.
 
-    `start_split` and `end_split` surround one or more consecutive records of one document:
+    `start_split` runs before, and `end_split` after, one or more consecutive records of one
+    document:
 
-    * With these hooks, splits are the same for any workers, also on Spark.
-    * `end_split` may yield what `map` or `map_batch` does; in a join, pairs of its document's side.
-      It is also called after a split has failed, and its pairs are then dropped.
-    * `--skip-bad` does not undo what a failed `map` has stored in `self`, so store it last.
+    * With these hooks, the splits do not depend on the number of workers, and are the same on Spark.
+    * `end_split` may yield the same things as `map` or `map_batch`. In a join, its pairs belong to
+      the side of the current document. It is also called after a split has failed, and its pairs are
+      then dropped.
+    * `--skip-bad` does not undo what a failed `map` has stored in `self`. So let `map` change `self`
+      only after everything that can fail.
     """
     vars(getattr(method, "__func__", method))["_engine_hook"] = True
     return method
@@ -461,13 +506,14 @@ def _check_counter(counters: dict[str, int], name: Any, amount: Any) -> None:
 
 
 def has_method(job: Job | type[Job], name: str) -> bool:
-    """Return whether a job has replaced a method of `Job`."""
+    """Return whether a job defines the method `name` itself, instead of inheriting it from
+    `Job`."""
     found = getattr(job, name)
     return found is not None and getattr(found, "__func__", found) is not getattr(Job, name)
 
 
 def is_marked(member: object) -> bool:
-    """Return whether a member of a class has the mark of `hook`."""
+    """Return whether a member of a class is decorated with `@hook`."""
     function = member.__func__ if isinstance(member, staticmethod | classmethod) else member
     return callable(function) and "_engine_hook" in getattr(function, "__dict__", ())
 
@@ -485,7 +531,7 @@ def depends_on_splits(job: Job) -> bool:
 
 
 def is_join(cls: type[Job]) -> bool:
-    """Return whether a class is a `JoinJob`, without importing that."""
+    """Return whether a class is a `JoinJob`, without importing the module of `JoinJob`."""
     module = sys.modules.get("engine.mapreduce.join")
     return module is not None and issubclass(cls, module.JoinJob)
 
@@ -496,25 +542,30 @@ def is_map_only(job: Job) -> bool:
 
 
 def takes_batches(job: Job) -> bool:
-    """Return whether a job reads Arrow batches. One with `map` may use that name for a helper."""
+    """Return whether a job reads Arrow batches: it has `map_batch` and no `map`.
+
+    In a job with both, `map_batch` is taken to be a helper of its own.
+    """
     return has_method(job, "map_batch") and not has_method(job, "map")
 
 
 def job_counters(job: Job) -> dict[str, int]:
-    """Return the counters that a job has incremented in this process, not a copy."""
+    """Return the dict of the counters that a job has incremented in this process. It is not a copy,
+    so the caller can change the counters through it."""
     counters: dict[str, int] = vars(job).setdefault("_engine_counters", {})
     return counters
 
 
 def restore_counters(job: Job, saved: Mapping[str, int]) -> None:
-    """Set the counters of a job back to a copy of them."""
+    """Reset the counters of a job to the values in `saved`."""
     counters = job_counters(job)
     counters.clear()
     counters.update(saved)
 
 
 def own_members(cls: type) -> list[tuple[str, Any]]:
-    """Return the names and values in a class and in its bases, except for those of the engine."""
+    """Return (name, value) of each member that the user has defined in a class or its bases.
+    Members of engine's own classes are left out."""
     bases = [one for one in cls.__mro__[:-1] if not one.__module__.startswith("engine.mapreduce.")]
     return [item for base in bases for item in vars(base).items() if item[0][:8] != "_engine_"]
 
@@ -526,7 +577,10 @@ def class_settings(cls: type[Job]) -> dict[str, Any]:
 
 
 def is_own_attribute(job: Job, name: str) -> bool:
-    """Return whether a job uses one of `TABLE_SETTINGS` for a purpose of its own."""
+    """Return whether an attribute such as `csv_quote` is the job's own data rather than a setting.
+
+    That is assumed if the job sets the attribute and its own methods use it.
+    """
     value = vars(job).get(name, getattr(type(job), name))  # which calls no property
     if (
         name not in TABLE_SETTINGS
@@ -540,16 +594,22 @@ def is_own_attribute(job: Job, name: str) -> bool:
 
 
 def input_setting(job: Job, name: str) -> Any:
-    """Return a setting for inputs: its keyword, or else its attribute unless that is the job's."""
+    """Return the value of a setting for inputs, such as `csv_quote`.
+
+    A keyword of the class statement comes first, then the job's attribute. If the job uses that
+    attribute for its own data, the default is returned.
+    """
     if name in (keywords := class_settings(type(job))):
         return keywords[name]
     return getattr(Job if is_own_attribute(job, name) else job, name)
 
 
 def may_own_csv_columns(job: Job) -> bool:
-    """Return whether the attribute `csv_columns` also serves a helper or another attribute.
+    """Return whether `csv_columns` may be the job's own data, because a helper or another attribute
+    uses it.
 
-    Jobs for 0.2 and for 0.3 both do that, so only the first row of a file can tell them apart.
+    In a job for release 0.2 it is then data, but in one for 0.3 it is also the setting. Only the
+    first row of an input file can tell the two cases apart.
     """
     from engine.mapreduce.loading.own_attributes import has_alias, mentions
 
@@ -559,7 +619,11 @@ def may_own_csv_columns(job: Job) -> bool:
 
 
 def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFunction, str]:
-    """Set the input that a job reads; return the function for its records, and its `document`."""
+    """Prepare a job for the records of one document by setting its `input_path` and `input_name`.
+
+    Returns the function to call for each record, and the value for that function's argument
+    `document`.
+    """
     document = path_to_text(name)
     vars(job)["_engine_input_path"] = path_to_text(path)
     vars(job)["_engine_input_name"] = path_to_text(display_name) or document
@@ -584,7 +648,11 @@ def path_to_text(path: str) -> str:
 
 
 def shipped_folder(cls: type[Job]) -> str:
-    """Return the folder of the file that declares a job's `shipped_files`, or else the current."""
+    """Return the folder to which a job's `shipped_files` are relative.
+
+    It is the folder of the source file that declares them, or the working directory if there is no
+    such file.
+    """
     owner = next(base for base in cls.__mro__ if "shipped_files" in vars(base))
     file = getattr(sys.modules.get(owner.__module__), "__file__", None)
     return os.path.dirname(os.path.abspath(file)) if file else os.getcwd()

@@ -14,7 +14,7 @@ from engine.mapreduce.job import Job, Pair, job_counters
 JOIN_TYPES = ("inner", "left", "right", "outer")
 MATCHED, MATCHED_NONE = "matched keys", "matched keys with None"
 UNMATCHED = {"left": "unmatched left keys", "right": "unmatched right keys"}
-"""Names of counters."""
+"""Names of the counters for keys that occur on one side only, by that side."""
 _DETAILS = {
     (side, kind): f"{name} of type {kind.__name__}"
     for side, name in UNMATCHED.items()
@@ -25,8 +25,8 @@ _DETAILS = {
 class JoinJob(Job):
     """Base class of joins: set `left_input`, and define `map_left`, `map_right` and maybe `join`.
 
-    The left values of one key must fit into memory. Keys of different types never match, and
-    counters show the types of the unmatched ones.
+    The left values of one key must fit into memory. Keys of different types never match; the job's
+    counters show the types of the keys that found no partner.
 
     To join the outputs of two jobs, write them with `--format pairs`, set `records = "pairs"`, and
     give both map functions the parameters `key, value`. With `records = "auto"`, one side can be a
@@ -34,24 +34,30 @@ class JoinJob(Job):
     """
 
     left_input: ClassVar[str | int | type[Job]] = ""
-    """The left input; all others are right ones.
+    """Says which input is the left side of the join. All other inputs form the right side.
 
-    It is the name, path, URL or pattern of files, or of a folder or archive above them. It can also
-    be the position of an INPUT, from 1; then quote an INPUT that is a pattern.
+    It is the name, path, URL or pattern of the files, or of a folder or archive that contains them.
+    It can also be the position of an INPUT argument, counted from 1. In that case, quote any INPUT
+    that is a pattern, so that the shell does not expand it.
 
-    In a later step of a pipeline, the right side is the pairs of the step before, and `records`
-    describes only the left input. That can also be the class of an earlier step.
+    If the join is a later step of a pipeline, its right side is the pairs of the step before, and
+    `records` describes only the left input. `left_input` can then also be the class of an earlier
+    step.
     """
     how: ClassVar[str] = "inner"
     """Type of the join: "inner", or "left", "right" or "outer" to keep unmatched values."""
     match_none: ClassVar[bool | None] = None
-    """Rule for keys that are or contain None. By default they match, as in pandas, with a warning
-    that True turns off. With False they match nothing, as in SQL. An empty field of CSV is not
-    None, so yield `row["user"] or None`."""
+    """Whether keys that are or contain None match each other.
+
+    By default they match, as in pandas, and the job prints a warning. True keeps that rule without
+    the warning. With False they match nothing, as in SQL. An empty field of CSV is not None, so
+    yield `row["user"] or None` to treat it as one.
+    """
 
     _engine_sides: Sides | None = None
     _engine_side: tuple[Any, ...] = (None,)
-    """Path of the current document, and the result of `_side_of` for it."""
+    """Cache for `map`: the path of the current document, followed by the result of `_side_of` for
+    it."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -69,7 +75,8 @@ class JoinJob(Job):
     def map_left(self, record: Any) -> Iterator[Pair]:
         """Yield (key, value) pairs for a record of the left input.
 
-        For the pairs of another job, it may take `(self, key, value)`.
+        If the left input is the pairs of another job, the method may take `(self, key, value)`
+        instead.
         """
         raise NotImplementedError  # pragma: no cover
 
@@ -78,14 +85,16 @@ class JoinJob(Job):
         raise NotImplementedError  # pragma: no cover
 
     def join(self, key: Any, left: Any, right: Any) -> Iterator[Pair]:
-        """Yield the output pairs for two values of one key; by default `key, (left, right)`.
+        """Yield the output pairs for one left and one right value of a key. The default yields
+        `key, (left, right)`.
 
-        The partner of an unmatched value is None.
+        For a value without a partner, which `how` may keep, the other argument is None.
         """
         yield key, (left, right)
 
     def map(self, document: str, record: Any) -> Iterator[Pair]:
-        """Yield the pairs of a record, each value with its side."""
+        """Pass a record to `map_left` or `map_right`, and yield its pairs with each value tagged
+        with its side."""
         path = self.input_path or document
         if path != self._engine_side[0]:
             self._engine_side = (path, *_side_of(self, path))
@@ -124,7 +133,8 @@ class JoinJob(Job):
 
 
 def _side_of(job: JoinJob, path: str) -> tuple[bool, Callable[..., Iterable[Pair]], bool]:
-    """Return whether a document is a left one, its method, and whether that takes a pair."""
+    """Return three things about the document at `path`: whether it belongs to the left input, the
+    method that maps its records, and whether that method takes (key, value) instead of a record."""
     is_left = any((job._engine_sides or sides_by_name(str(job.left_input))).matches(path))
     method = job.map_left if is_left else job.map_right
     return is_left, method, _needs_two_arguments(getattr(method, "__func__", None))
@@ -132,7 +142,8 @@ def _side_of(job: JoinJob, path: str) -> tuple[bool, Callable[..., Iterable[Pair
 
 @lru_cache(maxsize=8)
 def _needs_two_arguments(function: Callable[..., Any] | None) -> bool:
-    """Return whether the function of a method has two parameters after `self`, without defaults."""
+    """Return whether a method has exactly two required parameters after `self`, as `map_left(self,
+    key, value)` has."""
     from inspect import signature
 
     others = list(signature(function).parameters.values())[1:] if function else []
@@ -144,7 +155,10 @@ def _contains_none(key: tuple[Any, ...]) -> bool:
 
 
 def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
-    """Count a key; this takes half the time of `increment`."""
+    """Count a key that has no partner on the other side, in total and by its type.
+
+    It updates the counters directly, which takes half the time of `increment`.
+    """
     counters, name = job_counters(job), UNMATCHED[side]
     counters[name] = counters.get(name, 0) + 1
     if (detail := _DETAILS.get((side, type(key)))) is None:
@@ -153,7 +167,8 @@ def _count_unmatched(job: JoinJob, side: str, key: Any, has_none: bool) -> None:
 
 
 def _type_name(key: Any) -> str:
-    """Return a name that differs for types whose keys are never equal."""
+    """Describe the type of a key for the name of a counter, such as "int" or "(str, int)". Keys
+    with different descriptions can never match."""
     if type(key) is tuple:  # only its first items, since the number of counters is limited
         names = [type(item).__name__ for item in key[:4]]
         if len(key) > 4:
@@ -167,19 +182,22 @@ def _type_name(key: Any) -> str:
 
 
 def with_side(job: JoinJob, pairs: Iterable[Pair]) -> Iterable[Pair]:
-    """Return further pairs of the current document as `map` would have yielded them."""
+    """Tag the values of pairs from `end_split` with the side of the current document, as
+    `JoinJob.map` does for its own."""
     is_left = _side_of(job, job.input_path)[0]
     return ((key, (is_left, value)) for key, value in pairs)
 
 
 def set_sides(job: Job, text: str) -> None:
-    """Give a join the `Sides` that the planner has found, as JSON."""
+    """Tell a join which input files are on its left side. `text` is the JSON of the `Sides` that
+    the planner has found."""
     sides = Sides(*json.loads(text))
     vars(job)["_engine_sides"] = sides._replace(aliases=frozenset(sides.aliases))
 
 
 def join_report(job: JoinJob, counted: Mapping[str, int]) -> tuple[dict[str, int], list[str]]:
-    """Return the counters of a finished join, with those that are 0, and its warnings."""
+    """Return the counters of a finished join, including those that are 0, and warnings about likely
+    mistakes, such as keys that never match."""
     name, cls = type(job).__name__, type(job)
     if cls.map is not JoinJob.map or cls.reduce is not JoinJob.reduce:
         return dict(counted), []

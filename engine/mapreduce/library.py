@@ -41,20 +41,22 @@ PREVIEW_RECORDS = 5
 class Records:
     """Data in memory as an input of `run`: `run("wordcount", Records(["to be", "be"]))`.
 
-    Tables and most lists need no wrapper. A list needs it if it could be one of paths: if it is
-    empty, or if an item is a text, bytes, a path, None, or a tuple or list of only these. The
-    following holds with or without it:
+    Tables and most lists can be passed without this wrapper. A list needs it if `run` could take it
+    for a list of paths. That is so if it is empty, or if an item is a text, bytes, a path, None, or
+    a tuple or list of only these. The following holds with or without the wrapper:
 
-    * `map` gets each item of a list, which can be any value that a job can yield. Nothing is
-      parsed, whatever `records` says, but "pairs" passes the two items of each tuple.
-    * `map` gets each row of a table as a dict, as from Parquet but with nanoseconds. The index of a
-      frame is a column, by default `index`, unless it is unnamed and has integers. A series with an
-      index that would be a column is refused: pass `series.reset_index()`.
+    * For a list, `map` gets each item, which can be any value that a job can yield. Items are not
+      parsed, whatever `records` says. With `records = "pairs"`, `map` gets the two items of each
+      tuple.
+    * For a table, `map` gets each row as a dict, as it would from Parquet, but times keep their
+      nanoseconds. The index of a data frame becomes a column, by default named `index`, unless it is
+      unnamed and has integers. A series is refused unless its index is unnamed and has integers:
+      pass `series.reset_index()`.
     * `map_batch` gets the typed columns of a table, the fields of a list of dicts, or else the
       columns that `records` would give. In a list, `NaT` and `pandas.NA` are null, and so is NaN
       except among numbers.
-    * Built-in jobs read texts as lines, and rows with the option `field`.
-    * `document` is "input-1" for the first input. A join names its left side by position.
+    * Built-in jobs read a list of texts as lines. To read rows, they need the option `field`.
+    * `document` is "input-1" for the first input. A join must name its left input by position.
     * The data is saved in `scratch`, or else beside the output, for as long as the job runs or can
       be resumed. `resume` needs equal data.
     """
@@ -74,12 +76,15 @@ class Records:
 
 
 class Result(Closeable):
-    """Output of a finished job, which can be iterated any number of times without being in memory.
+    """Output of a finished job. It can be iterated any number of times, and is read from disk each
+    time.
 
-    It yields (key, value) pairs from a temporary folder, which is deleted with the result or at the
-    end of its `with` block. If `run` got `out`, it yields the lines or rows of those files, which
-    stay. A copy shares the files, but a pickle contains the temporary ones, so that a process pool
-    can return a result.
+    If `run` got no `out`, it yields (key, value) pairs from a temporary folder. That folder is
+    deleted together with the result, or at the end of its `with` block. If `run` got `out`, it
+    yields the lines or rows of the files there, which are never deleted.
+
+    A copy of a result shares its files. A pickled result contains the temporary files, so a process
+    pool can return it.
     """
 
     def __init__(self, summary: Summary, temporary: str | None) -> None:
@@ -285,7 +290,8 @@ def _run_and_warn(
 
 @contextmanager
 def _registered_module(job: type[Job] | str) -> Iterator[None]:
-    """Give a class an empty module while it runs if it has none, as after `runpy` or `exec`."""
+    """Context that puts an empty module into `sys.modules` if the module of the job's class is
+    missing there, as it is after `runpy` or `exec`."""
     if isinstance(job, str) or job.__module__ in sys.modules:
         yield
         return
@@ -312,7 +318,8 @@ def _run_to_temporary_folder(request: Request, lists: list[list[Any]]) -> Result
 
 
 def _run_with(request: Request, lists: list[list[Any]]) -> Summary:
-    """Run a request with the results of `_inputs_of` as its inputs."""
+    """Run a job whose inputs are `lists`: one list of paths and `Records` for each input argument
+    of `run`. `Records` are first saved as files."""
     names = tuple(one for some in lists for one in some)
     if Records in map(type, names):
         from engine.mapreduce.memory_inputs import saved_inputs
@@ -331,7 +338,11 @@ def _run_with(request: Request, lists: list[list[Any]]) -> Summary:
 
 
 def _inputs_of(given: Any) -> list[Any]:
-    """Return the names and `Records` in an argument of `run`. No file decides what it is."""
+    """Convert one input argument of `run` to a list of paths, URLs and `Records`.
+
+    Whether a list is data or a list of paths depends on the types of its items, never on whether
+    such files exist.
+    """
     if isinstance(given, Iterable) and not isinstance(given, Mapping) and not _is_input(given):
         items, kind = _items_of(given), getattr(getattr(given, "dtype", None), "kind", "O")
         if items and (kind in "biufmM" or not any(map(_may_name_inputs, items))):
@@ -354,13 +365,15 @@ def _items_of(data: Any) -> list[Any]:
 
 
 def _has_labels(data: Any) -> bool:
-    """Return whether this is a series of pandas whose index is more than the numbers of rows."""
+    """Return whether `data` is a pandas series whose index carries information: it has a name, or
+    is not made of integers."""
     is_series = is_instance(data, "pandas", "Series")
     return is_series and (any(data.index.names) or data.index.dtype.kind not in "iu")
 
 
 def _is_column(name: Any, values: Any) -> bool:
-    """Return whether an item of a dict has many values, and a name that cannot be an input."""
+    """Return whether an entry of a dict looks like a column of data: its value is a collection, and
+    its key cannot be a path, a URL or a pattern."""
     is_name = type(name) is str and set(name).isdisjoint(":/*?[") and not os.path.lexists(name)
     return is_name and isinstance(values, Iterable) and not isinstance(values, str)
 
@@ -389,7 +402,8 @@ def _is_input(item: Any) -> bool:
 
 
 def _may_name_inputs(item: Any) -> bool:
-    """Return whether an item of a list can stand for paths, also by mistake, as None can."""
+    """Return whether an item of a list may be meant as a path or as several paths. None counts too,
+    since it may be a path that is missing by mistake."""
     if type(item) in (int, float) or isinstance(item, dict):
         return False
     if item is None or _is_input(item) or isinstance(item, Iterator):
@@ -399,7 +413,7 @@ def _may_name_inputs(item: Any) -> bool:
 
 
 def input_names(inputs: Iterable[Any]) -> tuple[str, ...]:
-    """Return the names of inputs that are given one by one or in lists."""
+    """Flatten paths, `Result`s and nested lists of these into a tuple of paths and URLs."""
     names: list[str] = []
     for one in inputs:
         if isinstance(one, Result):
@@ -416,7 +430,8 @@ def input_names(inputs: Iterable[Any]) -> tuple[str, ...]:
 def selection_options(
     include: str | Iterable[str], exclude: str | Iterable[str], skip_unreadable: bool
 ) -> tuple[tuple[str, str], ...]:
-    """Return the options of a request for these arguments of `run`."""
+    """Convert the arguments `include`, `exclude` and `skip_unreadable` of `run` to options of a
+    `Request`."""
     texts = []
     for given in (include, exclude):
         patterns = (
@@ -432,5 +447,6 @@ def selection_options(
 
 
 def as_text(values: Mapping[str, object] | None) -> tuple[tuple[str, str], ...]:
-    """Return options or settings as a request has them."""
+    """Convert a dict of options or Spark settings to (name, text) pairs for a `Request`, without
+    those that are None."""
     return tuple((name, str(value)) for name, value in (values or {}).items() if value is not None)

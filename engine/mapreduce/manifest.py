@@ -1,4 +1,7 @@
-"""Content of a job's manifest; it does not depend on the place or order of the job's tasks."""
+"""Builds the manifest, the JSON file that describes a job's finished output.
+
+Its content does not depend on where or in which order the tasks ran.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ from engine.mapreduce.request import Request
 from engine.static_typing import Any, Iterable
 
 LISTED_INPUTS_MAX = 100_000
-"""A manifest of more inputs has their digest in place of their list."""
+"""Number of inputs up to which a manifest lists them. With more, it has only a digest of the
+list."""
 
 
 def describe_output(
@@ -41,7 +45,12 @@ def describe_output(
 
 
 def inputs_text(inputs: InputList) -> str | list[dict[str, Any]]:
-    """Return the digest of the inputs, or the JSON of their entries without building these."""
+    """Return the value of the manifest's key "inputs": the list of inputs, or its digest if it is
+    too long.
+
+    The list is usually returned as finished JSON, which is faster than building a dict for each
+    input.
+    """
     if len(inputs) > LISTED_INPUTS_MAX:
         return inputs_digest(input_entries(inputs))
     if inputs.queries:
@@ -54,14 +63,16 @@ def inputs_text(inputs: InputList) -> str | list[dict[str, Any]]:
 
 
 def input_entries(inputs: InputList) -> Iterable[dict[str, Any]]:
-    """Return the entry of each input. Streams have no size to compare."""
+    """Yield the manifest's entry for each input, with its path and size. An input that can be read
+    only once, such as a pipe, has the size None."""
     for path, found, _, is_stream in inputs:
         entry = {"path": path, "bytes": None if is_stream else found[0]}
         yield entry | {"query": inputs.queries[path]} if path in inputs.queries else entry
 
 
 def inputs_digest(entries: Iterable[dict[str, Any]] | str) -> str:
-    """Return the text that replaces the list of inputs: the SHA-256 of its JSON."""
+    """Return the SHA-256 of the JSON list of inputs, as "sha256:…". A text is a digest already, and
+    is returned unchanged."""
     if isinstance(entries, str):
         return entries
     import json
@@ -77,7 +88,8 @@ def inputs_digest(entries: Iterable[dict[str, Any]] | str) -> str:
 
 
 def letters_table(job: Job) -> str:
-    """Return the name of the job's rule for words and its Unicode version, or ""."""
+    """Return the name of the rule by which a word count finds words, with its Unicode version. For
+    other jobs, return ""."""
     if job.native != "words":
         return ""
     if job.settings.get("words") in BOUNDARY_RULES:

@@ -1,7 +1,8 @@
 """Saves the lists and tables among the inputs of `run` as files, which any worker can read again.
 
-Their folder has a digest of the data in its name, and lasts as long as the job can be resumed. So
-a job with equal data finds the files of its journal, and one with other data is refused.
+The name of their folder contains a digest of the data, and the folder is kept for as long as the
+job can be resumed. So a resumed job with equal data finds the files that its journal names, and one
+with other data is refused.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ FOLDER_PREFIX = ".engine-inputs-"
 def saved_inputs(
     request: Request, lists: Sequence[Sequence[Any]], can_resume: bool
 ) -> Iterator[list[list[str]]]:
-    """Yield the lists of inputs with the name of a folder in place of each `Records`."""
+    """Context that saves each `Records` in `lists` as files, and yields the lists with the folders
+    of these files in their place.
+
+    At the end, the files are deleted unless the job can still be resumed.
+    """
     is_shared = request.is_on_spark and is_url(request.out) and not is_store_url(request.out)
     folder = (_RemoteFolder if is_shared and not request.scratch else _LocalFolder)(request)
     names, numbers = [list(some) for some in lists], count(1)
@@ -56,7 +61,8 @@ def saved_inputs(
 
 
 def _readers_of(request: Request, position: int) -> list[type[Job]]:
-    """Return the job, or the steps of a pipeline, that read an argument of `run`."""
+    """Return the job classes that read the input argument of `run` at `position`: the job itself,
+    or some steps of a pipeline."""
     cls = request.job or find_job_class(request.app)
     if not issubclass(cls, Pipeline):
         return [cls]
@@ -83,7 +89,8 @@ def _save(folder: _LocalFolder | _RemoteFolder, parts: Iterator[tuple[str, bytes
 
 
 class _LocalFolder:
-    """A folder in the scratch directory, or else beside the output."""
+    """Local folder for the files in which in-memory inputs are saved. It is in the scratch
+    directory, or else beside the output."""
 
     def __init__(self, request: Request) -> None:
         out = request.out.removeprefix("file://localhost").removeprefix("file://")
@@ -105,7 +112,8 @@ class _LocalFolder:
         return TemporaryDirectory(dir=self.path)
 
     def keep(self, files: str, name: str) -> str:
-        """Move files here, unless an earlier start has left equal ones; return their folder."""
+        """Move the folder `files` into this one as `name`, and return its new path. If a killed job
+        has left equal files there, those are kept instead."""
         from filecmp import cmpfiles
 
         path, names = os.path.join(self.path, name), os.listdir(files)
@@ -123,7 +131,8 @@ class _LocalFolder:
 
 
 class _RemoteFolder:
-    """The same beside an output in object storage, for executors of Spark."""
+    """Folder in object storage for the files in which in-memory inputs are saved, so that Spark's
+    executors can read them. It is beside the job's output."""
 
     def __init__(self, request: Request) -> None:
         from engine.mapreduce.sinks.remote_sink import RemoteSink

@@ -1,8 +1,10 @@
-"""Encodes a list or a table as files, which are the tasks of a job. They depend only on the data.
+"""Encodes a list or a table that was passed to `run` as input files for the job.
 
-`inputs.records.memory_records` reads them. A built-in job gets lines, JSON lines or Parquet.
-Otherwise a file `*.engine-list` has pairs with the key None, and `*.engine-table` an Arrow IPC
-stream of one batch.
+The data is divided into several files, called parts, so that it makes several tasks. The files
+depend only on the data. `inputs.records.memory_records` reads them.
+
+A built-in job gets lines, JSON lines or Parquet. Any other job gets files `*.engine-list`, which
+have pairs with the key None, or `*.engine-table`, each an Arrow IPC stream of one batch.
 """
 
 from __future__ import annotations
@@ -20,15 +22,20 @@ from engine.mapreduce.job import Job, has_method
 from engine.mapreduce.outputs.pair_files import pair_encoder
 
 PARTS = 32
-"""Parts of a small input, so that all workers get some even of a few slow records."""
+"""Number of files into which even a small input is divided, so that a few slow records are still
+spread over all workers."""
 PART_BYTES = 2 << 20
 
 Parts = Iterator[tuple[int, bytes]]
-"""The index of the first record of each part, and its bytes."""
+"""For each file into which an input is divided: the index of its first record, and its bytes."""
 
 
 def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[str, bytes]]:
-    """Yield the names and contents of at least one file for an input. Raises UsageError."""
+    """Encode a list or a table as one or more files, and yield the name and the content of each.
+
+    `readers` are the job classes that will read them. Raises UsageError for data that cannot be
+    encoded.
+    """
     modules = [base.__module__ for job in readers for base in job.__mro__]
     is_built_in = any(module.startswith(f"{__package__}.apps.") for module in modules)
     in_batches = [job for job in readers if has_method(job, "map_batch") and job.map is Job.map]

@@ -1,9 +1,10 @@
 """Messages between coordinator and workers, I/O jobs of the scheduler, and journal records.
 
 A worker sends `Join` and gets one `JobConfig`. From then on it receives `Map`, `Decode`, `Commit`,
-`Reduce` and `Stop`, and sends `Scanned`, `Decoded`, `Committed`, `Reduced` and `Failed`. A worker
-that runs user code does not respond to messages. Its progress page shows its position, and it is
-killed to cancel its task. Only a job with the hook `teardown` uses `TearDown` and `TornDown`.
+`Reduce` and `Stop`, and sends `Scanned`, `Decoded`, `Committed`, `Reduced` and `Failed`. While a
+worker runs user code, it does not respond to messages. Its progress page, in shared memory, shows
+its position, and the coordinator kills it to cancel its task. Only a job with the hook `teardown`
+uses `TearDown` and `TornDown`.
 
 *Reading and committing are separate.* A split is the unit of reading. A worker adds splits to one
 table (one `Scanned` each) and commits them as one run (`Committed` has all attempts since the last
@@ -30,48 +31,58 @@ class Join(Record):
 
 
 class Counters(Record):
-    """Counters of a commit or an output, all of them sums. Sent as an array."""
+    """Sums that describe the input of one run file, such as its bytes and records. They are sent as
+    an array."""
 
     bytes: int = 0
     records: int = 0
-    """Words for a native job, records (lines or files) read for any other."""
+    """Number of words for the compiled word count. For any other job, the number of records read,
+    such as lines or files."""
     skipped: int = 0
     malformed: int = 0
-    """Number of reads that found malformed text; more than 0 if there is any."""
+    """Number of reads that found malformed text. It only matters whether this is above 0."""
     input_bytes: int = 0
-    """Bytes of the input files as they are stored, where `bytes` counts what they decode to."""
+    """Size of the input as it is stored. The field `bytes` is its size after decompression and
+    decoding."""
     empty_tasks: int = 0
-    """Splits after the end of a stream, which the scheduler has added to the run."""
+    """Number of splits that turned out to lie past the end of a compressed file or another stream.
+    The scheduler counts them as done with this run file."""
 
 
 class InputNote(Record):
-    """Cause of a warning about a document; see `inputs.input_warnings`."""
+    """Something that a worker has noticed about an input document, such as malformed text.
+    `inputs.input_warnings` turns these notes into warnings."""
 
     kind: str
     path: str
-    """Path of the document; "" if `amount` is the number of further such documents."""
+    """Path of the document. It is "" in a note that only counts, in `amount`, further documents of
+    this kind."""
     amount: int
     subject: str = ""
     detail: str = ""
     names: str = ""
-    """The fields of the first record that lacks the wanted one."""
+    """For a note about a missing `--field`: the fields that the first record without it has
+    instead."""
 
 
 @register_message(17)
 class Scanned(Record):
-    """The split of `attempt` is in the worker's table, but not yet committed. The next one can be
-    sent."""
+    """Report of a worker that it has mapped the split of `attempt` into its in-memory table.
+
+    The split is not committed yet, but the coordinator can send the next one.
+    """
 
     attempt: int
     is_last: bool = False
-    """The split is a chunk, and its stream has nothing after it."""
+    """True if the split is the last chunk of a stream, such as a compressed file."""
     input_bytes: int = 0
-    """Input bytes of this split; see `Counters`."""
+    """Size of this split as it is stored, before any decompression."""
 
 
 @register_message(21)
 class Decoded(Record):
-    """The chunk of a `Decode` is in the buffer, as the file at `path`."""
+    """A worker's answer to `Decode`: it has saved the decoded chunk in the file at `path`, for
+    another worker to map."""
 
     attempt: int
     path: str
@@ -79,7 +90,8 @@ class Decoded(Record):
 
 @register_message(18)
 class Committed(Record):
-    """A run file that contains the splits of `attempts`, in this order."""
+    """Report of a worker that it has written a run file with the map output of `attempts`, in this
+    order."""
 
     attempts: tuple[int, ...]
     path: str
@@ -97,7 +109,8 @@ class Committed(Record):
 
 @register_message(19)
 class Reduced(Record):
-    """A file that is the whole output of a partition, not yet published."""
+    """Report of a worker that it has written the whole output of a partition to `path`. The file is
+    not published yet."""
 
     attempt: int
     path: str
@@ -105,11 +118,12 @@ class Reduced(Record):
     digest: int
     keys: int
     total: int
-    """Sum of all counts for a native job, lines written for any other."""
+    """For the compiled word count, the sum of all counts. For any other job, the number of lines
+    written."""
     skipped: int = 0
     """Keys that were skipped because `reduce` failed for them."""
     samples: tuple[str, ...] = ()
-    """Same as in `Committed`."""
+    """Some of the skipped keys, each described in one sentence with its error."""
     job_counters: tuple[tuple[str, int], ...] = ()
     """Sums of `Job.increment` for this partition."""
 
@@ -119,7 +133,8 @@ NO_RUN = -1
 
 
 class IrregularArchive(EngineError):
-    """A tar archive has turned out to need two passes, so the job must start over."""
+    """Error for a tar archive that cannot be read in one pass, for example because a later member
+    replaces an earlier one. The job then starts over with two passes."""
 
 
 INPUT_ERRORS = {
@@ -128,18 +143,23 @@ INPUT_ERRORS = {
     "connection": ConnectionFailed,
     "archive": IrregularArchive,
 }
-"""Reasons of `Failed` for which the job ends with another error than `JobFailed`."""
+"""Maps some values of `Failed.reason` to the exception with which the job ends. All other reasons
+give `JobFailed`."""
 
 
 @register_message(20)
 class Failed(Record):
-    """An attempt has failed.
+    """Report of a worker that an attempt has failed.
 
-    `reason`: `user` (the job's own code raised an exception), `input` (missing, unreadable or
-    changed), `word` (a word or key is too long), `run` (a run is missing or damaged: `run` is its
-    number, or `NO_RUN` for a temporary file of the merge, after which the task is retried), `space`
-    (disk full), `memory`, or a key of `INPUT_ERRORS`. `text` is one sentence for the user with
-    file, offset and record.
+    `text` is one sentence for the user, with file, offset and record. `reason` is one of these:
+
+    * "user": the job's own code raised an exception.
+    * "input": an input is missing, unreadable or changed.
+    * "word": a word or key is too long.
+    * "run": a run file is missing or damaged, and the task is retried. The field `run` is its number,
+      or `NO_RUN` for a temporary file of the merge.
+    * "space": the disk is full.
+    * "memory", or a key of `INPUT_ERRORS`.
     """
 
     attempt: int
@@ -151,15 +171,16 @@ class Failed(Record):
 
 
 NOT_CREATED = "not created"
-"""Reason of a `Failed` from a worker that could not create the job. Its `detail` is the cause of a
-`NotForWorkers`."""
+"""Value of `Failed.reason` if a worker could not create the job object. The message's `detail` then
+becomes the `cause` of a `NotForWorkers` error."""
 TEARDOWN = "teardown"
-"""Reason of the `Failed` that answers a `TearDown`."""
+"""Value of `Failed.reason` if the job's `teardown` hook has failed."""
 
 
 @register_message(22)
 class TornDown(Record):
-    """The job's `teardown` has returned, or was not due because `setup` had failed."""
+    """A worker's answer to `TearDown`: the job's `teardown` has returned, or was skipped because
+    `setup` had failed."""
 
     last_attempt: int
 
@@ -183,7 +204,8 @@ class JobConfig(Record):
     scratch: str
     """Directory for runs."""
     parts_path: str
-    """Directory for outputs until they are published; on the output's own file system."""
+    """Directory for output files until they are published. It is on the file system of the output,
+    so that they can be renamed."""
     pages_path: str
     slot: int
     skip_bad: int
@@ -191,45 +213,55 @@ class JobConfig(Record):
     state_path: str = ""
     """Path of the values that the job's program has set (`loading.program_state`), or ""."""
     ranges: tuple[bytes, ...] = ()
-    """With `Job.total_order`: the first encoded key of each partition but the first. For a job
-    without `reduce`, these keys are numbers of splits."""
+    """With `Job.total_order`: the smallest encoded key of each partition, beginning with the second
+    partition. For a job without `reduce`, the keys are the numbers of splits."""
     output_format: tuple[str, str] = ("text", "")
     """Fields of an `engine.mapreduce.outputs.output_formats.OutputFormat`."""
     timed: bool = False
-    """The job has a record timeout: see `engine.mapreduce.execution.timed_methods`."""
+    """True if the job has a `--record-timeout`; see `engine.mapreduce.execution.timed_methods`."""
     encoding: str = ""
     several_inputs: bool = False
     stop_words: str = ""
     """Stop words of the word count, separated by spaces."""
     join_sides: str = ""
-    """The `engine.mapreduce.inputs.join_sides.Sides` of a join as JSON; "" for other jobs."""
+    """For a join: which inputs are on its left side, as the JSON of an
+    `engine.mapreduce.inputs.join_sides.Sides`. It is "" for other jobs."""
     earlier: str = ""
-    """The steps before this one in a pipeline; see `engine.mapreduce.earlier_steps`."""
+    """For a step of a pipeline: the counters and output folders of the earlier steps, as JSON. See
+    `engine.mapreduce.earlier_steps`."""
     can_run_inline: bool = False
-    """True if the program runs the job itself when a worker reports `NOT_CREATED`."""
+    """True if the program will run the job in its own process should a worker fail to create it."""
     has_found_documents: bool = False
-    """The job extracts text, and a folder or a pattern has given some of its inputs."""
+    """True if the job extracts text from documents, and some of its files were found through a
+    folder or a pattern instead of being named one by one."""
     named_inputs: tuple[str, ...] = ()
-    """With `has_found_documents`: the paths of the files that were named as INPUTs."""
+    """The paths of the files that the user has named one by one. It is only filled if
+    `has_found_documents` is true."""
     lemmas: bytes = b""
     """The list of `--lemmas`, packed by `engine.mapreduce.apps.lemmas`."""
 
     @property
     def label(self) -> str:
-        """Return a text that differs between all steps and their samplers, whose `job` is 0."""
+        """Return a text that identifies this job among the steps of a pipeline, for `engine bench`.
+
+        The process that samples keys for `total_order` gets a label of its own, since its `job` is
+        0.
+        """
         return f"{self.parts_path}:{self.job}"
 
     def named_input_set(self) -> frozenset[str] | None:
-        """Return the value of `Reading.named_inputs`."""
+        """Return `named_inputs` as a set, or None unless `has_found_documents` is true."""
         return frozenset(self.named_inputs) if self.has_found_documents else None
 
 
 TaskFile = tuple[str, tuple[int, int, int], str, str]
-"""A file of a batch: `path`, `identity`, `location` and `display_name`, as in `Map`."""
+"""One of several small files that share a map task: (path, identity, location, display name). `Map`
+explains these fields."""
 
 
 class Split(Record):
-    """The input of a map task; the fields are those of `Map`."""
+    """The input of one map task: a range of a file, a chunk of a stream, or several small files.
+    `Map` explains the fields."""
 
     path: str
     start: int
@@ -241,7 +273,8 @@ class Split(Record):
     chunk_bytes: int = 0
 
     def describe(self, record: int | None = None) -> str:
-        """Return the split for messages to the user, or one of its records by its number."""
+        """Describe the split for a message to the user. With `record`, describe the record with
+        that number in it."""
         if self.chunk_bytes:
             what = f"{self.path}, chunk {self.start + 1}"
         elif len(self.files) <= 1:
@@ -255,12 +288,14 @@ class Split(Record):
 
 
 RECORDS_PER_FILE = 1 << 40
-"""The records of a batch are numbered from a multiple of this for each of its files."""
+"""If a split has several files, the records of its Nth file are numbered from N times this. So a
+record's number also identifies its file."""
 
 
 @register_message(33)
 class Map(Record):
-    """Read a split into the table; `engine.mapreduce.inputs.splits` describes its three kinds.
+    """Task for a worker: map one split into its in-memory table. `engine.mapreduce.inputs.splits`
+    describes the three kinds of splits.
 
     `identity` is (size, mtime in ns, inode), which the file must still have. `skip` lists the
     records of this split (counted from 0) to skip, because they crashed workers.
@@ -271,37 +306,41 @@ class Map(Record):
     path: str
     start: int
     end: int
-    """`start` and `end` count the bytes of a range or of a batch's files, or else chunks."""
+    """End of the split. `start` and `end` are byte offsets, except in a stream, such as a
+    compressed file, where they are numbers of chunks."""
     identity: tuple[int, int, int]
     skip: tuple[int, ...]
     location: str = ""
-    """Where the data is if not at `path`: a whole URL, or the file that has saved a pipe."""
+    """Where to read the data if that is not `path`: the full URL, or the file in which a pipe was
+    saved."""
     display_name: str = ""
     """Name of the input in outputs and messages: its path as given if several inputs have the same
     base name, or else ""."""
     files: tuple[TaskFile, ...] = ()
-    """All files of a batch."""
+    """If the split consists of whole small files: all of these."""
     chunk_bytes: int = 0
     """Size of the first chunk if the file is a stream, else 0."""
     buffer_path: str = ""
-    """File in which another worker has left this chunk, or ""."""
+    """File in which another worker has saved this chunk after decoding it, or ""."""
     threads: int = 1
-    """Threads that may decode the stream, in place of the workers that wait for its chunks."""
+    """Number of threads with which the worker may decode the stream. They use the cores of the
+    workers that are waiting for its chunks."""
 
     @classmethod
     def of(cls, attempt: int, task: int, split: Split, skip: tuple[int, ...] = ()) -> "Map":
-        """Return the message for a split."""
+        """Build the `Map` message for one attempt at a split."""
         return cls(attempt, task, *split[:4], skip, *split[4:], "", 1)
 
     @property
     def split(self) -> Split:
-        """Return what the task reads."""
+        """Return the `Split` that this task reads."""
         return Split(*self[2:6], *self[7:11])
 
 
 @register_message(37)
 class Decode(Record):
-    """Put the chunk of a task into the buffer instead of the table, and answer with `Decoded`."""
+    """Task for a worker: decode one chunk of a stream and save it in a file, so that another worker
+    can map it. The answer is `Decoded`."""
 
     attempt: int
     task: Map
@@ -309,37 +348,44 @@ class Decode(Record):
 
 @register_message(34)
 class Commit(Record):
-    """Commit the table; there are no more splits to read for now."""
+    """Task for a worker: write its in-memory table as a run file, since there are no more splits
+    for it for now."""
 
     last_attempt: int
-    """The last attempt that was sent before, for readers of a trace."""
+    """Number of the last attempt that was sent to this worker. It is only there to make traces
+    readable."""
 
 
 @register_message(35)
 class Reduce(Record):
-    """Merge a partition of all runs, in this order, into one output file."""
+    """Task for a worker: merge one partition of all `runs`, in this order, and reduce it to one
+    output file."""
 
     attempt: int
     partition: int
     runs: tuple[tuple[int, str, int, int], ...]
-    """(number of the run, path, size, digest)"""
+    """(number, path, size, digest) of each run file."""
     skip: tuple[int, ...] = ()
     """Keys of this partition (counted from 0) to skip."""
 
 
 @register_message(36)
 class Stop(Record):
-    """The job has ended, and the worker can exit."""
+    """Message to a worker that the job has ended, so that it can exit."""
 
     outcome: str
 
 
 @register_message(38)
 class TearDown(Record):
-    """Call the job's `teardown`. If a lost output brings another task, `setup` runs again."""
+    """Task for a worker: call the job's `teardown` hook.
+
+    If the worker gets another task afterwards, because an output file was lost, it calls `setup`
+    again.
+    """
 
     last_attempt: int
-    """The last attempt that was sent before; the answer repeats it."""
+    """Number of the last attempt that was sent to this worker. The answer repeats it."""
 
 
 Task = Map | Decode | Commit | Reduce | TearDown
@@ -359,15 +405,17 @@ class JobPlanned(Record):
     partitions: int
     scratch: str
     splits: tuple[tuple[str, int, int, tuple[int, int, int]], ...]
-    """(path, start, end, identity) of ranges, in journals of 0.1 and 0.2. Later ones have none: the
-    splits are cut again, and `extra` has checksums of the inputs and of the cut."""
+    """In journals of releases 0.1 and 0.2: (path, start, end, identity) of each split. Later
+    releases leave this empty. They cut the splits again on resume, and compare checksums in
+    `extra`."""
     extra: tuple[tuple[str, str], ...]
-    """Further properties of the job, which a resume compares: version, letter table and others."""
+    """The job's fingerprint: further (name, value) pairs that a resume compares, such as checksums
+    of its code and its inputs."""
 
 
 @register_message(65)
 class RunAccepted(Record):
-    """The run file is the output of these tasks from now on."""
+    """Journal record: this run file is the accepted map output of these tasks."""
 
     run: int
     tasks: tuple[int, ...]
@@ -379,14 +427,14 @@ class RunAccepted(Record):
 
 @register_message(66)
 class RunDropped(Record):
-    """The run is missing or damaged, so its tasks must run again."""
+    """Journal record: a run file is missing or damaged, so its map tasks must run again."""
 
     run: int
 
 
 @register_message(67)
 class OutputAccepted(Record):
-    """The file is the output of the partition from now on."""
+    """Journal record: this file is the accepted output of the partition."""
 
     partition: int
     path: str
@@ -398,28 +446,30 @@ class OutputAccepted(Record):
 
 @register_message(68)
 class OutputDropped(Record):
-    """The output file was missing or damaged before it was published."""
+    """Journal record: the output file of this partition was found missing or damaged before it was
+    published."""
 
     partition: int
 
 
 @register_message(69)
 class Publishing(Record):
-    """The outputs are all accepted, and are being renamed into place."""
+    """Journal record: all output files are accepted, and are being renamed into place."""
 
     partitions: int
 
 
 @register_message(70)
 class Published(Record):
-    """The manifest is written and synced: the job is done."""
+    """Journal record: the manifest is written and synced, so the job is done."""
 
     partitions: int
 
 
 @register_message(71)
 class JobResumed(Record):
-    """A new coordinator has resumed the job. Its `epoch` is 2, 3, …
+    """Journal record: a new coordinator has resumed the job. `epoch` is 2 for the first resume,
+    then 3, and so on.
 
     Its attempts are numbered from `epoch << EPOCH_BITS`, so they and their files have other numbers
     than those of earlier coordinators. The record is synced before the first `Map` is sent.
@@ -430,25 +480,26 @@ class JobResumed(Record):
 
 @register_message(72)
 class KeysSkipped(Record):
-    """Number of keys that the output at `path` lacks, because `reduce` failed for them.
+    """Journal record: the number of keys that the output file at `path` lacks, because `reduce`
+    failed for them.
 
-    It is written before the `OutputAccepted` of that path, in the same group; without that record
-    it has no effect. Earlier versions had no such record, and skipped no keys.
+    It is written just before the `OutputAccepted` of that path, in the same write, and has no
+    effect without that record. Journals of releases that could not skip keys have no such record.
     """
 
     partition: int
     path: str
     keys: int
     samples: tuple[str, ...]
-    """Same as in `Reduced`."""
+    """Some of the skipped keys, each described in one sentence with its error."""
 
 
 @register_message(73)
 class JobCounted(Record):
-    """Counters of the job's own code for the run or output at `path`.
+    """Journal record: the sums of `Job.increment` for the run or output file at `path`.
 
-    It is written before the record that accepts this path, in the same group; without that record
-    it has no effect.
+    It is written just before the record that accepts this path, in the same write, and has no
+    effect without that record.
     """
 
     path: str
@@ -457,7 +508,11 @@ class JobCounted(Record):
 
 @register_message(74)
 class InputsNoted(Record):
-    """Notes about the inputs of the run at `path`; written and used like `JobCounted`."""
+    """Journal record: the notes about the inputs of the run file at `path`.
+
+    It is written just before the record that accepts this path, and has no effect without that
+    record.
+    """
 
     path: str
     notes: tuple[InputNote, ...]
@@ -475,25 +530,33 @@ JournalRecord = (
     | JobCounted
     | InputsNoted
 )
-"""A record after `JobPlanned`."""
+"""Any journal record other than the first, which is `JobPlanned`."""
 
 EPOCH_BITS = 22
-"""Allows four million attempts per epoch (a job has at most one million splits), and a thousand
-epochs in the 32 bits of a run's block header."""
+"""Number of low bits of an attempt's number that count the attempts of one coordinator. The higher
+bits are its epoch, which grows with each resume.
+
+This allows four million attempts per epoch (a job has at most one million splits), and a thousand
+epochs in the 32 bits of a run's block header.
+"""
 
 
 # --- jobs of the scheduler (never cross the wire) ------------------------------------------------
 
 
 class Spawn(Record):
-    """Start worker process `node`. Ends with `JobFinished(result=pid)`; its death is a
-    `ProcessExited`."""
+    """Request of the scheduler to start worker process `node`.
+
+    It is answered by `JobFinished` with the pid as its result. The end of the process is reported
+    as `ProcessExited`.
+    """
 
     node: int
 
 
 class Kill(Record):
-    """Send SIGKILL to worker `node` if it runs. `ProcessExited` follows if it was supervised."""
+    """Request of the scheduler to send SIGKILL to worker `node`, if it runs. `ProcessExited`
+    follows if the coordinator has started that worker."""
 
     node: int
 
@@ -503,25 +566,28 @@ class Activity(Record):
 
     node: int
     state: str
-    """Process state as in `ps`: "R" is running or ready, "T" and "t" are stopped, others sleep."""
+    """Process state as in `ps`: "R" is running or ready, "T" and "t" are stopped, and any other
+    letter counts as sleeping."""
     running: int
-    """Nanoseconds on a core since its start; 0 if unknown."""
+    """Nanoseconds of CPU time since the process started; 0 if unknown."""
     waiting: int
     """Nanoseconds in which it was ready to run, but had no core."""
 
 
 class Probe(Record):
-    """Look up processes. Result: a tuple with the `Activity` of those on this computer."""
+    """Request of the scheduler to read the state and CPU time of worker processes. Its result is a
+    tuple with the `Activity` of those that run on this computer."""
 
     processes: tuple[tuple[int, int], ...]
-    """(node, pid)"""
+    """(node, pid) of each worker to look up."""
 
 
 class Publish(Record):
-    """fsync the parts, rename them into place, write the manifest last, fsync the directory.
+    """Request of the scheduler to publish the output: sync the output files, rename them into
+    place, write the manifest last, and sync the directory.
 
-    It can be repeated: a part that is already in place stays there. Result: a tuple of the
-    partitions whose part is missing or damaged (then no file was renamed).
+    It can be repeated, since a file that is already in place stays there. Its result is a tuple of
+    the partitions whose file is missing or damaged. If there are any, no file was renamed.
     """
 
     parts: tuple[OutputAccepted, ...]
@@ -529,16 +595,17 @@ class Publish(Record):
 
 
 class DeleteFiles(Record):
-    """Delete files that are not needed; missing ones are ignored."""
+    """Request of the scheduler to delete files that are not needed. Missing files are ignored."""
 
     paths: tuple[str, ...]
 
 
 class DeleteScratch(Record):
-    """Delete the directories of runs and parts with all files in them, including unreported ones.
+    """Request of the scheduler to delete the directories for runs and for unpublished outputs,
+    including files that no worker has reported.
 
-    Started once, after the job is published. A suspended worker that continues later can no longer
-    write there.
+    It is made once, after the job is published. A suspended worker that continues later can then no
+    longer write there.
     """
 
 

@@ -1,9 +1,9 @@
 """Runs the steps of a `Pipeline` one after another, each as a job of its own.
 
 The Nth job writes its pairs to `OUT/.steps/N`, and the last one writes to `OUT`. Each has its own
-journal and manifest, so `--resume` skips the finished steps that have not changed (`step_records`),
-and resumes the one that was killed. The conditions of loops get the same counters and results
-again, and so come to the same decisions. The pairs of earlier rounds are deleted, but their
+journal and manifest. So `--resume` skips the finished steps that have not changed (`step_records`),
+and resumes the one that was killed. On resume, `Loop.until` sees the same counters and results
+again, and so makes the same decisions. The pairs of a loop's earlier rounds are deleted, but their
 manifests stay.
 """
 
@@ -35,7 +35,8 @@ from engine.terminal import print_notice
 RunJob = Callable[[Request], Summary]
 
 SIDE_RESULT_BYTES_MAX = 64 << 20
-"""Size of the pairs of a `side_result`, which every worker may hold in its memory."""
+"""Limit on the size of a step's output with `side_result`, since every worker may hold it in
+memory."""
 
 
 def run_pipeline(
@@ -78,11 +79,13 @@ def _note_failure(request: Request, folder: StepFolder) -> None:
 
 
 class _PairsDeleted(Exception):
-    """A step has to run again, and reads the pairs of an earlier round of a loop."""
+    """Raised during a resume if a step must run again, but its input came from an earlier round of
+    a loop and has been deleted. The pipeline then goes back to the step that wrote that input."""
 
 
 class _PipelineRun:
-    """Runs the steps of a pipeline. The *flow* is the output whose pairs the next step reads."""
+    """Runs the steps of a pipeline in order. `_flow` is the finished step whose pairs the next step
+    reads."""
 
     def __init__(
         self,
@@ -100,7 +103,8 @@ class _PipelineRun:
         self._runs: list[StepRun] = []
         self._summaries: list[Summary] = []
         self._files: dict[str, list[str]] = {}
-        """Files of the outputs that are not deleted yet."""
+        """The files of each step's output that has not been deleted yet, by the folder of that
+        output."""
         self._flow: StepRun | None = None
         self._warnings: list[str] = []
 
@@ -231,13 +235,21 @@ class _PipelineRun:
         return needed | {self._flow.output if self._flow else ""}
 
     def _delete_unused(self) -> None:
-        """Delete the pairs of earlier rounds. The others are kept for a correction."""
+        """Delete the outputs of earlier rounds of loops that no step needs any more.
+
+        The latest output of each step is kept, so that a failed pipeline can be corrected and
+        resumed.
+        """
         last = {run.step: run.output for run in self._runs}.values()
         for out in self._files.keys() - self._needed_outputs() - {*last}:
             self._folder.delete(self._files.pop(out))
 
     def _check_pairs(self) -> None:
-        """Raise `_PairsDeleted` if needed pairs are gone, after discarding the first such step."""
+        """Check that the outputs which the remaining steps need still exist.
+
+        If one is missing, mark the first step whose output was deleted as not done, and raise
+        `_PairsDeleted`.
+        """
         is_gone = {out: not self._folder.exists(files[0]) for out, files in self._files.items()}
         if any(map(is_gone.get, self._needed_outputs())):
             gone = (n for n, run in enumerate(self._runs, 1) if is_gone.get(run.output, True))
@@ -279,7 +291,8 @@ def _check_size(cls: type[Job], size: int) -> None:
 
 
 def _combine_summaries(steps: list[Summary]) -> Summary:
-    """Return a summary with the input of the first step, the output of the last, and all sums."""
+    """Merge the summaries of all steps into one. It describes the input of the first step and the
+    output of the last, and adds up times, attempts and counters."""
     attempts, counters = Counter[str](), Counter[str]()
     for step in steps:
         attempts.update(step.attempts)

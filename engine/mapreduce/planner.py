@@ -1,5 +1,7 @@
-"""Plans a job: loads it, records its inputs and cuts the splits, or compares all that with its
-journal (`fingerprint`)."""
+"""Plans a job: loads it, lists its inputs and cuts them into splits.
+
+For a resumed job, it also checks that all this agrees with the journal (`fingerprint`).
+"""
 
 from __future__ import annotations
 
@@ -60,9 +62,11 @@ if TYPE_CHECKING:
     from engine.mapreduce.job import Job
 
 _TWO_PASSES = "two passes"
-"""Entry in the journal of a job that has started over because of an irregular archive."""
+"""Name of the fingerprint's entry that marks a job which reads its tar archives in two passes,
+because one pass has turned out not to be enough."""
 FIXED_WORKERS = 16
-"""Workers for which splits are cut if they must not depend on the real ones."""
+"""Number of workers that is assumed when the input is cut for a job whose output depends on its
+splits. The output is then the same for any real number of workers."""
 
 
 class Plan(Record):
@@ -76,12 +80,13 @@ class Plan(Record):
     memory: int
     handover: Handover
     splits: Sequence[tuple[Any, ...]]
-    """The fields of each `Split`."""
+    """One tuple for each split, with the fields of a `messages.Split`."""
     options: tuple[tuple[str, str], ...]
-    """Options of the job, with the context of its selection, and those that keep the rules of the
-    version that started it."""
+    """The options that workers get. Besides the user's, there are internal ones for selecting input
+    files, and for a resumed job those that keep the rules of the release that began it."""
     warnings: tuple[str, ...] = ()
-    """Reasons why the work of a resumed job may not fit to the rest."""
+    """Warnings for a resumed job that its earlier work may have been done under other conditions,
+    such as another hash seed."""
 
     @property
     def output_format(self) -> OutputFormat:
@@ -90,18 +95,24 @@ class Plan(Record):
 
     @property
     def streams(self) -> Sequence[tuple[int, int]]:
-        """Return the splits [first, end) of each stream."""
+        """Return the range of split numbers [first, end) of each input that must be decoded from
+        its beginning, such as a compressed file."""
         return self.splits.streams if isinstance(self.splits, Splits) else ()
 
     @property
     def first_tasks(self) -> list[int]:
-        """For a job without `reduce`: return the first split of each output file but the first."""
+        """For a job without `reduce`: return the number of the split at which each output file
+        begins, starting with the second file."""
         splits = self.splits
         return splits.first_tasks(self.planned.partitions) if isinstance(splits, Splits) else []
 
     @property
     def ranges(self) -> tuple[bytes, ...]:
-        """Return the sampled ranges of keys, or those of splits; see `JobConfig.ranges`."""
+        """Return the encoded keys at which the partitions begin, for `JobConfig.ranges`.
+
+        They come from the sample of a job with `total_order`. For a job without `reduce`, they are
+        numbers of splits.
+        """
         if is_map_only(self.job):
             from engine.kernels.shuffle import encode_key
 
@@ -151,19 +162,26 @@ def make_job_config(plan: Plan, output: OutputDirectory) -> JobConfig:
 
 
 class PlanReader:
-    """Reads what a plan needs from the inputs. `draft` is the plan without splits and ranges."""
+    """Does those parts of planning that read the content of inputs: cutting large files, and
+    sampling keys.
+
+    On Spark, a subclass lets the executors do that. The argument `draft` is the plan so far,
+    without splits and key ranges.
+    """
 
     def before_spooling(self, inputs: InputList) -> None:
-        """Raise an EngineError if the inputs that are streams must not be saved here."""
+        """Hook that runs before pipes among the inputs are saved as files. A subclass raises an
+        EngineError here to refuse that."""
 
     def cutter(self, draft: Plan, documents: DocumentReader) -> Cutter:
-        """Return the function that cuts large files."""
+        """Return the function that finds the offsets at which a large file is cut into splits."""
         # Without `reduce`, all of a stream would go to one output file.
         has_reduce = not is_map_only(draft.job)
         return lambda entry, step: documents.cut(entry, step, shares_chunks=has_reduce)
 
     def sample_ranges(self, draft: Plan, output: OutputDirectory, places: Any) -> tuple[bytes, ...]:
-        """Return the ranges of a job with `total_order` for the result of `choose_places`."""
+        """For a job with `total_order`: sample its keys at `places`, the positions in the inputs
+        from `choose_places`. Return the key at which each partition after the first begins."""
         from engine.mapreduce.execution.total_order import sample_inline, sample_ranges
 
         request, config = draft.request, make_job_config(draft, output)
@@ -380,13 +398,17 @@ class _Planner:
 
 
 def _splits_checksum(splits: Splits, extraction_version: str) -> str:
-    """Return the checksum of a cut. Any stream may hold documents, whose chunks depend on the
-    version of extraction."""
+    """Return a checksum of how the inputs were cut into splits.
+
+    If an input is a stream, such as an archive, it also covers the version of text extraction. A
+    stream may hold documents, and its chunks then depend on their extracted text.
+    """
     return checksum((splits.shape() + (extraction_version if splits.streams else "")).encode())
 
 
 def _with_room_for_decoders(plan: Plan) -> Plan:
-    """Take a quarter of each worker's memory for the threads that decode bzip2 or xz, if any."""
+    """If an input is compressed with bzip2 or xz, reserve a quarter of each worker's memory for the
+    threads that decode it."""
     paths = (plan.splits[first][0] for first, _ in plan.streams)
     if not any(path.lower().endswith(SLOW_SUFFIXES) for path in paths):
         return plan
@@ -394,7 +416,8 @@ def _with_room_for_decoders(plan: Plan) -> Plan:
 
 
 def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
-    """Return the plan with which this process continues a job that its workers cannot run."""
+    """Adapt a plan so that this process runs the job itself, after its workers have failed to
+    create it. Finished work is kept if it is still usable."""
     records = output.read_journal()
     extra = dict(plan.planned.extra)
     if "seed" in extra:
@@ -421,7 +444,8 @@ def _save_for_workers(draft: Plan, output: OutputDirectory) -> None:
 def _plan_ranges(
     draft: Plan, output: OutputDirectory, reader: PlanReader, names: DisplayNames
 ) -> str:
-    """Return the ranges of a job with `total_order` as the journal has them."""
+    """Sample the keys of a job with `total_order`. Return the keys at which the partitions begin,
+    as text for the journal: each in hex, after a comma."""
     from engine.mapreduce.execution.total_order import choose_places
 
     places = (
@@ -446,10 +470,11 @@ def _create_checked_job(
 
 
 def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bool) -> DisplayNames:
-    """Return the names of the inputs according to the command that started the job.
+    """Return the names under which the inputs appear in outputs and messages.
 
-    The command that resumes it may name the same inputs from another directory. A job that `began`
-    without the journal entry only uses base names.
+    They follow the command that first started the job, since the command that resumes it may name
+    the same inputs from another directory. If the job `began` earlier and its journal has no such
+    names, base names are used.
     """
     by = text_option(job, "by")
     if "given" in extra:
@@ -461,7 +486,8 @@ def _display_names(job: Job, inputs: InputList, extra: dict[str, str], began: bo
 
 
 def _plan_sides(job: Any, request: Request, inputs: InputList, documents: DocumentReader) -> str:
-    """Give a join the rule for its sides, and return that as JSON."""
+    """Find out which inputs are on the left side of a join. Tell the job, and return the result as
+    JSON for its workers."""
     from engine.mapreduce.inputs.join_sides import find_sides
     from engine.mapreduce.inputs.task_input import read_whole
     from engine.mapreduce.join import set_sides

@@ -1,8 +1,9 @@
 """Layout of a worker's progress page, which the scheduler and the progress bar read.
 
-A page is shared memory: 16 unsigned 64-bit words per worker. The worker (kernels included) writes
-them without locks, and the coordinator reads them as hints. A lease is renewed when the page
-*changes*, `--record-timeout` watches `RECORD`, and after a crash the page identifies the record.
+A page is shared memory: 16 unsigned 64-bit words per worker. The constants below are their indexes.
+The worker and its compiled kernels write the words without locks, and the coordinator reads them as
+hints. A worker's lease is renewed when its page *changes*. `--record-timeout` watches `RECORD`, and
+after a crash the page identifies the record that caused it.
 """
 
 from __future__ import annotations
@@ -11,32 +12,47 @@ import struct
 from collections.abc import Sequence
 
 UPDATES = 0
-"""Number of updates; written last."""
+"""Index of the page's word that counts updates. The worker writes it after the other words."""
 ATTEMPT = 1
 PHASE = 2
 TASK = 3
-"""Split or partition of the attempt."""
+"""Index of the page's word with the number of the split or partition that the worker is working
+on."""
 RECORD = 4
-"""1 + the number of the current record in its split; 0 outside user code."""
+"""Index of the page's word with 1 + the number of the current record in its split. The word is 0
+outside the job's own code."""
 WHOLE_BATCH = 1 << 62
-"""Added to the number of a batch's first record. To skip that number is to map its rows singly."""
+"""Flag in a record's number which means the whole Arrow batch that begins with this record.
+
+If such a number is in a task's list of records to skip, the worker maps the rows of that batch one
+by one, to find the bad one.
+"""
 OFFSET = 5
-"""Byte in the file (map) or bytes written (reduce), as the progress of native jobs."""
+"""Index of the page's word that shows the progress of compiled jobs: the offset in the input file
+during map, and the bytes written during reduce."""
 BYTES = 6
-"""Input bytes read by this worker since it started."""
+"""Index of the page's word with the input bytes that the worker has read since it started."""
 KEYS = 7
-"""Number of keys in its table."""
+"""Index of the page's word with the number of keys in the worker's in-memory table."""
 RECORD_STARTED_AT = 8
-"""CLOCK_MONOTONIC ns at which the current record began, according to the worker."""
+"""Index of the page's word with the time at which the worker began the current record, in
+nanoseconds of CLOCK_MONOTONIC."""
 HEARTBEAT = 9
-"""Incremented several times a second by a thread without the GIL, while the worker runs the job's
-own code or writes, and no other word changes. It does not change while the process is suspended."""
+"""Index of the page's word that shows that the worker is alive when no other word changes.
+
+A thread that needs no GIL increments it several times a second while the worker runs the job's code
+or writes files. It stands still while the process is suspended.
+"""
 
 KEY_SIZE = 10
-"""In `reduce`: size of the encoded current key, shifted by 8, plus 1 + the number of its codec.
-In `map`: size of the name of the current member of an archive, shifted by 8."""
+"""Index of the page's word that describes the bytes at `KEY`.
+
+In `reduce`, the word is (size of the encoded key << 8) + 1 + the number of the key's codec. In
+`map`, it is (size of the name of the current archive member << 8).
+"""
 KEY = 11
-"""The first bytes of that key, or the last ones of that name, through the last word."""
+"""Index at which the rest of the page holds bytes for error messages: the beginning of the current
+key in `reduce`, or the end of the current archive member's name in `map`."""
 
 PAGE_WORDS = 16
 
@@ -44,13 +60,15 @@ IDLE, READING, MAPPING, COMMITTING, REDUCING, COMBINING, PARTITIONING = range(7)
 SETTING_UP, STARTING_SPLIT, ENDING_SPLIT, TEARING_DOWN = range(7, 11)
 
 TIMED_METHODS = {COMBINING: "combine", PARTITIONING: "partition"}
-"""Phases that are one call of a method of the job; they are shown only with `JobConfig.timed`."""
+"""Maps the phases that are one call of `combine` or `partition` to the method's name. Workers show
+these phases only if the job has a `--record-timeout`."""
 TIMED_HOOKS = {STARTING_SPLIT: "start_split", ENDING_SPLIT: "end_split"}
 HOOK_PHASES = {SETTING_UP: "setup", **TIMED_HOOKS, TEARING_DOWN: "teardown"}
 
 
 def shows_record(page: Sequence[int]) -> bool:
-    """Return whether a page shows a record or a key in the job's own code."""
+    """Return whether a progress page shows that its worker is inside `map` for a record, or inside
+    `reduce` for a key."""
     return page[PHASE] in (MAPPING, REDUCING) and page[RECORD] > 0
 
 
@@ -60,7 +78,8 @@ def is_timed(page: Sequence[int]) -> bool:
 
 
 def show_member(page: memoryview, name: str) -> None:
-    """Write the name of the member of an archive that `map` reads, or ""."""
+    """Write the name of the archive member that `map` is reading to the progress page. Pass ""
+    outside an archive."""
     data, room = name.encode("utf-8", "replace"), 8 * (PAGE_WORDS - KEY)
     page[KEY_SIZE] = len(data) << 8
     if data:
@@ -68,7 +87,8 @@ def show_member(page: memoryview, name: str) -> None:
 
 
 def member_text(page: Sequence[int]) -> str:
-    """Return a remark with the name from `show_member`, or ""."""
+    """Return " (in NAME)" for an error message if the progress page names a member of an archive,
+    or else ""."""
     size = 0 if page[KEY_SIZE] & 0xFF else page[KEY_SIZE] >> 8
     data = struct.pack(f"={PAGE_WORDS - KEY}Q", *page[KEY:PAGE_WORDS])[:size]
     ellipsis = "…" if size > len(data) else ""
@@ -76,9 +96,9 @@ def member_text(page: Sequence[int]) -> str:
 
 
 def key_text(page: Sequence[int]) -> str:
-    """Return the current key of `reduce`, as Python writes it; "" if the page has none.
+    """Return the `repr` of the key that a progress page shows for `reduce`, or "" if it shows none.
 
-    Of a long key, it is the beginning, followed by "…".
+    A long key is cut off, and followed by "…".
     """
     from engine.kernels.shuffle import CODECS, decode_key
 

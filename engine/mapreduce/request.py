@@ -34,7 +34,10 @@ class ClusterFailed(JobFailed):
 
 
 class NotForWorkers(UsageError):
-    """Workers cannot get a job that the program itself could run. `cause` follows "The job"."""
+    """Error for a job that could run in the user's own process, but cannot be passed to workers.
+
+    `cause` gives the reason, as the rest of a sentence that begins with "The job".
+    """
 
     def __init__(self, cause: str) -> None:
         super().__init__(cause)
@@ -48,15 +51,15 @@ class Request(Record):
     """A job to run. Sizes are in bytes, times in seconds."""
 
     app: str
-    """Name of a built-in job, `module:Class`, or file path, with `:Class` if it has several jobs.
-    """
+    """Name of the job: a built-in one, `module:Class`, or the path of a file. If the file has
+    several jobs, `:Class` follows the path."""
     inputs: tuple[str, ...]
     out: str
     workers: int | None = None
     reducers: int = 10
     on: str = ""
-    """"inline", "local", "spark", the address of a Spark cluster, or "" to choose by the size of
-    the inputs."""
+    """Where the job runs: "inline", "local", "spark" or the address of a Spark cluster. With "",
+    the size of the inputs decides."""
     scratch: str | None = None
     memory: int | None = None
     record_timeout: float | None = None
@@ -68,7 +71,7 @@ class Request(Record):
     listen: str | None = None
     """Address for workers that are started separately; None: they cannot join."""
     advertise: str = ""
-    """Address that these workers connect to, if it differs from `listen`."""
+    """Address that separately started workers connect to, if it differs from `listen`."""
     keys: str | None = None
     """Path of the key file, which is required for addresses beyond this computer."""
     progress: bool = False
@@ -76,18 +79,20 @@ class Request(Record):
     encoding: str = ""
     """Encoding of inputs without a byte-order mark; "": UTF-8."""
     job: type[Job] | None = None
-    """The class itself, if the program has it; then `app` is only its name."""
+    """The job's class, if the caller is a program that has it. `app` is then only used as its
+    name."""
     loaded: type[Job] | None = None
-    """The class that the engine has imported by the name `app`."""
+    """The job's class, once engine has imported it by the name `app`."""
     output_format: str = ""
     """Format of the output files; "": that of the job."""
     compress: str = ""
     spark_settings: tuple[tuple[str, str], ...] = ()
     """Configuration of the Spark session."""
     fork: bool = False
-    """The caller is `run` or `count`, whose workers get their tasks through pairs of sockets."""
+    """True if the caller is the function `run` or `count`. Workers then get their tasks through
+    socket pairs instead of ZeroMQ."""
     step: tuple[int, int] = (1, 1)
-    """Number of this step of a pipeline, and the number of its steps."""
+    """In a pipeline: (number of this step, number of all steps)."""
     monitor: Any = None
     """Observer that records the progress of the job, for the status page and the report."""
     spreadsheet: bool = False
@@ -95,15 +100,18 @@ class Request(Record):
     manifest: str = ""
     """Place of the manifest: "hidden", "beside", or "" for its default name in the output."""
     input_lists: tuple[tuple[str, ...], ...] = ()
-    """`inputs` by the arguments of `run`, if that has got several; a join counts these."""
+    """If `run` got several input arguments: `inputs` grouped by argument. A join whose `left_input`
+    is a position counts these groups."""
     spark_session: Any = None
     """The caller's own session, if `on` is "spark"."""
     selection: Any = None
-    """The `Selection` in `options`, which `client.run` completes."""
+    """The `Selection` that says which input files are read and how. With None, it is derived from
+    `options`."""
     has_memory_inputs: bool = False
-    """Some of the inputs are the folders of `memory_inputs`."""
+    """True if some inputs are lists or tables of the caller, which `memory_inputs` has saved as
+    files."""
     can_resume: bool = True
-    """False if the output is temporary."""
+    """False if the output is temporary, so that the job will never be resumed."""
 
     @property
     def is_on_spark(self) -> bool:
@@ -112,12 +120,14 @@ class Request(Record):
 
     @property
     def can_run_inline(self) -> bool:
-        """Return whether the job's program can run it instead if workers cannot."""
+        """Return whether the job may fall back to this process if it cannot be passed to
+        workers."""
         return self.record_timeout is None and self.listen is None and not self.is_on_spark
 
 
 class Summary(Record):
-    """Result of a finished job. `words` is the number of records for jobs that are not native."""
+    """Figures of a finished job. `words` counts words for the compiled word count, and records for
+    other jobs."""
 
     seconds: float
     bytes: int
@@ -147,16 +157,18 @@ def default_memory(workers: int) -> int:
 
 
 def memory_to_fill(memory: int) -> int:
-    """Return the size for a buffer that uses all it gets, so that the process fits `memory`."""
+    """Return how large a buffer may grow so that the whole process, with its interpreter, stays
+    within `memory` bytes."""
     return max(memory - INTERPRETER_BYTES, memory // 2)
 
 
 def probed(
     function: Callable[..., T], method: str, job: str = "", seconds: dict[str, float] | None = None
 ) -> Callable[..., T]:
-    """Return `function`; in a run of `engine bench`, each of its calls is recorded as a task.
+    """Wrap `function` so that `engine bench` times each call as a task. Outside a benchmark, return
+    it unchanged.
 
-    The other arguments are fields of `bench.job_limits.TaskTime`.
+    The other arguments are recorded as fields of a `bench.job_limits.TaskTime`.
     """
     if not os.environ.get(PROBE_VARIABLE):
         return function

@@ -34,15 +34,17 @@ if TYPE_CHECKING:
     from engine.mapreduce.spark.cluster_job import Destination
 
 Runner = Callable[[Request, OutputDirectory, bool, float], Summary]
-"""(request, locked output directory, whether to resume, start time) -> summary"""
+"""A function that runs a job. It gets the request, the locked output directory, whether to resume,
+and the start time, and returns the summary."""
 
 LEASE_SECONDS = 10.0
-"""Timeout of a worker whose progress page does not change; the value of MIT's labs."""
+"""Time after which a busy worker counts as hung if its progress page has not changed. MIT's labs
+use the same value."""
 NO_LEASE = 1 << 62
-"""Inline, the worker is the caller itself, so it has no timeout."""
+"""A timeout that never expires, for a job that runs in the caller's own process."""
 SPARK_PLANNED_WORKERS = 64
-"""Workers for which the splits of a job on Spark are cut, while its session is still starting. The
-splits are then grouped into tasks for the cores in the session's settings."""
+"""Number of workers that is assumed when the input of a job on Spark is cut, since the session is
+still starting then. The splits are later grouped into tasks to suit the session's cores."""
 
 
 # --- choice of the runner ------------------------------------------------------------------------
@@ -51,7 +53,7 @@ splits are then grouped into tasks for the cores in the session's settings."""
 def choose_runner(request: Request, *, small: bool) -> Runner:
     """Return the function that runs the job.
 
-    `small`: the request does not say where the job runs, and its inputs are small.
+    `small` is true if the inputs are small and the request does not say where the job runs.
     """
     if request.is_on_spark:
         return run_spark
@@ -89,7 +91,11 @@ def _run_plan_inline(plan: Plan, output: OutputDirectory, start: float) -> Summa
 
 
 def run_forked(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job on workers that are connected by pairs of sockets; without `fork`, on one."""
+    """Run the job on local workers that are connected by socket pairs.
+
+    A job of the function `run` gets one worker per core by default. A small job of the command line
+    gets one worker.
+    """
     workers = (request.workers or usable_cores()) if request.fork else 1
     return _run_on_workers(request, output, resume, start, workers, start_with_socket_pairs)
 
@@ -108,7 +114,8 @@ def _run_on_workers(
     workers: int,
     transport: Transport,
 ) -> Summary:
-    """Run a job on local workers, or in this process if they cannot get it."""
+    """Run a job on local workers. If it cannot be passed to them, run it in this process
+    instead."""
     try:
         handover = hand_to_local_workers(request, workers)
     except NotForWorkers as error:
@@ -131,7 +138,8 @@ def _run_on_workers(
 
 
 def _allow_inline(request: Request, error: NotForWorkers) -> None:
-    """Say that a job runs in this process, or raise the reason if only workers would do."""
+    """Print a notice that the job will run in this process. Raise `error` instead if the request
+    needs workers, for example for `--record-timeout`."""
     if not request.can_run_inline:
         raise error
     print_notice(f"the job runs on one core, in this process, since it {error.cause}.")
@@ -146,7 +154,8 @@ def run_spark(
 ) -> Summary:
     """Run the job on the executors of a Spark cluster; see `engine.mapreduce.spark.cluster_job`.
 
-    With a `destination`, the output directory only serves the planner.
+    If a `destination` is given, the executors write the output there, and `output` only holds the
+    planner's files.
     """
     from engine.mapreduce.spark.archive import JobArchive
     from engine.mapreduce.spark.cluster_job import SparkJob, in_shared_folder
@@ -172,7 +181,11 @@ def run_spark(
 
 @contextmanager
 def _open_journal(plan: Plan, output: OutputDirectory) -> Iterator[Journal]:
-    """Yield the journal, opened or created. The scratch directory exists until the end."""
+    """Context that creates the job's journal, or opens it for a resume, and yields it.
+
+    It also creates the scratch directory, and deletes it at the end unless publishing was
+    interrupted.
+    """
     scratch = plan.planned.scratch
     if plan.recovered.resumed:
         journal, _ = Journal.open(output.journal_path)

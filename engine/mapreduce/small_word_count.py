@@ -1,8 +1,9 @@
-"""Word count of a small input of plain text: the kernels, called in order in this process.
+"""Fast path for the word count of a small input of plain text, which calls the kernels directly in
+this process.
 
-Importing the planner, the scheduler and the executor takes longer than such a job. Kernels,
-manifest and publishing are those of every job, so the output has the same bytes and guarantees.
-Nothing is journaled, since the job starts over after a crash: its journal is an empty file.
+Importing the planner, the scheduler and the executor would take longer than such a job. The
+kernels, the manifest and the publishing are the same as for every job, so the output has the same
+bytes and guarantees. The journal is an empty file, since the job simply starts over after a crash.
 
 Only the usual case is handled here. For any other, and after any error before publishing, the job
 runs with the scheduler, which spills, retries or reports the error.
@@ -35,16 +36,21 @@ from engine.runtime.system import own_peak_memory
 from engine.storage.files import OpenFile, unlink_if_exists
 
 _JOB = 1
-"""Number of the job in the blocks of its runs, which no other job can open."""
+"""The job number that is written into the blocks of the run file. A constant is enough, since the
+file has no name and no other job can open it."""
 _INSPECTED_BYTES = 64 << 10
-"""As in `input_report`, which takes too long to import."""
+"""Bytes at the beginning of each file that are checked for signs that it is not plain text. The
+value is copied from `input_report`, which takes too long to import."""
 _NEW_FILE = os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC
 
 
 def run_small_word_count(
     request: Request, inputs: InputList, output: OutputDirectory, start: float
 ) -> Summary | None:
-    """Run a new job; return None, with nothing changed, if it needs the scheduler."""
+    """Count the words of small inputs in this process, and publish the output.
+
+    Returns None, with nothing changed, if the job needs the general path with the scheduler.
+    """
     if not _has_usual_flags(request):
         return None
     job = create_job(WordCount, request.app, request.options)
@@ -121,7 +127,8 @@ def _is_plain_file(entry: InputFile, job: Job) -> bool:
 
 
 def _count(table: WordTable, inputs: InputList) -> bool:
-    """Add the files to the table; return whether they all fit, and need no warning."""
+    """Count the words of the files in the table. Return False if they do not fit into it, or if a
+    file has malformed text."""
     for entry in inputs:
         if table.count(entry.path, 0, entry.size) < entry.size or table.malformed:
             return False
@@ -130,7 +137,8 @@ def _count(table: WordTable, inputs: InputList) -> bool:
 
 
 def _write_parts(table: WordTable, paths: list[str], memory: int) -> list[Part]:
-    """Sort the table into a run without a name, and write each of its partitions as text."""
+    """Sort the table into a temporary run file, and write each partition of that as text to its
+    path in `paths`."""
     run_path = os.path.join(os.path.dirname(paths[0]), "run")
     parts = []
     with OpenFile(os.open(run_path, _NEW_FILE, 0o600)) as run:

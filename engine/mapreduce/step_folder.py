@@ -17,33 +17,38 @@ from engine.mapreduce.outputs.output_committer import (
 from engine.storage.files import DirectoryLock, remove_tree, unlink_if_exists, write_atomically
 
 DEFINITION = "definition"
-"""The first file of the folder."""
+"""Name of the file in `.steps` that identifies the pipeline. It is written before any other."""
 FAILED = "failed"
-"""File of a pipeline that has ended with an error, which starts over unless it is resumed."""
+"""Name of the file in `.steps` that marks a pipeline which has ended with an error. Such a pipeline
+starts over at its next run, unless that has `--resume`."""
 
 
 class StepFolder(Protocol):
-    """The steps of one output, on a disk or in object storage."""
+    """Interface of the folder `OUT/.steps`, which holds the outputs of a pipeline's earlier steps
+    on a disk or in object storage."""
 
     path: str
 
     def open(self, *, force: bool, resume: bool) -> bool:
-        """Take the folder; return False if the output is finished. Raises RefusedError."""
+        """Create the folder, or take over that of a killed pipeline. Return False if the final
+        output is already complete. Raises RefusedError."""
 
     def exists(self, path: str) -> bool:
         """Return whether a file of a step exists."""
 
     def read(self, name: str) -> bytes:
-        """Return a file in the folder, or b"" if there is none."""
+        """Return the content of a file in the folder, or b"" if it does not exist."""
 
     def write(self, name: str, data: bytes) -> None:
         """Replace a file in the folder atomically."""
 
     def finished(self, out: str) -> dict[str, Any] | None:
-        """Return the manifest of a step or of the output, if its job has ended."""
+        """Return the manifest of the output at `out`, which is a step's or the final one. Return
+        None if its job has not finished."""
 
     def has_begun(self, app: str) -> bool:
-        """Return whether the last step, which has this name, has begun to write the output."""
+        """Return whether the pipeline's last step, whose name is `app`, has begun to write the
+        final output."""
 
     def delete(self, paths: Iterable[str]) -> None:
         """Delete files and folders of steps, if they exist."""
@@ -52,7 +57,8 @@ class StepFolder(Protocol):
         """Replace the manifest of the output."""
 
     def close(self, error: BaseException | None, *, keep: bool) -> None:
-        """Delete the folder, unless it is to be kept, or has a job that can be resumed."""
+        """Delete the folder at the end of a pipeline, unless `keep` is set or a job in it can still
+        be resumed."""
 
 
 class LocalStepFolder:

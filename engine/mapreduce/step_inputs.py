@@ -1,4 +1,5 @@
-"""Divides the INPUTs of a pipeline between its first steps and its later joins."""
+"""Divides the INPUT arguments of a pipeline between its first steps and later steps that are joins,
+which read files as their left side."""
 
 from __future__ import annotations
 
@@ -19,7 +20,12 @@ Names = tuple[str, ...]
 def divide_inputs(
     request: Request, inputs: InputList, steps: Sequence[type[Job]]
 ) -> tuple[Request, dict[int, Names]]:
-    """Return the request without the further inputs, and these by the index of their join."""
+    """Separate the inputs that later joins read as their left side from those that the pipeline
+    begins with.
+
+    Returns the request with only the latter, and a dict from the index of each join to its left
+    inputs.
+    """
     given = request.input_lists or tuple((name,) for name in request.inputs)
     places = [place for step in steps if (place := place_of(step))]
     wanted = {n: one.further for n, one in enumerate(places) if isinstance(one.further, str | int)}
@@ -37,7 +43,8 @@ def divide_inputs(
     }
 
     def select(names: Sequence[str], chosen: set[str]) -> Names:
-        """Return the INPUTs whose files are all chosen, and the chosen files of the others."""
+        """Restrict INPUT arguments to the `chosen` files. An argument whose files are all chosen is
+        kept; any other is replaced by its chosen files."""
         some = (
             (name, [path for path in paths[name] if path in chosen])
             for name in names

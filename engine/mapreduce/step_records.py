@@ -1,4 +1,5 @@
-"""Records what each step of a pipeline was run with, so that `--resume` knows which still hold.
+"""Records the code, options and inputs with which each step of a pipeline ran, so that `--resume`
+knows which finished steps it can reuse.
 
 ::
 
@@ -7,7 +8,8 @@
     .steps/N.program     JSON of the hash seed and the digests of the variables of that job
     .steps/failed        exists if the pipeline has ended with an error
 
-A digest covers the record of the job before, so a job that is run again outdates all later ones.
+Each execution of a step is a job with its own number N. Its digest includes the record of the job
+before it, so running one job again invalidates all later ones.
 """
 
 from __future__ import annotations
@@ -38,7 +40,11 @@ from engine.mapreduce.step_folder import DEFINITION, StepFolder
 
 
 class StepRecords:
-    """The records in an open folder. Raises RefusedError if they are of another pipeline."""
+    """Reads and writes the files in `.steps` that say with which code, options and inputs each step
+    ran.
+
+    The constructor raises RefusedError if they belong to another pipeline.
+    """
 
     def __init__(
         self,
@@ -54,15 +60,18 @@ class StepRecords:
         self._variables = [digest_variables(request, step) or {} for step in steps]
         self._request, self._steps = request, steps
         self.reason = ""
-        """The reason why `begin` has deleted the files of a job, as a clause; "" if unknown."""
+        """Why `begin` has discarded a finished step, as a clause such as "LIMIT has changed"; "" if
+        that is unknown."""
         self.warnings: list[str] = []
-        """Reasons why the jobs that `begin` has kept may not fit to the others."""
+        """Warnings about reused steps that ran under other conditions, such as another hash
+        seed."""
         sources = source_checksums(sys.modules[pipeline.__module__])
         self._sources = _digest(sources, sorted(request.options))
         self._chain: dict[int, object] = {0: (request.reducers, request.encoding)}
         recorded = folder.read(DEFINITION)
         self.is_released = recorded.startswith(b"(")
-        """True while the steps are those of release 0.3, which have no records."""
+        """True while a pipeline that release 0.3 has begun is being resumed. That release wrote no
+        records for its steps."""
         if self.is_released:
             definition, objects = _released_definition(sources, steps, inputs)
             if recorded != definition or folder.read("objects") not in (objects, b""):
@@ -79,7 +88,11 @@ class StepRecords:
             )
 
     def begin(self, number: int, step: int, inputs: str, *, is_finished: bool) -> bool:
-        """Return whether the files of the job with this number can be used; else delete them."""
+        """Return whether the existing files of the pipeline's job `number` can be reused. If not,
+        delete them and write a new record.
+
+        `step` is the index of the job's class, and `inputs` is the digest of its inputs.
+        """
         name = f"{number}.digest"
         digest = _digest(self._chain[number - 1], self._digests[step], inputs)
         record = self._folder.read(name).split()
@@ -103,7 +116,11 @@ class StepRecords:
         return is_valid
 
     def _compare_program(self, number: int, step: int, *, has_same_digest: bool) -> bool:
-        """Return whether a finished job can be used; set `reason`, or add to `warnings`."""
+        """Return whether a finished step can be reused with the program's current variables and
+        hash seed.
+
+        If not, set `reason`. If it can but there is a doubt, add to `warnings`.
+        """
         recorded = self._folder.read(f"{number}.program")  # release 0.4 wrote none
         seed, variables = json.loads(recorded) if recorded else (FIXED_SEED, self._variables[step])
         if not has_same_digest:
@@ -126,7 +143,8 @@ class StepRecords:
         return FIXED_SEED if is_fixed and request.on != "inline" else seed
 
     def discard(self, number: int) -> None:
-        """Delete the record of a job, and then its files."""
+        """Delete the record of the pipeline's job `number`, and then its output, so that it runs
+        again."""
         path = f"{self._folder.path}/{number}"
         self._folder.delete([f"{path}.digest", path])
 
@@ -150,7 +168,8 @@ def _digest(*parts: object) -> bytes:
 def _released_definition(
     sources: object, steps: list[type[Job]], inputs: InputList
 ) -> tuple[bytes, bytes]:
-    """Return the files `definition` and `objects` as releases 0.2 and 0.3 have written them."""
+    """Return the contents that releases 0.2 and 0.3 would have written to `.steps/definition` and
+    `.steps/objects` for this pipeline."""
     shipped = shipped_checksum(path for step in steps for path in shipped_paths(step).values())
     local = [entry[:2] for entry in inputs if is_local(entry.path)]
     stored = (one for one in inputs if not is_local(one.path) and not is_http(one.path))

@@ -20,7 +20,7 @@ SCHEME = "kv://"
 
 
 class StoreUrl(Record):
-    """The keys with one prefix in a plain or sharded store."""
+    """A parsed `kv://` URL, which means all keys with one prefix in a plain or sharded store."""
 
     cluster: str
     """Absolute path of the store's folder, or its client endpoints with commas between them."""

@@ -1,13 +1,14 @@
-"""Probes of `engine bench` that record whole tasks, in any process of a job.
+"""Measures whole tasks for `engine bench`, in any process of a job.
 
-Only a run with `request.PROBE_VARIABLE` imports this module. Its value is one of these:
+This module is imported only if the environment variable `request.PROBE_VARIABLE` is set. Its value
+chooses the *probe*, which is the kind of measurement:
 
 * `tasks:FOLDER`: the clocks of each task, which costs nothing inside the task.
 * `stages:FOLDER`: also the time of each task by stage; see `execution.probes`.
 * `profile:FOLDER`: the time in each of the job's own functions.
 
 A probe writes its file before a task is reported, since workers are killed after the last report of
-a job. It keeps no file open, which would count as one of the job.
+a job. It keeps no file open, because engine would take that for a file of the job's own code.
 """
 
 from __future__ import annotations
@@ -29,18 +30,21 @@ from engine.static_typing import Any
 Function = Callable[..., Any]
 
 THREAD_METHODS = ("table",)
-"""Tasks that share their process with others, and run no code of the job."""
+"""Kinds of tasks that run in threads, side by side in one process, and call no code of the job."""
 BODY_SECONDS_MIN = 0.005
-"""Shorter bodies of modules and classes only define names, and are left out of a profile."""
+"""Time below which the body of a module or class is left out of a profile, since it then only
+defines names."""
 _FUNCTION_FLAG = 1
-"""`inspect.CO_OPTIMIZED`, which the code of such bodies lacks."""
+"""The value of `inspect.CO_OPTIMIZED`. The code of a function has this flag, but the body of a
+module or class does not."""
 _BASE_MODULES = ("engine.mapreduce.job", "engine.mapreduce.join")
 
 
 def wrap_task(
     variable: str, function: Function, method: str, job: str, seconds: dict[str, float]
 ) -> Function:
-    """Return a function whose calls are tasks for the probe in `variable`; see `request.probed`."""
+    """Wrap `function` so that each call is timed or profiled as one task, as the environment
+    variable named `variable` requests."""
     kind, _, folder = os.environ[variable].partition(":")
     path = os.path.join(folder, str(os.getpid()))
     if method not in THREAD_METHODS:
@@ -53,7 +57,8 @@ def wrap_task(
 
 
 def _call_without(variable: str, function: Function, *arguments: Any) -> Any:
-    """Hide the probe from a task, so that a job that it starts counts as a part of that task."""
+    """Call `function` with the environment variable `variable` removed. If the task starts another
+    job, that job is then measured as part of the task and not by itself."""
     setting = os.environ.pop(variable)
     try:
         return function(*arguments)
@@ -86,9 +91,10 @@ def _process_cpu() -> float:
 
 
 class JobProfiler:
-    """Keeps a JSON list of the job's own functions: [name, file, line, calls, own, total seconds].
+    """Profiles tasks, and writes the times of the job's own functions to a JSON file.
 
-    The own time of a function includes that in the libraries that it calls.
+    Each entry is [name, file, line, calls, own seconds, total seconds]. The own time of a function
+    includes the time in the libraries that it calls.
     """
 
     def __init__(self, path: str) -> None:
@@ -100,7 +106,11 @@ class JobProfiler:
         self._library_paths = (os.path.join(engine.__path__[0], ""), sysconfig.get_path("stdlib"))
 
     def run(self, function: Function, *arguments: Any) -> Any:
-        """Profile a task. One that creates a job shows which installed files are the job's own."""
+        """Call a function under the profiler, and update the file.
+
+        If the function returns a job, the source files of that job count as its own code from then
+        on, even if they are installed as a package.
+        """
         result = self._profile.runcall(function, *arguments)
         if isinstance(result, Job):
             self._job_paths += tuple(filter(None, map(_source_root, _own_classes(result))))
@@ -138,7 +148,8 @@ def _own_classes(job: Job) -> Iterator[type[Job]]:
 
 
 def _source_root(cls: type[Job]) -> str:
-    """Return the folder of a class's top-level package; for built-in jobs and modules, the file."""
+    """Return the path below which a job class has its source: the folder of its top-level package.
+    For a built-in job, or a module outside any package, it is the module's file."""
     package = sys.modules.get(cls.__module__.partition(".")[0])
     if package is not engine and (folders := list(getattr(package, "__path__", ()))):
         return os.path.join(folders[0], "")

@@ -1,7 +1,8 @@
 """The k largest counts of a finished job, read from its output files.
 
-A count is the text after the last space of a line, the last column of a row, or the value of a
-pair; the rest is its key. The memory used depends on k, not on the size of the output.
+In a text output, the count is what follows the last space of a line. In other formats, it is the
+last column of a row or the value of a pair. The rest is the key. The memory used depends on k, not
+on the size of the output.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ Files = Iterable[tuple[str, Iterable[Any]]]
 """The path of each file with its records."""
 
 KEY_BYTES_MAX = 1 << 20
-"""Lines without a count are taken for the beginning of a key up to this size."""
+"""Limit for a key that contains line breaks. Lines without a count are collected as the beginning
+of such a key until they exceed this size."""
 
 
 def top_k(out: str, k: int, warn: Callable[[str], None] = lambda _: None) -> list[tuple[str, int]]:
@@ -38,7 +40,8 @@ def top_k(out: str, k: int, warn: Callable[[str], None] = lambda _: None) -> lis
 
 
 def _open_output(out: str) -> tuple[dict[str, Any], Files]:
-    """Return the manifest, and the records of the files; those of text are bytes with line ends."""
+    """Return the manifest of an output, and the path and the records of each of its files. The
+    records of a text file are its lines, as bytes with their line ends."""
     files: Files
     if is_url(out):
         from engine.mapreduce.sinks.staging import open_sink
@@ -79,8 +82,9 @@ def _candidates(
     `floor` is the k-th largest value so far. Most lines are below it and need only one comparison,
     which is three times as fast as passing all of them to the heap.
 
-    A line without a count begins a key with a line break, if that gives the number of `pairs`. For
-    a word count that number is the sum of the counts, which is no less.
+    A line without a count is taken for the beginning of a key that contains a line break. That is
+    an error if fewer lines with a count remain than `pairs`, the total in the manifest. For a word
+    count, that total is the sum of the counts, which is at least the number of pairs.
     """
     from heapq import heappush, heappushpop
 

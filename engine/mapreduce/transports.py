@@ -1,7 +1,8 @@
 """The two ways to connect a coordinator to its local workers.
 
-Pairs of sockets start faster, and serve `run` and small jobs. ZeroMQ lets further workers join.
-Each begins to start its processes before the job is planned, and gives `stack` what ends them.
+Socket pairs start faster, and are used for the function `run` and for small jobs. ZeroMQ lets
+further workers join. Both functions begin to start their processes before the job is planned, and
+register their cleanup in an `ExitStack`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ if TYPE_CHECKING:
     from engine.wire.listener import Listener
 
     Started = tuple[Supervisor | None, Callable[..., CoordinatorEnvironment | ForkedEnvironment]]
-    """The workers' supervisor, and a function: (plan, journal, output directory) -> environment"""
+    """Result of starting a transport: the workers' supervisor, and a function that builds the job's
+    environment from (plan, journal, output directory)."""
 
 Transport = Callable[[ExitStack, Request, OutputDirectory, Handover, int], "Started"]
 
@@ -44,7 +46,8 @@ ZYGOTE_MODULES = (
 def start_with_socket_pairs(
     stack: ExitStack, request: Request, output: OutputDirectory, handover: Handover, workers: int
 ) -> Started:
-    """Start the zygote of workers that each get a pair of sockets."""
+    """Prepare for workers that are connected by socket pairs: start the zygote, the process from
+    which they will be forked."""
     from engine.runtime.workers.fresh_process import start_zygote
     from engine.runtime.workers.process_copy import fork_copy
     from engine.runtime.workers.supervisor import Supervisor
@@ -64,7 +67,7 @@ def start_with_socket_pairs(
 def start_with_zeromq(
     stack: ExitStack, request: Request, output: OutputDirectory, handover: Handover, workers: int
 ) -> Started:
-    """Start workers, and the socket to which they connect."""
+    """Start the worker processes, and open the ZeroMQ socket to which they connect."""
     from engine.mapreduce.execution import worker
     from engine.runtime.interpreter import HASH_SEED
     from engine.runtime.workers.supervisor import Supervisor
@@ -105,7 +108,8 @@ def start_with_zeromq(
 
 
 def _worker_modules(request: Request) -> tuple[str, ...]:
-    """Return the modules that the zygote imports for all workers."""
+    """Return the modules to import before the workers are forked, so that no worker has to import
+    them itself."""
     names = ["worker_start", "native_executor"]
     if request.app != "wordcount":
         names.append("python_executor")

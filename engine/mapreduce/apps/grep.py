@@ -1,8 +1,10 @@
-"""Lines that match a Python regular expression, in the format of `grep -H`.
+"""The built-in job `grep`: lines that match a Python regular expression, in the format of `grep
+-H`.
 
-The key is the document and the value is the line. So the output is sorted by document. Values keep
-the order of the input, so the lines of a document are in their original order, wherever it was
-split. A kernel finds the lines that can match: see `engine.mapreduce.apps.grep_filter`.
+The key is the document and the value is the line, so the output is sorted by document. Values keep
+the order of the input, so the lines of a document stay in their original order, wherever it was
+split. A compiled kernel preselects the lines that can match: see
+`engine.mapreduce.apps.grep_filter`.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ __all__ = ["Grep"]
 
 
 class Grep(TextJob):
-    """document -> its lines that match `pattern`; with `fold_case`, in any case."""
+    """The built-in job `grep`, which writes `document:line` for each line that matches the option
+    `pattern`. With `fold_case`, it ignores case."""
 
     options: ClassVar[dict[str, Any]] = {"pattern": "", "fold_case": NOT_SET, **TEXT_OPTIONS}
     _engine_has_field = False
@@ -39,7 +42,8 @@ class Grep(TextJob):
             ) from error
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
-        """Yield the line if it matches, or those lines of a field that do."""
+        """Yield (document, line) if the line matches. With `--field`, a record may have several
+        lines, and each is tested."""
         if type(record) is not str:
             self._engine_check_text(record)
         if not self._engine_has_field:
@@ -61,6 +65,7 @@ class Grep(TextJob):
 
 
 def search_pattern(job: TextJob) -> str:
-    """Return the pattern of a `Grep` with the flag that its option `fold_case` stands for."""
+    """Return the regular expression of a `Grep` job, with `(?i)` in front if its option `fold_case`
+    is set."""
     pattern: str = job.settings["pattern"]
     return f"(?i){pattern}" if text_option(job, "fold_case") else pattern

@@ -1,7 +1,8 @@
-"""Literals of which every match of a regular expression needs one, to skip lines without decoding.
+"""Speeds up `grep` by finding literal strings of which every match of a pattern must contain one.
 
-The analysis may only err towards selecting more lines. So a part of a pattern that has no short
-list of strings counts as any text, and anchors and negative look-arounds count as always true.
+A compiled kernel then skips the lines without any of them, and Python never decodes those. The
+analysis may select too many lines, but never too few. So a part of a pattern that can match too
+many different strings is treated as `.*`, and anchors and negative look-arounds as always true.
 """
 
 from __future__ import annotations
@@ -16,40 +17,45 @@ from engine.kernels.lines import LineFilter
 from engine.static_typing import Any, Iterable
 
 CLASS_MAX = 16
-"""Characters of the largest class that is spelled out."""
+"""Largest character class, such as `[a-f]`, that is expanded into its single characters."""
 
 STRINGS_MAX = 100
-"""Limit for the number of strings that result from multiplying choices."""
+"""Limit for the number of strings that result from combining consecutive alternatives, as
+`[ab][cd]` gives four."""
 
 WINDOW_MAX = 32
-"""Limit for the number of consecutive choices that form a literal."""
+"""Limit for the number of consecutive elements of a pattern that are joined into one literal."""
 
 LITERAL_COST = 1e-7
-"""Cost of one more literal, in matches per character of text."""
+"""Estimated cost of searching for one more literal. Its unit is false matches per character of
+text, so that the two costs can be added."""
 
 _RARE_VARIANTS = frozenset(
     "\u017f\u212a\u212b\u2126\u0345\u1fbe\u03d0\u03d1\u03d5\u03d6\u03f0\u03f1\u03f4\u03f5"
     "\u1c80\u1c81\u1c82\u1c83\u1c84\u1c85\u1c86\u1c87"
 )
-"""Symbols and historic letters that match common letters if case is ignored. Each becomes a literal
-by itself, which is cheaper than every spelling of a word with it."""
+"""Symbols and historic letters that match common letters if case is ignored, such as the Kelvin
+sign for k. Each is searched for by itself, which is cheaper than listing every spelling of a word
+with it."""
 
 _ASCII_VARIANTS = {"i": "i\u0130\u0131", "k": "k\u212a", "s": "s\u017f"}
 _CASED_END = 0x1F000
 
 
 def line_filter(pattern: str) -> LineFilter | None:
-    """Return a filter that selects at least the lines that match a valid pattern, if one exists.
+    """Return a fast filter that passes every line which matches `pattern`, and perhaps others.
+    Return None if the pattern requires no literal string.
 
-    A line is searched as UTF-8 with U+FFFD for malformed bytes, without its line end and without
-    leading byte-order marks.
+    The pattern must be valid. The filter assumes that it is applied to a line decoded as UTF-8,
+    with U+FFFD for malformed bytes, and without its line end and leading byte-order marks.
     """
     required = required_literals(pattern)
     return LineFilter(*required) if required else None
 
 
 def required_literals(pattern: str) -> tuple[list[bytes], bool] | None:
-    """Return the literals of `line_filter`, and whether to ignore the case of ASCII letters."""
+    """Return strings of which every match of `pattern` contains one, and whether to ignore the case
+    of ASCII letters in them. Return None if there are no such strings."""
     analysis = _Analysis()
     try:
         # The parser is private: any release of Python may remove it or change its results.
@@ -63,7 +69,8 @@ def required_literals(pattern: str) -> tuple[list[bytes], bool] | None:
 
 
 class _Choice:
-    """Strings of which one occurs, and an estimate of their matches per character of text."""
+    """Alternative strings for one position in a pattern, with an estimate of how often any of them
+    occurs per character of ordinary text."""
 
     def __init__(self, strings: Iterable[str]) -> None:
         self.strings = frozenset(strings)
@@ -72,7 +79,7 @@ class _Choice:
 
 @cache
 def _frequency(character: str) -> float:
-    """Estimate how often a character follows the previous one of a literal."""
+    """Estimate the probability that the next character of ordinary text is this one."""
     if character.isupper() or character == "\u0131":
         return 0.03
     if character == " ":
@@ -81,14 +88,14 @@ def _frequency(character: str) -> float:
 
 
 _Run = list[_Choice]
-"""Choices that follow each other without a gap."""
+"""Consecutive positions of a pattern, each with the strings that can occur there."""
 
 
 class _Shape:
-    """Runs that a match of a part of a pattern implies.
+    """What is known about the text that a part of a pattern matches, as sequences of alternatives.
 
     The match starts with `head` and ends with `tail`. If `tail` is None, `head` is the whole match.
-    The runs of `inner` are anywhere in the line.
+    The sequences in `inner` occur somewhere in the line.
     """
 
     def __init__(self, head: _Run, tail: _Run | None, inner: Iterable[_Run] = ()) -> None:
@@ -97,11 +104,11 @@ class _Shape:
         self.inner = list(inner)
 
     def end(self) -> _Run:
-        """Return the run with which the match ends."""
+        """Return the sequence of alternatives with which every match ends."""
         return self.head if self.tail is None else self.tail
 
     def runs(self) -> list[_Run]:
-        """Return all runs."""
+        """Return all sequences of alternatives that a matching line must contain."""
         return [self.head, *self.inner, self.tail or []]
 
     def append(self, other: _Shape) -> None:
@@ -114,7 +121,8 @@ class _Shape:
             self.tail = list(other.tail)
 
     def best(self) -> _Choice:
-        """Return the most selective strings; they include the empty one if none is required."""
+        """Return the rarest set of strings of which a matching line must contain one. It includes
+        "" if no string is required."""
         # A window that starts behind a single string is less selective than one that includes it.
         windows = (
             _prefix(run[start : start + WINDOW_MAX])
@@ -126,7 +134,8 @@ class _Shape:
 
 
 def _prefix(run: _Run) -> _Run:
-    """Return the longest start of a run that is within the limits."""
+    """Return the longest beginning of a sequence of alternatives that stays within `WINDOW_MAX`
+    positions and `STRINGS_MAX` combinations."""
     count = 1
     for index, choice in enumerate(run):
         multiplies = count > 1 and len(choice.strings) > 1
@@ -137,14 +146,16 @@ def _prefix(run: _Run) -> _Run:
 
 
 def _cost(run: _Run) -> tuple[bool, float]:
-    """Return a sort key that puts selective runs first, and last those that may be empty."""
+    """Return a sort key for a sequence of alternatives: rare ones come first, and those that can
+    match the empty string last."""
     count = prod(len(choice.strings) for choice in run)
     frequency = prod(choice.frequency for choice in run)
     return all("" in choice.strings for choice in run), frequency + count * LITERAL_COST
 
 
 def _spell(*runs: _Run) -> Iterable[str]:
-    """Yield every string of the runs."""
+    """Yield every string that can be formed by picking one alternative at each position of a
+    run."""
     for run in runs:
         yield from map("".join, product(*(choice.strings for choice in run)))
 
@@ -154,7 +165,7 @@ def _any_text() -> _Shape:
 
 
 def _either(shapes: list[_Shape]) -> _Shape:
-    """Return the shape of an alternation."""
+    """Return what is known about a match of `a|b|…`, given what is known about each branch."""
     heads = [_prefix(shape.head) for shape in shapes]
     head = [_Choice(_spell(*heads))]
     inner = [[_Choice(text for shape in shapes for text in shape.best().strings)]]
@@ -165,7 +176,8 @@ def _either(shapes: list[_Shape]) -> _Shape:
 
 
 def _repeat(shape: _Shape, least: int, most: int) -> _Shape:
-    """Return the shape of `least` to `most` repetitions."""
+    """Return what is known about a match of `x{least,most}`, given what is known about a match of
+    `x`."""
     if least == 0:
         return _either([shape, _Shape([], None)]) if most == 1 else _any_text()
     if shape.tail is not None:
@@ -175,14 +187,16 @@ def _repeat(shape: _Shape, least: int, most: int) -> _Shape:
 
 
 class _Analysis:
-    """A walk over the tree of `re._parser`. An unknown node raises ValueError."""
+    """Walks the parse tree of a regular expression from `re._parser`, to find the strings that a
+    match must contain. An unknown node raises ValueError."""
 
     def __init__(self) -> None:
         self.ignores_case = False
         self.rare: set[str] = set()
 
     def sequence(self, nodes: Any, ignore_case: bool) -> _Shape:
-        """Return the shape of consecutive nodes."""
+        """Return what is known about the text that these consecutive nodes of the parse tree
+        match."""
         shape = _Shape([], None)
         for operator, argument in nodes:
             shape.append(self._node(operator.name, argument, ignore_case))
@@ -214,7 +228,8 @@ class _Analysis:
         raise ValueError(operator)
 
     def _characters(self, codes: list[int], ignore_case: bool) -> _Shape:
-        """Return the shape of one of these characters, or of any text if there are none."""
+        """Return the `_Shape` that matches one character with one of these code points. Without
+        code points, it matches any text."""
         # U+FFFD also stands for malformed bytes, and surrogates have no UTF-8.
         if not codes or any(code == 0xFFFD or 0xD800 <= code <= 0xDFFF for code in codes):
             return _any_text()
@@ -228,7 +243,8 @@ class _Analysis:
 
 
 def _class_members(items: Any) -> list[int]:
-    """Return the code points of a class, or none if it is large, negated or has a category."""
+    """Return the code points of a character class such as `[a-f]`. The list is empty if the class
+    is large, negated, or has a category such as digits."""
     codes: list[int] = []
     for operator, argument in items:
         if operator.name not in ("LITERAL", "RANGE"):
@@ -242,7 +258,8 @@ def _class_members(items: Any) -> list[int]:
 
 @cache
 def _case_variants(character: str) -> str:
-    """Return the characters that match if case is ignored, with ASCII letters in lower case only.
+    """Return all characters that match this one if case is ignored. ASCII letters are given in
+    lower case only.
 
     With `re.ASCII` fewer characters match, so that flag needs no attention.
     """

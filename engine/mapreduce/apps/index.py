@@ -1,9 +1,9 @@
 """Inverted index: each word with the number of documents that contain it, and their names.
 
-`map` gets lines instead of documents, so that many workers can read a large document, and none
-needs it in memory. Then many lines of a document have the same word. `map` yields each word of a
-line once, `combine` keeps each document's name once per worker, and `reduce` does the same for all
-workers. So each name appears once, wherever the document was split. A kernel does the work of
+`map` gets lines instead of whole documents, so that many workers can share a large document and
+none needs it in memory. The same word then comes from many lines of a document, and duplicates are
+removed in three places: `map` yields each word of a line once, `combine` keeps each document's name
+once per worker, and `reduce` does the same across workers. A compiled kernel does the work of
 `map`: see `engine.mapreduce.execution.text_executors`.
 """
 
@@ -22,7 +22,8 @@ __all__ = ["Index"]
 
 
 class Index(WordJob):
-    """word -> "count document1,document2,..." with the documents sorted.
+    """The built-in job `index`, which writes `word count document1,document2,...` for each word,
+    with the documents sorted by name.
 
     The options that define words and n-grams are those of `engine.mapreduce.apps.wordcount`.
     """

@@ -1,4 +1,4 @@
-"""The list of `--lemmas`: reading the user's file, and the packed form in which workers get it."""
+"""Reads the file of `--lemmas`, and packs it for workers as compressed lines `form TAB lemma`."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from engine.mapreduce.apps.list_files import read_list_file
 
 BYTES_MAX = 32 << 20
 _PACKED_BYTES_MAX = 10 << 20
-"""The packed list must fit into one message to a worker, beside the stop words."""
+"""Limit for the compressed list of lemmas. It must fit into one message to a worker, together with
+the stop words."""
 _ARROWS = ("->", "=>")
-"""AntConc's lists have an arrow after the lemma."""
+"""Separators between a lemma and its forms in the lists of the program AntConc, as in `go -> goes
+went`."""
 _SEPARATORS = (*_ARROWS, "\t", ": ", ";", ",")
 """Separators of the cells of a line, besides spaces."""
 _SAMPLED_LINES, _HEADER_LINES = 100, 5
@@ -26,7 +28,7 @@ _FORM_TITLES = {"form", "forms", "token", "word", "wordform", "word form", "orth
 _FORMS_PER_LEMMA_MIN = 0.9
 _NAME_THE_COLUMNS = "name all columns in a first line, such as 'form,lemma' or 'lemma,form'"
 _frequency = re.compile(r"/\d+ *(?=[-=]>)")
-"""Some lists add it to each lemma."""
+"""Pattern of the frequency that some lists put after each lemma, as in `go/1234 -> goes`."""
 _control = re.compile("[\0-\x08\x0b-\x1f]")
 
 Pair = tuple[str, str]
@@ -34,9 +36,10 @@ Pair = tuple[str, str]
 
 
 def read_lemmas(path: str, normalize: Callable[[str], str]) -> bytes:
-    """Return the packed list of a file. Raises an EngineError.
+    """Read the file of `--lemmas`, and return it as compressed lines `form TAB lemma`. Raises an
+    EngineError.
 
-    `normalize` gives a text the case and the spelling of the job's words.
+    `normalize` converts a text to the case and the spelling that the job's words have.
     """
     data = read_list_file("--lemmas", path, BYTES_MAX, "a lemma and its forms in each line")
     text = data.decode().replace("\ufeff", "")
@@ -56,15 +59,21 @@ def read_lemmas(path: str, normalize: Callable[[str], str]) -> bytes:
 
 
 def _line(pair: Pair) -> str:
-    """Return a line of the packed list. An ordinary space would divide a lemma into an n-gram."""
+    """Return the line `form TAB lemma`, or "" if either is empty.
+
+    Spaces inside them become no-break spaces, since an ordinary space would make a lemma look like
+    an n-gram.
+    """
     form, lemma = ("\N{NO-BREAK SPACE}".join(cell.split()) for cell in pair)
     return _control.sub("", f"{form}\t{lemma}\n") if form and lemma else ""
 
 
 def unpack_lemmas(packed: bytes, elisions: Iterable[str]) -> dict[bytes, bytes]:
-    """Return the lemma of each form; of several, the first. Apostrophes in forms are straight.
+    """Turn the result of `read_lemmas` into a dict from each form to its lemma.
 
-    The `elisions` among the forms lose their apostrophe, as they do in the text.
+    If a form has several lemmas, the first wins. Curly apostrophes in forms become straight. A form
+    that is one of the `elisions`, such as `l'`, is also entered without its apostrophe, since the
+    job's words lose it.
     """
     lemmas: dict[bytes, bytes] = {}
     previous = b""
@@ -80,7 +89,8 @@ def unpack_lemmas(packed: bytes, elisions: Iterable[str]) -> dict[bytes, bytes]:
 
 
 def with_straight_apostrophes(form: bytes) -> bytes:
-    """Return a form in which ’ is ', so that a list serves texts with either."""
+    """Replace each curly apostrophe (’) in a word by a straight one, so that one list serves texts
+    with either."""
     return form.replace(b"\xe2\x80\x99", b"'")
 
 
@@ -109,7 +119,11 @@ def _json_pairs(text: str) -> Iterator[Pair]:
 
 
 def _table_pairs(text: str) -> Iterable[Pair]:
-    """Return the pairs of the columns that a header names, or of lines that begin with a lemma."""
+    """Parse a list of lemmas in text form, and return (form, lemma) pairs.
+
+    If a header names the columns, those are used. Otherwise each line is a lemma followed by its
+    forms.
+    """
     lines = [line for line in text.splitlines() if line.strip()[:1] not in ("", "#", ";")]
     separator = _separator_of(lines[:_SAMPLED_LINES])
     if separator in _ARROWS:
@@ -148,7 +162,8 @@ def _cells(line: str, separator: str) -> list[str]:
 
 
 def _forms(cells: list[str], separator: str) -> Iterator[str]:
-    """Yield the forms in the cells after a lemma. After an arrow, spaces separate them too."""
+    """Yield the word forms in the cells that follow a lemma. Commas separate them, and in a list
+    with arrows (`->`) spaces do too."""
     for cell in cells:
         parts = cell.replace(",", " ").split() if separator in _ARROWS else cell.split(",")
         yield from filter(None, map(str.strip, parts))
@@ -168,7 +183,8 @@ def _column_pairs(
 
 
 def _check_order(pairs: list[Pair]) -> None:
-    """Raise ValueError if the first column cannot be that of the lemmas."""
+    """Raise ValueError if the first column of the list evidently has no lemmas, but numbers or word
+    forms."""
     if 2 * sum(lemma.isdigit() for _, lemma in pairs) > len(pairs):
         raise ValueError(f"its first column has numbers instead of lemmas; {_NAME_THE_COLUMNS}")
     forms, lemmas = {form for form, _ in pairs}, {lemma for _, lemma in pairs}

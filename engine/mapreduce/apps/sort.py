@@ -1,9 +1,10 @@
-"""Sort of lines, or of binary records of one size. The output files in their order are sorted.
+"""The built-in job `sort`, for lines or for binary records of one size. The output files, read in
+their order, are sorted as a whole.
 
-Records are compared byte by byte, and duplicates are kept: the result is that of `LC_ALL=C sort`.
-A compiled kernel sorts (`native`), and it changes no byte of a line. A carriage return before the
-newline, a byte-order mark of UTF-8 and malformed bytes are part of the line. A last line without a
-newline gets one. Records of a fixed size are written without separators.
+Records are compared byte by byte, and duplicates are kept: the result is that of `LC_ALL=C sort`. A
+compiled kernel sorts (`native`), and it changes no byte of a line. A carriage return before the
+newline, a byte-order mark of UTF-8 and malformed bytes are part of the line. A newline is added to
+a last line that lacks one. Records of a fixed size are written without separators.
 
 The functions here define the result, and supply the sample from which the ranges of the output
 files are chosen. Like any `map`, this one gets lines without carriage return and byte-order mark,
@@ -23,9 +24,10 @@ from engine.mapreduce.job import Job, Pair
 
 
 class Sort(Job):
-    """record -> None, once for each copy of the record.
+    """The built-in job `sort`. Each record becomes a key with the value None, and duplicates are
+    kept.
 
-    `record_bytes`: the size of a binary record, or 0 for lines.
+    The option `record_bytes` is the size of a binary record, or 0 for lines.
     """
 
     native = "sort"
@@ -64,7 +66,8 @@ class Sort(Job):
         return key if isinstance(key, str) else str(key, "utf-8", "surrogateescape")
 
     def native_pairs(self, path: str) -> Iterator[Pair]:
-        """Yield the records in an output file of the kernel; lines that are not UTF-8 as bytes."""
+        """Yield (record, None) for each record in an output file of the sort. A line is a `str`, or
+        `bytes` if it is not UTF-8."""
         with open(path, "rb") as file:
             if self.records == "fixed":
                 for record in iter(partial(file.read, self.record_bytes), b""):

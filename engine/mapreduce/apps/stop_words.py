@@ -23,16 +23,20 @@ _LANGUAGES = {
         spanish swedish""",
 }
 _PACKAGES = {name: package for package, names in _LANGUAGES.items() for name in names.split()}
-"""The package with the list of each language. The English one of bm25s has parts of contractions,
-such as "don" and "won", and most other lists of stopwords lack the commonest words."""
+"""Maps each language to the package that its stop words come from.
+
+Two packages are needed. The English list of `bm25s` has parts of contractions, such as "don" and
+"won", and most other lists of `stopwords` lack the commonest words.
+"""
 
 
 def find_stop_words(
     name: str, split: Callable[[str], list[str]], rule: str, elisions: Iterable[str] = ()
 ) -> frozenset[str]:
-    """Return the words that `split` finds in a file or, if there is none, in a language's list.
+    """Return the stop words for one `--stop-words NAME`, where NAME is a file or else a language.
 
-    A language's list also gets the `elisions` that the rule cuts off. Raises an EngineError.
+    `split` finds the words of a text as the job does, by the rule named `rule`. The list of a
+    language is extended by `elisions`, such as `l'`. Raises an EngineError.
     """
     if name.isascii() and name.isalpha() and (os.path.isdir(name) or not os.path.exists(name)):
         # A word that the rule splits, such as "so-called", must not remove its parts.

@@ -15,7 +15,8 @@ from engine.mapreduce.job import Job, Pair
 class Stream(Job):
     """The built-in job `stream`, which runs commands in `/bin/sh` as Hadoop Streaming does.
 
-    Its options are the commands. One that is left out passes its lines through.
+    Its options `map`, `combine` and `reduce` are the commands. If one is left out, that stage
+    passes its lines through unchanged.
 
     * `map` reads some lines of one file, and prints `key TAB value` lines; a line without a tab is
       a key. It must treat each line by itself, since splits depend on the number of workers. Unlike
@@ -36,8 +37,8 @@ class Stream(Job):
     * all: `mapreduce_job_id`, `mapreduce_job_reduces`, `mapreduce_task_id`, `mapreduce_task_ismap`
       and `mapreduce_task_partition`
 
-    A subclass can have `map` and `reduce` in its `options`. Its combiner is the attribute
-    `combine = "COMMAND"`, since it may have an option of that name for a purpose of its own. With
+    A subclass can have `map` and `reduce` in its `options`. Its combiner is the attribute `combine
+    = "COMMAND"`, since it may have an option of that name for a purpose of its own. With
     `shipped_files`, the commands run in the folder of its file.
     """
 
@@ -70,7 +71,7 @@ class Stream(Job):
 
 
 def combine_command(job: Job) -> str:
-    """Return the command of a streaming job's combiner, or ""."""
+    """Return the shell command that a `Stream` job has as its combiner, or ""."""
     return str(vars(job).get("_engine_combiner", ""))
 
 

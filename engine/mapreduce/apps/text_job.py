@@ -7,9 +7,14 @@ from engine.mapreduce.job import KEYWORD_SETTINGS, Job, class_settings, own_memb
 from engine.static_typing import Any, Iterator, Sequence
 
 NOT_SET = "(none)"
-"""Default of the options with a value. A subclass's own option of that name has another one."""
+"""Default value of the built-in options, which means that the user has not set them.
+
+If a subclass declares an option of the same name with another default, engine can tell that it is
+the subclass's own.
+"""
 TEXT_OPTIONS: dict[str, Any] = {"field": NOT_SET, "strip_gutenberg": False, "extract": NOT_SET}
-"""Options of all of them; the engine applies these before `map` gets a record."""
+"""Options that `wordcount`, `index` and `grep` all have. engine applies them before `map` gets a
+record."""
 RULE_OPTIONS: dict[str, Any] = dict.fromkeys(
     (
         "lower", "language", "word_pattern", "no_numbers", "no_dictionary", "ngram_per_sentence",
@@ -17,20 +22,24 @@ RULE_OPTIONS: dict[str, Any] = dict.fromkeys(
     ),
     NOT_SET,
 )  # fmt: skip
-"""Options of `wordcount` and `index` that need a `WordRule`."""
+"""Options of `wordcount` and `index` that the simple word finder cannot handle. If one is set, the
+job uses a `WordFinder`."""
 WORD_OPTIONS: dict[str, Any] = {
     "ngram": NOT_SET,
     "ngram_per_line": False,
     "stop_words": NOT_SET,
     **RULE_OPTIONS,
 }
-"""All their options that say what is counted, apart from `words` and `fold_case`."""
+"""The options of `wordcount` and `index` that say what counts as a word or n-gram, apart from
+`words` and `fold_case`."""
 COUNT_OPTIONS: dict[str, Any] = {"min_count": NOT_SET, "by": NOT_SET, "table": NOT_SET}
-"""Further options of the word count."""
+"""Options that only `wordcount` has."""
 BOUNDARY_RULES = ("unicode", "prose")
-"""Values of the option `words` that use Unicode's word boundaries, and so need a `WordRule`."""
+"""Values of the option `words` that split text at Unicode's word boundaries (UAX #29). A job with
+one of them uses a `WordFinder`."""
 STOP_WORDS_COUNTER = "stop words"
-"""Counter of the stop words that a count of n-grams with the option `table` has left out."""
+"""Name of the counter for stop words that were left out. Only a count of n-grams for `engine count`
+keeps it, since collocations need the total of all words."""
 NGRAM_MAX = 8
 YES, NO = ("yes", "true", "on", "1"), ("no", "false", "off", "0")
 """Accepted texts of a boolean option, in any case."""
@@ -43,7 +52,8 @@ _DEFAULTS = TEXT_OPTIONS | WORD_OPTIONS | COUNT_OPTIONS | {"fold_case": NOT_SET}
 
 
 class TextJob(Job):
-    """A job whose records are text: lines, whole files, or with `field` a part of other records."""
+    """Base class of the built-in jobs whose records are text: lines, whole files, or with the
+    option `field` one field of each JSON, CSV or Parquet record."""
 
     _engine_released_options: tuple[str, ...] = ("field", "strip_gutenberg")
 
@@ -75,7 +85,12 @@ class TextJob(Job):
 
 
 def text_option(job: Job, name: str) -> Any:
-    """Return the value of one of the options above; for one that is not set, None, False or 1."""
+    """Return the value of a built-in option of `wordcount`, `index` or `grep`, such as `lower`, in
+    its proper type.
+
+    An option that is not set gives False for a switch, 1 for `ngram` and `min_count`, and otherwise
+    None. For a range of n-grams, `ngram` gives the largest size.
+    """
     if name == "ngram":
         return ngram_sizes(job)[1]
     value = _setting(job, name)
@@ -111,7 +126,8 @@ def has_own_methods(cls: type[Job]) -> bool:
 
 
 def _setting(job: Job, name: str) -> Any:
-    """Return the value of a built-in option, whatever a subclass uses its name for."""
+    """Return the raw value of a built-in option. If a subclass has its own option of that name,
+    that one is ignored, and only a keyword of the class statement counts."""
     if not isinstance(job, TextJob):
         return _DEFAULTS[name]
     is_own = _is_own_option(type(job), name)
@@ -124,7 +140,8 @@ def _built_in_options(cls: type[Job]) -> dict[str, Any]:
 
 
 def _declares(cls: type[Job], name: str) -> bool:
-    """Return whether `options` has the name of a built-in option with another default."""
+    """Return whether a class lists the built-in option `name` in its `options` with a default other
+    than the built-in one."""
     if name not in _DEFAULTS or cls.options.get(name, _DEFAULTS[name]) == _DEFAULTS[name]:
         return False
     # The word count has always had `fold_case`, with a default that subclasses may change.
@@ -134,7 +151,8 @@ def _declares(cls: type[Job], name: str) -> bool:
 def _is_own_option(cls: type[TextJob], name: str) -> bool:
     """Return whether a subclass, or its pipeline, uses an option's name for a purpose of its own.
 
-    That is so for every name that it declares, except for those that 0.3 let it set in this way.
+    Any name that it declares in `options` counts as its own. The exceptions are the names with
+    which release 0.3 let a subclass set the built-in option; for these, the class's methods decide.
     """
     if name not in cls._engine_released_options:
         steps = getattr(getattr(cls, "_engine_place", None), "written", ())
@@ -161,7 +179,11 @@ def _reads(cls: type[Job], name: str) -> bool:
 
 
 def doubtful_options(job: Job) -> list[str]:
-    """Return the options of 0.3 that a subclass declares and reads, as one for 0.2 may too."""
+    """Return the names of the options whose meaning in a subclass of a built-in job is ambiguous.
+
+    These are built-in options since release 0.3, which the subclass both declares and reads. A job
+    for 0.3 may mean the built-in option, and a job for 0.2 an option of its own.
+    """
     cls = type(job)
     if not issubclass(cls, TextJob) or _has_own_map_or_reduce(cls) or not has_own_methods(cls):
         return []
@@ -170,7 +192,8 @@ def doubtful_options(job: Job) -> list[str]:
 
 
 def option_warnings(job: Job) -> Iterator[str]:
-    """Yield a sentence for each option that a subclass may have meant in the other way."""
+    """Yield a warning for each option of a subclass for which engine had to guess whether it is the
+    built-in option or the subclass's own."""
     cls = type(job)
     if not issubclass(cls, TextJob):
         return

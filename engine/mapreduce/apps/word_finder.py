@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 DOCUMENT_END = b"\f"
 _VISIBLE, _BREAK = "\x01", "\x02"
-"""Bytes of a token text; see `ext/words/token_text.h`."""
+"""Marker bytes in the tokenizer's output, for punctuation between two words and for a point that no
+n-gram may cross. `ext/words/token_text.h` defines them."""
 _TURKIC = ("tr", "tur", "turkish", "az", "aze", "azerbaijani")
 _ELISIONS = {
     ("fr", "fra", "fre", "french"): """
@@ -34,13 +35,16 @@ _ELISIONS = {
     """,
     ("ca", "cat", "catalan"): "l' d' m' n' s' t' 'l 'ls 'm 'n 'ns 's 't",
 }
-"""The elided words that the rule "prose" cuts off, by the names of each language."""
+"""The elided words, such as French `l'`, that the rule "prose" separates from their neighbour. The
+keys are the codes and the name of each language."""
 _FIRST_LINE = "\u4e00\u4e00\n"
-"""Loads ICU's dictionary of Chinese and Japanese. Until then, it splits some Kana differently."""
+"""Chinese text that is put before each text for ICU, to make it load its dictionary of Chinese and
+Japanese. Without that, it splits some Kana differently."""
 
 
 class WordRule(Record):
-    """The checked options of a job that define its words."""
+    """The validated options that define a job's words and n-grams, such as the rule, the case and
+    the stemmer."""
 
     words: str
     case: str
@@ -49,7 +53,7 @@ class WordRule(Record):
     numbers: bool
     dictionary: bool
     sizes: tuple[int, int]
-    """Words of the shortest and of the longest n-grams."""
+    """Number of words in the shortest and in the longest n-grams."""
     per_line: bool
     per_sentence: bool
     elisions: tuple[str, ...] = ()
@@ -58,7 +62,8 @@ class WordRule(Record):
 
 
 def elisions_of(language: str) -> tuple[str, ...]:
-    """Return the elided words of a value of `--language`; most languages have none."""
+    """Return the elided words, such as French `l'`, of the language that `--language` names. Most
+    languages have none."""
     name = _language_name(language)
     return next((tuple(words.split()) for names, words in _ELISIONS.items() if name in names), ())
 
@@ -93,7 +98,8 @@ def word_rule_of(job: Job, fold_case: bool) -> WordRule:
 
 
 def _check_language(language: str, is_used: bool) -> None:
-    """Raise UsageError for a malformed language, or one that neither case nor rule would use."""
+    """Raise UsageError if `--language` is not a language code, or if it would have no effect with
+    the job's other options."""
     name = _language_name(language)
     if elisions_of(language) and not is_used:
         advice = "add --words prose, without --word-pattern"
@@ -129,11 +135,14 @@ def _check_pattern(pattern: str) -> None:
 
 
 class WordFinder:
-    """Finds words and n-grams, as the token texts of `engine.kernels.tokens`.
+    """Finds the words and n-grams of a text by a `WordRule`.
 
-    N-grams with one of `stop_words` are left out. Single words are not, unless they are in a range
-    of sizes, since it is faster to drop them once they are counted. `forms` replaces the words
-    before n-grams are formed.
+    Most methods return a *token text*: bytes in which the words are separated by control characters
+    (`engine.kernels.tokens`).
+
+    N-grams that contain one of `stop_words` are left out. If only single words are counted, stop
+    words stay, since it is faster to drop them after counting. `forms` replaces words by their
+    stems or lemmas before n-grams are formed.
     """
 
     def __init__(
@@ -162,11 +171,13 @@ class WordFinder:
         self.ngram_rule = NgramRule(*rule.sizes, per_line=rule.per_line, stop_words=listed)
 
     def memory_left(self, memory: int) -> int:
-        """Return the bytes of `memory` that stems or lemmas leave to the tables of a worker."""
+        """Return how much of `memory` remains for a worker's tables after the share for stems or
+        lemmas."""
         return memory if self.forms is None else max(memory - self.forms.memory, memory // 4)
 
     def lemma_notes(self) -> list[InputNote]:
-        """Return the note whether any word was in the list of lemmas, if there is a list."""
+        """Return a note that says whether any word so far was found in the list of `--lemmas`, so
+        that the job can warn if none was. Without such a list, there is no note."""
         if self.forms is None or self.rule.stem:
             return []
         return [InputNote(LEMMA_FOUND, "", int(self.forms.has_found_lemma))]
@@ -179,7 +190,11 @@ class WordFinder:
     def terms(
         self, text: bytes, context: int = 0, ends: Iterable[int] | None = None
     ) -> Iterable[bytes]:
-        """Return the words or n-grams of a text that begins with `context` bytes of tokens."""
+        """Return the words or n-grams of a text, as bytes separated by control characters.
+
+        The first `context` bytes of `text` are the already tokenized last words of the previous
+        block, with which n-grams may begin.
+        """
         tokens = self.tokens(text[context:], ends)
         if not self.has_ngrams:
             return [tokens]
@@ -187,13 +202,21 @@ class WordFinder:
         return self.ngram_rule.ngrams(before + tokens, len(before))
 
     def replaced_context(self, context: bytes) -> bytes:
-        """Return the context of a block with its words replaced; the reader has left them."""
+        """Replace the words in `context` by their stems or lemmas, if the job has any.
+
+        `context` is the tokenized end of the previous block, which the reader passes on as it was
+        written.
+        """
         if self.forms is None or not context:
             return context
         return self.forms.replaced(context + PADDING).removesuffix(PADDING)
 
     def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
-        """Return the words of a text, in which documents may end at `ends`."""
+        """Return the words of a text, or their stems or lemmas, as bytes separated by control
+        characters.
+
+        If the text holds several documents, `ends` has the offset at which each ends.
+        """
         tokens = self._written_words(text, ends)
         return tokens if self.forms is None else self.forms.replaced(tokens)
 
@@ -260,7 +283,8 @@ class WordFinder:
         yield self._gap(line[end:])
 
     def _gap(self, text: str) -> str:
-        """Return the token of what is between two matches."""
+        """Return the marker for the text between two matches of `--word-pattern`: "" for spaces,
+        `_BREAK` for the end of a sentence that ends n-grams, and otherwise `_VISIBLE`."""
         if not text.strip(" \t\f\v"):
             return ""
         ends = self.rule.per_sentence and ord(_BREAK) in self._gap_tokenizer.tokens(text.encode())

@@ -9,15 +9,21 @@ from engine.kernels.tokens import FormCache
 from engine.static_typing import Any
 
 STOP_WORD = "\N{SOFT HYPHEN}"
-"""Replaces every stop word, since another word may have the same stem. No rule finds this word."""
+"""Placeholder that replaces every stop word when words are stemmed or lemmatized.
+
+Dropping the stop word's stem instead would also drop other words with that stem. No rule finds a
+soft hyphen as a word.
+"""
 _CACHE_SHARE = 4
-"""The cache of forms gets this fraction of a worker's memory."""
+"""The cache of stems and lemmas may use a worker's memory divided by this."""
 
 
 class WordForms:
-    """Replaces words by the stems of the Snowball algorithm `stem`, or else by packed `lemmas`.
+    """Replaces words by their stems from the Snowball algorithm `stem`, or else by their lemmas
+    from the packed list `lemmas`.
 
-    It takes `memory` bytes of those that it is offered. The constructor raises UsageError.
+    `offered` is the memory of the worker, and the attribute `memory` says how much of it this
+    object uses. The constructor raises UsageError.
     """
 
     def __init__(

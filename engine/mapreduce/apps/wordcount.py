@@ -54,8 +54,9 @@ def words(text: str, rule: str = "marks") -> list[str]:
 def _make_finders() -> None:
     """Compile the patterns: one for ASCII, which is five times faster, and one for each rule.
 
-    For characters below U+10000, `re` uses a bitmap, followed by a list of 200 ranges if the bitmap
-    has no match. To avoid that list, a separate pattern handles the characters above U+FFFF.
+    For characters below U+10000, `re` looks in a bitmap, and if that has no match it goes through a
+    list of 200 higher ranges. To avoid that list, a separate branch of the pattern handles the
+    characters above U+FFFF.
     """
     import re
 
@@ -75,7 +76,7 @@ def _make_finders() -> None:
 
 
 def check_option(job: str, settings: dict[str, str], name: str, choices: tuple[str, ...]) -> None:
-    """Raise UsageError unless an option has one of its values."""
+    """Raise UsageError unless the option `name` in `settings` is one of `choices`."""
     if settings[name] not in choices:
         others = '", "'.join(choices[:-1])
         raise UsageError(f'{job}: {name} is "{others}" or "{choices[-1]}", not {settings[name]!r}.')
@@ -85,7 +86,8 @@ class WordJob(TextJob):
     """Base class of `wordcount` and `index`: a job that finds words or n-grams."""
 
     _engine_rule: WordRule | None = None
-    """None if the words are those of the function `words`, and need no further step."""
+    """The rule for the job's `WordFinder`. It is None if no option needs one, so that the simple
+    function `words` is enough."""
     _engine_finder: WordFinder | None = None
     _engine_left_out: frozenset[str] | None = None
     _engine_lemmas: bytes | None = None
@@ -105,7 +107,8 @@ class WordJob(TextJob):
             vars(self)["_engine_word_rule"] = self._engine_rule
 
     def _engine_choose_records(self) -> None:
-        """Give a `map` in Python all lines of an n-gram at once; kernels cut documents anyway."""
+        """Switch from lines to whole files as records if n-grams may span lines. This only matters
+        to a `map` in Python, since the kernels cut documents themselves."""
         spans_lines = text_option(self, "ngram") > 1 and not text_option(self, "ngram_per_line")
         if spans_lines and self.records == "lines" and not text_option(self, "field"):
             vars(self)["records"] = "files"
@@ -122,9 +125,10 @@ class WordJob(TextJob):
 class WordCount(WordJob):
     """The built-in job `wordcount`, which counts the occurrences of each word or n-gram.
 
-    Its options are the flags for words and fields, with underscores:
-    `run("wordcount", "texts", options={"min_count": 5, "no_numbers": True})`. Several fields are
-    separated by newlines. The option `table` writes the parts of the table of `engine count`.
+    Its options are named like the flags for words and fields, with underscores: `run("wordcount",
+    "texts", options={"min_count": 5, "no_numbers": True})`. To give several fields, separate them
+    by newlines. The option `table` makes the job write the intermediate files from which `engine
+    count` builds its table.
 
     A subclass may set `records`, and keywords of its class statement are defaults of the options.
     The same holds for the built-in `Index` and `Grep`.
@@ -266,8 +270,12 @@ def stop_words_of(job: Job) -> frozenset[str]:
 
 
 def _word_splitter(job: WordJob) -> Find:
-    """Return the function that finds single words as a job does, or those between spaces if the
-    job has a pattern, which may need the text around a word."""
+    """Return the function that splits a list of stop words into single words, in the same way as
+    the job splits its text.
+
+    With `--word-pattern`, the list is split at spaces instead, since the pattern may depend on the
+    text around a word.
+    """
     if (rule := job._engine_rule) is None:
         assert isinstance(job, WordCount)
         return lambda text: words(job.folded(text), job.settings["words"])
@@ -280,7 +288,8 @@ def _word_splitter(job: WordJob) -> Find:
 
 
 def lemmas_of(job: Job) -> bytes:
-    """Return the packed list of a job's lemmas, or b"". The first call reads it."""
+    """Return a job's list of `--lemmas` in the compressed form that workers get, or b"" if it has
+    none. The first call reads the file."""
     if not isinstance(job, WordJob) or (path := text_option(job, "lemmas")) is None:
         return b""
     if job._engine_lemmas is None:
@@ -308,7 +317,8 @@ def check_lemmas_fit(job: Job, memory: int) -> None:
 
 
 def make_finder(job: Job, rule: WordRule, isa: str = "", memory: int = 64 << 20) -> WordFinder:
-    """Return the finder of a job's words, for a worker that has `memory` bytes."""
+    """Create the `WordFinder` for a job, with its stop words and its stems or lemmas. `memory` is
+    the worker's memory in bytes."""
     from engine.mapreduce.apps.word_finder import WordFinder
 
     stop_words, lemmas = stop_words_of(job), lemmas_of(job)

@@ -1,4 +1,5 @@
-"""Batches of a table as Arrow data and as Parquet, without a Python object for each row."""
+"""Converts batches of rows of a word table to Arrow and to Parquet, without making a Python object
+for each row."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Joins Parquet files of one schema without decoding their pages.
 
-The pages are copied, and the footers become one, whose offsets are moved. A footer is a struct in
-Thrift's compact protocol; the numbers of its fields are those of `parquet.thrift`.
+The pages are copied as they are. The footers are merged into one, in which the offsets are
+adjusted. A footer is a struct in Thrift's compact protocol; the numbers of its fields are those of
+`parquet.thrift`.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ _COLUMN_OFFSETS = (2, 4, 6)
 _METADATA_OFFSETS = (9, 10, 11, 14)
 
 Struct = dict[int, tuple[int, Any]]
-"""The type and the value of each field. The value of a list is (type of its items, items)."""
+"""A decoded Thrift struct: (type, value) by the number of each field. The value of a list is (type
+of its items, items)."""
 
 
 class ParquetJoin:
-    """Writes the row groups of files to `file`, which is complete after `finish`."""
+    """Concatenates Parquet files of one schema into `file`. Call `add` for each of them, and then
+    `finish`."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -68,7 +71,8 @@ def _items(struct: Struct, field: int) -> list[Struct]:
 
 
 def _move(struct: Struct, fields: tuple[int, ...], shift: int) -> None:
-    """Add to the offsets that are set; 0 means that one is not."""
+    """Add `shift` to the file offsets in these fields of a Thrift struct. An offset of 0 means "not
+    set", and stays."""
     for field in fields:
         if field in struct and struct[field][1]:
             struct[field] = (_I64, struct[field][1] + shift)

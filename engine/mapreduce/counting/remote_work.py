@@ -1,4 +1,5 @@
-"""The parts of a count that lie at URLs: its result, and the work of Spark's executors."""
+"""Files of `engine count` that are at URLs: the finished table, and the intermediate files of
+Spark's executors."""
 
 from __future__ import annotations
 
@@ -35,12 +36,14 @@ def check_url(flag: str, url: str) -> None:
 
 
 def identity_of_result(url: str) -> str:
-    """Return a text that is equal for all URLs of a result, and has no credentials."""
+    """Return the URL of a result in a canonical form without credentials, so that all spellings of
+    it compare equal."""
     return canonical_url(public_name(url))
 
 
 def work_name(result: str | None) -> str:
-    """Return the name of the work folder for the URL of a result, or else a new name."""
+    """Return the name of a count's remote work folder. It is derived from the URL of the result, so
+    that a resume finds it again. Without such a URL, it is random."""
     if result is None:
         return WORK_PREFIX + os.urandom(12).hex()
     return WORK_PREFIX + sha256(os.fsencode(identity_of_result(result))).hexdigest()[:24]
@@ -80,7 +83,8 @@ class _RemotePath:
         self._system.mv(draft, self._path)
 
     def _abort_uploads(self, is_folder: bool) -> None:
-        """Discard the uploads of killed processes, which S3 stores although no listing has them."""
+        """Abort the unfinished multipart uploads that killed processes have left at this path. S3
+        keeps storing them, although they appear in no listing."""
         if not is_s3(self.url):
             return
         bucket, _, key = self._path.partition("/")
@@ -96,7 +100,7 @@ class _RemotePath:
 
 
 class RemoteResult(_RemotePath):
-    """The table at a URL."""
+    """The finished table of `engine count`, if `--out` is a URL."""
 
     def has_bytes_of(self, local: str) -> bool:
         """Return whether the table is equal to a local file."""
@@ -117,7 +121,7 @@ class RemoteResult(_RemotePath):
 
 
 class RemoteTaskFile(_RemotePath):
-    """A file that one task hands on to others."""
+    """An intermediate file at a URL, which one task of a count writes and later tasks read."""
 
     def download(self, target: BinaryIO, start: int = 0, end: int | None = None) -> None:
         """Write the file, or a range of its bytes, to a local one."""
@@ -128,7 +132,8 @@ class RemoteTaskFile(_RemotePath):
             target.write(retry(self.url, partial(self._system.cat_file, self._path, **span)))
 
     def upload(self, local: str) -> None:
-        """Create or replace the file, which another attempt at the task may do at the same time."""
+        """Create or replace the file. It is safe if another attempt of the same task does so at the
+        same time."""
         retry(self.url, partial(self._upload, local, os.urandom(8).hex()))
 
     def remove(self) -> None:
@@ -141,7 +146,7 @@ class RemoteWork(_RemotePath):
     """The folder at a URL in which Spark's executors write the files of a count."""
 
     def make_folder(self, name: str) -> str:
-        """Create a folder in this one where the server needs that, and return its URL."""
+        """Create a subfolder, unless the server has no real folders, and return its URL."""
         retry(self.url, partial(self._make_folder, f"{self._path}/{name}"))
         return f"{self.url}/{name}"
 

@@ -1,4 +1,5 @@
-"""Check of the path of a result, which must not become an input of a later count."""
+"""Checks the path of a count's result. It must not lie among the inputs, or a later count would
+read it."""
 
 from __future__ import annotations
 
@@ -10,7 +11,8 @@ from engine.mapreduce.request import Request
 
 
 def check_result_path(flag: str, path: str, requests: list[Request]) -> None:
-    """Raise UsageError unless a path is that of a local file which is no input, even later."""
+    """Raise UsageError unless `path`, given with `flag`, can be a regular local file that the
+    inputs of `requests` would not include."""
     is_other = os.path.exists(path) and not os.path.isfile(path)
     if is_other or is_url(path) or not os.path.basename(path):
         raise UsageError(f"{flag} {public_name(path)}: give the name of a local, regular file.")

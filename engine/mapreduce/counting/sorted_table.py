@@ -1,11 +1,13 @@
-"""`SortedTable`: plans the tasks that sort the parts of a count and write its table.
+"""`SortedTable`: plans the tasks that sort the output files (*parts*) of a word count and write
+them as one table.
 
-Each part is sorted by a task of its own. The indexes of the sorted runs then lead to any range of
-the table's rows, so further tasks merge, format and compress a range each. A piece always has
-`PIECE_ROWS` rows, except the last. So the bytes do not depend on the number of parts or tasks.
+Each part is sorted by a task of its own. The indexes of the sorted files then locate any range of
+the table's rows, so further tasks can merge, format and compress one range each. They write
+*pieces* of exactly `PIECE_ROWS` rows, except for the last. So the table's bytes do not depend on
+the number of parts or tasks.
 
-The order of a comparison depends on the totals, and that of collocations on the counts of all
-single words, so earlier tasks find these.
+A comparison of two corpora is ordered by a score that needs the totals of both. Collocations need
+the counts of all single words. Tasks before the sort compute these.
 """
 
 from __future__ import annotations
@@ -24,35 +26,42 @@ if TYPE_CHECKING:
     from engine.mapreduce.counting.table_tasks import Runner
 
 PIECE_ROWS = 1 << 17
-"""Rows of a compressed stream, and of a row group of Parquet."""
+"""Number of rows that are compressed together as one stream, or that form one row group of
+Parquet."""
 BLOCK_ROWS_MIN = 1024
 _BLOCKS_MAX = 1 << 17
-"""Limit of the size of all indexes, which this process holds."""
+"""Limit for the number of blocks in all sorted files, since this process holds an index entry for
+each in memory."""
 
 
 class TableSource(Record):
-    """The parts of a count, and the rows to take from them; `sort_part` explains the settings."""
+    """Describes a table to build: the output files (`parts`) of the word count, and which rows to
+    keep. `frequencies.sort_part` explains the settings."""
 
     parts: tuple[str, ...]
     other_parts: tuple[str, ...]
-    """Parts of the corpus to compare with, if any. A word is in the same part in both corpora."""
+    """Output files for the corpus to compare with, if there is one. A word is in the file with the
+    same number in both corpora."""
     rows: int
-    """Number of rows in all these parts."""
+    """Number of rows in `parts` and `other_parts` together."""
     has_groups: bool
     by_size: bool
     min_count: int
     top: int | None
     min_documents: int = 1
     collocations: bool = False
-    """True if the table ranks pairs by their scores. The parts then hold words and pairs."""
+    """True if the table ranks pairs of words by their collocation scores. The files in `parts` then
+    hold both single words and pairs."""
     stop_words: int = 0
-    """Number of the stop words in the corpus, which collocations add to the total of all words."""
+    """Number of stop words that were left out of the count. Collocation scores add it to the total
+    of all words."""
 
 
 class SortedTable:
-    """A table whose runs lie in `folder`. The constructor sorts them. All methods raise OSError.
+    """The sorted rows of a word count, kept as sorted files in `folder`.
 
-    A task that writes the table gets at least `task_rows` rows.
+    The constructor does the sorting, with tasks that `run` executes. Each task that writes the
+    table later gets at least `task_rows` rows. All methods may raise OSError.
     """
 
     def __init__(self, source: TableSource, folder: str, run: Runner, task_rows: int = 0) -> None:
@@ -80,7 +89,8 @@ class SortedTable:
 
     @property
     def totals(self) -> list[Sequence[int]]:
-        """Return the totals of the corpus, and of any other one. With groups they mean nothing."""
+        """Return the total counts of the corpus, followed by those of the corpus to compare with,
+        if any. They are meaningless for a table with groups (`--by`)."""
         return [
             self._measures[name] for name in ("totals", "other_totals") if name in self._measures
         ]
@@ -97,7 +107,8 @@ class SortedTable:
         self._measures["other_totals"] = _sums(totals[len(source.parts) :])
 
     def _sort(self, block_rows: int) -> list[Sequence[Any]]:
-        """Return the runs of each part."""
+        """Sort each output file of the count in a task, and return for each the indexes of its
+        sorted runs."""
         source = self._source
         settings = self._measures | self._limits | {"top": source.top, "block_rows": block_rows}
         tasks = [
@@ -115,7 +126,8 @@ class SortedTable:
         return [runs for runs, _ in results]
 
     def _sort_pairs(self, block_rows: int) -> list[Sequence[Any]]:
-        """Return the runs of each part of a table of collocations."""
+        """Score and sort the word pairs of each output file in a task, and return for each the
+        indexes of its sorted runs."""
         source, vocabulary = self._source, f"{self._folder}/vocabulary"
         settings = self._limits | {"top": source.top, "block_rows": block_rows}
         settings["vocabulary_rows"] = self._write_vocabulary(vocabulary)
@@ -133,9 +145,11 @@ class SortedTable:
         return self._run_sort(tasks)
 
     def _write_vocabulary(self, place: str) -> int:
-        """Write the single words of all parts to one file, and return their number.
+        """Write the single words of all output files, with their counts, to the file `place`, and
+        return their number.
 
-        This also finds the totals. A word below the limits is left out, since its pairs are too.
+        This also computes the totals. A word below `min_count` or `min_documents` is left out,
+        since all its pairs are below them too.
         """
         source = self._source
         tasks = [
@@ -167,14 +181,16 @@ class SortedTable:
             yield self._runs.find(start, min(start + self._task_rows, self.rows))
 
     def batches(self, batch_rows: int, memory: int) -> Iterator[Batch]:
-        """Yield all rows, which this thread merges."""
+        """Yield all rows of the table in order, in batches. The sorted files are merged in the
+        calling thread."""
         for segments, skipped, rows in self._ranges():
             with TaskFiles(self._folder) as files:
                 table = open_range(files, segments, skipped, memory, self._measures)
                 yield from read_batches(table, rows, batch_rows)
 
     def write(self, table_format: TableFormat) -> Generator[tuple[str, dict[str, Any]], None, None]:
-        """Yield the file and the result of each task that writes pieces, in order."""
+        """Run the tasks that format ranges of the table's rows. Yield the path or URL of each
+        task's file and its result, in the order of the table."""
         tasks = [
             self._task(
                 "write",

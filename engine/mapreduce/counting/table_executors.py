@@ -9,11 +9,15 @@ from engine.mapreduce.counting.table_tasks import Phase, Task, run_task
 from engine.mapreduce.request import MEMORY_BYTES, Request
 
 TASK_ROWS = 1 << 19
-"""Rows that a task writes, which take longer than Spark needs to start it."""
+"""Minimum number of rows that one task on Spark writes, so that the work takes longer than starting
+the task."""
 
 
 class SparkRunner:
-    """A `Runner` in the session of a request, for a table whose `folder` the executors reach."""
+    """Runs the tasks that sort and write a word table on Spark, in the session of `request`.
+
+    `folder` holds the table's files, and all executors must reach it.
+    """
 
     def __init__(self, request: Request, folder: str) -> None:
         self._request, self._folder = request, folder
@@ -27,5 +31,6 @@ class SparkRunner:
 
 
 def run_on_executor(task: Task, memory: int) -> Any:
-    """Run a task. The progress line counts whole tasks, so it reports no rows."""
+    """Run one task of a word table on an executor. It reports no progress in rows, since on Spark
+    the progress line counts whole tasks."""
     return run_task(task, memory, lambda rows: None)

@@ -1,4 +1,5 @@
-"""`TableFile`: the format and the place of a table, and its writing."""
+"""`TableFile`: chooses the format of the table of `engine count`, and writes it to a file, a URL or
+standard output."""
 
 from __future__ import annotations
 
@@ -28,7 +29,8 @@ _SENT_BYTES = 8 << 20
 
 
 class EagerFile(FileIO):
-    """A new file that the disk begins to store while it is written, which shortens its sync."""
+    """A new file that asks the kernel to start writing its data to disk at once, so that the final
+    sync is short."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path, "wb")
@@ -40,7 +42,12 @@ class EagerFile(FileIO):
         return count
 
     def append_in_kernel(self, source: BinaryIO) -> None:
-        """Append the rest of a file without reading it, as far as the system can do that."""
+        """Append the rest of `source` with `sendfile`, which avoids copying it through this
+        process.
+
+        Where the system cannot do that, it appends less or nothing, and the caller copies what
+        remains.
+        """
         try:
             while IS_LINUX and os.sendfile(self.fileno(), source.fileno(), None, _SENT_BYTES):
                 self._submit()
@@ -55,8 +62,12 @@ class EagerFile(FileIO):
 
 
 class TableFile:
-    """The file `request.out`, or standard output for "-". The constructor raises UsageError, and
-    RefusedError for an existing file."""
+    """The destination of the table of `engine count`: the file of `--out`, or standard output for
+    "-".
+
+    The constructor checks the flags. It raises UsageError, or RefusedError if the file exists
+    already.
+    """
 
     def __init__(self, counts: WordCounts, top: int | None) -> None:
         self._counts, self._top, request = counts, top, counts.requests[0]
@@ -97,7 +108,7 @@ class TableFile:
             raise JobFailed(f"{text}.") from error
 
     def _write_to(self, file: BinaryIO) -> None:
-        """Join the pieces that the tasks have written."""
+        """Let tasks format the table in ranges of rows, and concatenate their files into `file`."""
         table = self._counts.table(self._top)
         self.rows = table.rows
         parquet = None
@@ -131,7 +142,8 @@ class TableFile:
 
 
 def _buffered(file: BinaryIO) -> BinaryIO:
-    """Return a file that writes all that it gets, which stdout may not under `python -u`."""
+    """Return a buffered version of a raw file. Under `python -u`, stdout is raw, and its `write`
+    may write only some of the data."""
     return open(file.fileno(), "wb", closefd=False) if isinstance(file, FileIO) else file
 
 

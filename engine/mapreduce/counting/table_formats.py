@@ -1,7 +1,8 @@
-"""The formats of a table. Each piece of its rows is formatted and compressed on its own.
+"""File formats of the table of `engine count`.
 
-Pieces of text are joined as they are, since gzip, bzip2, xz and zstd all allow several streams in
-one file. A piece of Parquet is a whole file, of which `parquet_join` takes the row groups.
+The table is written in *pieces*: ranges of rows that are formatted and compressed on their own.
+Pieces of text are simply concatenated, since gzip, bzip2, xz and zstd all allow several streams in
+one file. A piece of Parquet is a whole file, from which `parquet_join` takes the row groups.
 """
 
 from __future__ import annotations
@@ -25,19 +26,24 @@ class TableFormat(Record):
 
     @property
     def output_format(self) -> OutputFormat:
-        """Return the format of jobs that is compressed in the same way."""
+        """Return the `OutputFormat` with the same compression, so that the table can use its checks
+        and its compressor."""
         return OutputFormat("parquet" if self.name == "parquet" else "text", self.compression)
 
 
 class PieceWriter:
-    """Writer of pieces. `formula` is the first text that a spreadsheet would evaluate, or ""."""
+    """Formats and compresses ranges of a table's rows.
+
+    The attribute `formula` is the first text written that a spreadsheet would take for a formula,
+    or "".
+    """
 
     def __init__(self, table_format: TableFormat) -> None:
         self.format = table_format
         self.formula = ""
 
     def write(self, file: BinaryIO, batches: Iterable[Batch], has_header: bool) -> None:
-        """Add a piece to a file."""
+        """Append these rows to a file, as one compressed stream or as one whole Parquet file."""
         if self.format.name == "parquet":
             from engine.mapreduce.counting.arrow_tables import parquet_bytes
 

@@ -1,4 +1,5 @@
-"""Finds any range of the rows of a table in its sorted runs, from their indexes alone."""
+"""Finds where any range of a table's rows lies in its sorted files (runs), using only their
+indexes."""
 
 from __future__ import annotations
 
@@ -9,10 +10,10 @@ from engine.static_typing import Sequence
 
 
 class Run(Record):
-    """A sorted run in the file `place`.
+    """Index of one sorted run of rows, which is in the file at the path or URL `place`.
 
-    Block i begins with `keys[i]`, at `offsets[i]`, after `rows[i]` rows. The last items of `rows`
-    and `offsets` are those of the run's end.
+    The run consists of blocks. Block i begins with the key `keys[i]`, at byte `offsets[i]`, and has
+    `rows[i]` rows before it. `rows` and `offsets` have one more item, for the end of the run.
     """
 
     place: str
@@ -22,7 +23,8 @@ class Run(Record):
 
 
 class RowRange(Record):
-    """The `rows` rows that follow the first `skipped` ones in the merge of some segments."""
+    """Says how to read a range of a table's rows: merge the `segments`, skip the first `skipped`
+    rows, and take the next `rows`."""
 
     segments: list[tuple[str, int, int]]
     """The file, start and end of consecutive blocks, for each run that is needed."""
@@ -39,7 +41,8 @@ class Runs:
         self.rows = sum(run.rows[-1] for run in runs)
 
     def find(self, start: int, end: int) -> RowRange:
-        """Return where the rows from `start` up to `end` lie, with a few blocks around them."""
+        """Locate the table's rows from number `start` up to `end`. The segments in the result may
+        include a few blocks before and after them."""
         # All rows before the key `low` come before `start`, and none from `high` on before `end`.
         low = self._keys[bisect_right(self._keys, start, key=self._most_rows_before) - 1]
         above = bisect_left(self._keys, end, key=self._fewest_rows_before)

@@ -1,6 +1,6 @@
-"""The files through which the tasks of a table hand on their results.
+"""Files through which the tasks that build a word table pass their results to later tasks.
 
-A `place` is a path or a URL. A task works on local copies of files at URLs.
+An argument `place` is a path or a URL. A task works on local copies of files at URLs.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 
 class TaskFiles:
-    """Context of one attempt at a task, with a local folder of its own.
+    """Context that gives one attempt at a task a private local folder, and deletes it at the end.
 
-    That is inside the table's `folder`, or in the one for temporary files if `folder` is a URL.
+    It is created inside `folder`, or in the system's temporary directory if `folder` is a URL.
     """
 
     def __init__(self, folder: str) -> None:
@@ -37,7 +37,7 @@ class TaskFiles:
         remove_tree(self.path)
 
     def fetch(self, place: str) -> str:
-        """Return the local path of a file."""
+        """Return a local path for the file at `place`. A file at a URL is downloaded first."""
         return self._download(place, 0, None) if is_url(place) else place
 
     def fetch_segment(self, place: str, start: int, end: int) -> tuple[str, int, int]:
@@ -58,7 +58,8 @@ class TaskFiles:
         return os.path.join(self.path, "draft")
 
     def store(self, place: str) -> None:
-        """Move the draft to its place, where it appears whole."""
+        """Move the file that the task has written at `draft_path` to the path or URL `place`. It
+        appears there only when it is complete."""
         if is_url(place):
             _remote(place).upload(self.draft_path)
         else:

@@ -1,7 +1,8 @@
-"""The tasks that turn the parts of a count into its table. Any thread or computer can run one.
+"""The tasks that turn the output files of a word count into one sorted table. Any thread or
+computer can run them.
 
-A task is a dict with the name of its step and that function's arguments. Tasks and results are
-plain values, and a task that runs twice writes the same file.
+A task is a dict with the name of a function in `_STEPS` and that function's arguments. Tasks and
+results are plain values, and a task that runs twice writes the same file.
 """
 
 from __future__ import annotations
@@ -17,15 +18,17 @@ if TYPE_CHECKING:
 
 Task = dict[str, Any]
 Report = Callable[[int], object]
-"""Gets the number of rows that a task has read or written since its last report."""
+"""Progress callback of a task. It gets the number of rows that the task has read or written since
+the last call."""
 
 FIRST_ROWS = 10
 BATCH_ROWS = 1 << 12
-"""Few enough to stay in the processor's cache."""
+"""Rows that are formatted at a time: few enough to stay in the processor's cache."""
 
 
 class Phase(Record):
-    """Tasks that can run at the same time, and about how many rows they will report."""
+    """A set of tasks that can run at the same time. `rows` estimates how many rows they will
+    process, for the progress line."""
 
     name: str
     tasks: Sequence[Task]
@@ -34,7 +37,8 @@ class Phase(Record):
 
 if TYPE_CHECKING:
     Runner = Callable[[Phase], Generator[Any, None, None]]
-    """Yields the results of the tasks in order. Once it is closed, none of them runs."""
+    """A function that runs the tasks of a `Phase` and yields their results in order. Once its
+    generator is closed, no task is running."""
 
 
 def run_task(task: Task, memory: int, report: Report) -> Any:
@@ -125,9 +129,11 @@ def _write(
     is_first: bool,
     place: str,
 ) -> dict[str, Any]:
-    """Write a range of rows as pieces, one after the other.
+    """Format a range of the table's rows, and write it to `place` in separately compressed pieces
+    of `piece_rows` rows.
 
-    Returns the `sizes` of the pieces, the table's `first_rows` and the first `formula`.
+    Returns a dict with the `sizes` of the pieces in bytes, the table's `first_rows` if this is the
+    first range, and the first text that looks like a `formula`.
     """
     segments, skipped, rows = row_range
     table = open_range(files, segments, skipped, memory, measures) if rows else None
@@ -158,7 +164,8 @@ def _write(
 def open_range(
     files: TaskFiles, segments: Sequence[Any], skipped: int, memory: int, measures: dict[str, Any]
 ) -> frequencies.Table:
-    """Return the merge of the segments of a `RowRange`, at its first row."""
+    """Open a reader that merges the sorted `segments`, and advance it past the first `skipped`
+    rows."""
     local = [files.fetch_segment(*segment) for segment in segments]
     table = frequencies.Table(local, memory // 4, **measures)
     table.skip(skipped)

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from engine.mapreduce.monitoring.progress_bar import FractionBar
 
 PARALLEL_ROWS_MIN = 100_000
-"""Fewer rows are done before threads have started."""
+"""Number of rows from which threads are used. Fewer rows are processed faster than threads can
+start."""
 _REFRESH_SECONDS = 0.2
 
 
@@ -24,7 +25,8 @@ class _Stopped(Exception):
 
 
 class ThreadRunner:
-    """A `Runner` with up to `workers` threads, which share `memory`."""
+    """Runs the tasks that sort and write a word table in up to `workers` threads, which share
+    `memory` bytes."""
 
     def __init__(self, workers: int, memory: int, shows_progress: bool) -> None:
         self._workers, self._memory, self._shows_progress = workers, memory, shows_progress
@@ -41,7 +43,7 @@ def _run(task: Task, memory: int, report: Report) -> Any:
 
 
 class _Threads:
-    """The threads of one phase."""
+    """Runs one set of tasks in a thread pool, and shows their progress."""
 
     def __init__(self, phase: Phase, task_memory: int, shows_progress: bool) -> None:
         self._phase, self._task_memory = phase, task_memory
@@ -54,7 +56,11 @@ class _Threads:
             self._bar = progress_bar.FractionBar(phase.name, monotonic())
 
     def run(self, threads: int) -> Generator[Any, None, None]:
-        """Yield the results. Few tasks run ahead of a slow reader, since their files need space."""
+        """Run the tasks, and yield their results in order.
+
+        Only a few tasks are started ahead of the result that the caller is waiting for, since their
+        files take disk space.
+        """
         from collections import deque
         from concurrent.futures import ThreadPoolExecutor
 

@@ -1,4 +1,4 @@
-"""`Totals`: the numbers by which the figures of a table are divided, and their description."""
+"""`Totals`: the total numbers of words and n-grams to which the frequencies in a table refer."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from engine.static_typing import Sequence
 
 
 class Totals(Record):
-    """The totals of one corpus."""
+    """The total numbers of words and n-grams in one corpus, by which counts are divided for the
+    column `per_million`."""
 
     by_size: dict[int, int] | None
     """The total for each size of n-grams; None if each group has totals of its own."""
@@ -23,7 +24,10 @@ class Totals(Record):
 
 
 def totals_by_size(ngram: str, sums: Sequence[int]) -> dict[int, int]:
-    """Return the totals of a table for the value of --ngram, by the sizes that were counted."""
+    """Return a dict from each n-gram size that `--ngram` asked for to its total.
+
+    `sums` has one total for each size from 1 on if `ngram` is a range, and otherwise only one.
+    """
     shortest, is_range, longest = ngram.partition("-")
     if not is_range:
         return {int(ngram): sums[0]}

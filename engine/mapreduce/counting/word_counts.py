@@ -41,7 +41,8 @@ _NUMBER_MAX = (1 << 63) - 1
 
 
 class _NoSession:
-    """Like `nullcontext`, whose import would slow the start of a small count."""
+    """A context manager that does nothing. It replaces `nullcontext`, whose import would slow the
+    start of a small count."""
 
     def __enter__(self) -> None:
         pass
@@ -51,9 +52,11 @@ class _NoSession:
 
 
 class WordCounts:
-    """The words of the inputs of a request for `wordcount`, and of those to compare them `against`.
+    """Counts the words in the inputs of `request`, and optionally in a second corpus to compare
+    `against`.
 
-    The constructor raises UsageError; `run` counts them. With 0 `reducers` it chooses their number.
+    The constructor checks the options and raises UsageError. `run` does the counting, and `table`
+    sorts the result. If `request.reducers` is 0, the number of reducers is chosen automatically.
     """
 
     def __init__(
@@ -82,7 +85,7 @@ class WordCounts:
             raise UsageError("Standard input can be only one of the corpora; save the other one.")
         request = request._replace(options=tuple(options.items()))
         self.requests = [request]
-        """The job of each corpus."""
+        """One `wordcount` request for each corpus."""
         if against:
             self.requests.append(request._replace(inputs=against))
         self.summaries: list[Summary] = []
@@ -114,7 +117,8 @@ class WordCounts:
         self._run_jobs()
 
     def _keep_rule_of_killed_count(self) -> None:
-        """Resume with the rule unicode if the count began with it, as it did in release 0.4."""
+        """Keep the word rule "unicode" when resuming a count that began with it, even if a new
+        count would choose "prose". Release 0.4 never chose "prose" by itself."""
         options = dict(self.requests[0].options)
         if options["words"] == "prose" and not self._folder.begin_prose() and not self._given_rule:
             print_notice("the count began with --words unicode, and goes on with that rule.")
@@ -122,9 +126,10 @@ class WordCounts:
             self.requests = [one._replace(options=tuple(options.items())) for one in self.requests]
 
     def _default_reducers(self) -> int:
-        """Return one for each core or worker, since each part is added up and sorted by one.
+        """Return the number of reducers: one for each core, or for each worker if there are more.
+        Each output file is later sorted by one thread.
 
-        A number that differs from that of the cores is saved: a resumed count needs the same one.
+        A number other than that of the cores is saved, because a resumed count needs the same one.
         """
         if self.requests[0].is_on_spark:
             return SPARK_REDUCERS
@@ -157,7 +162,8 @@ class WordCounts:
             self.summaries.append(self._with_advice(summary, request))
 
     def _with_advice(self, summary: Summary, request: Request) -> Summary:
-        """Return a summary with a warning in place of its counts of apostrophes and italics."""
+        """Remove the statistics about apostrophes and italics from a summary. If they suggest
+        another rule for words, add a warning that says so."""
         options = dict(request.options)
         advice = prose_advice(summary.notes.pop(TYPOGRAPHY, {}), options)
         if advice and self._given_rule in (None, "prose") and "word_pattern" not in options:
@@ -165,9 +171,11 @@ class WordCounts:
         return summary
 
     def table(self, top: int | None, corpus: int | None = None) -> SortedTable:
-        """Return the table, with the first `top` rows of each group. Raises OSError.
+        """Sort the counts, and return the table with the first `top` rows of each group. Raises
+        OSError.
 
-        With the index of a `corpus`, it is the table of all words of that one alone.
+        If `corpus` is given (0 or 1), the table has only the words of that corpus, and ignores
+        `min_count` and `min_documents`.
         """
         return self._table_of(self._source(top, corpus))
 
@@ -207,7 +215,8 @@ class WordCounts:
     def batches(
         self, top: int | None, rows_max: int = BATCH_ROWS, corpus: int | None = None
     ) -> Iterator[Batch]:
-        """Yield the rows of `table`. Raises JobFailed."""
+        """Yield the rows of the sorted table in batches of at most `rows_max`. `top` and `corpus`
+        are as for `table`. Raises JobFailed."""
         try:
             yield from self.table(top, corpus).batches(rows_max, self._memory)
         except OSError as error:
@@ -217,12 +226,13 @@ class WordCounts:
         return JobFailed(f"{error.filename or self._folder.path}: {error.strerror or error}.")
 
     def rows(self, top: int | None) -> Iterator[tuple[Any, ...]]:
-        """Yield the rows of `batches`, with a cell for each of `columns`."""
+        """Yield each row of the sorted table as a tuple, with a cell for each of `columns`."""
         for batch in self.batches(top):
             yield from map(batch.row, range(len(batch)))
 
     def totals(self, corpus: int) -> Totals:
-        """Return the totals of a corpus. A table with its words must have been made before."""
+        """Return the total numbers of words and n-grams in corpus 0 or 1. `table` must have been
+        called before, since sorting computes them."""
         if self.by is not None:
             return Totals(None, False)
         parts = self._parts(corpus)
@@ -238,7 +248,8 @@ class WordCounts:
         return Totals(by_size, stop_words != NOT_SET)
 
     def advice_for_empty_table(self) -> str:
-        """Return which limits have left the table without rows. Raises JobFailed."""
+        """Return advice for the user if the table has no rows, such as "lower --min-count". Raises
+        JobFailed."""
         source = self._source(top=1)
         alone = {
             "--min-count": source._replace(min_documents=1),
@@ -271,7 +282,11 @@ def corpus_name(request: Request) -> str:
 
 
 def _needs_prose(options: dict[str, str], is_comparison: bool) -> bool:
-    """Return whether the rule unicode would give wrong results for a count with these options."""
+    """Return whether a count should use the word rule "prose" by default instead of "unicode".
+
+    That is so for comparisons, for Project Gutenberg's books, and for languages with elisions,
+    where "unicode" would give wrong results.
+    """
     if "word_pattern" in options:
         return False
     if is_comparison or options.get("strip_gutenberg", "no").lower() in YES:
@@ -317,9 +332,11 @@ def _run_job(request: Request, path: str) -> Summary:
 
 
 def _saved_summary(request: Request, path: str) -> Summary | None:
-    """Return the summary of a finished job, or None if a crash has come before it was saved.
+    """Return the saved summary of a finished job, or None if the job must run again, as after a
+    crash before the summary was saved.
 
-    Raises RefusedError for differences that the manifest does not show.
+    Raises RefusedError if `--encoding` or a file has changed since then, which the manifest would
+    not show.
     """
     import json
 

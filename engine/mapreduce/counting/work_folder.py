@@ -14,9 +14,9 @@
         table-*/              sorted runs of a table, and its pieces
         result                the result while it is written
 
-On Spark, `job-N` and `table-*` are in a remote folder if --scratch is a URL, or if the result is
-one and there is no --scratch. For a result at a URL, that folder's name follows from the URL, so
-that another computer finds the files of a killed count, and can remove them.
+On Spark, `job-N` and `table-*` are in a remote folder in two cases: if --scratch is a URL, or if
+the result is a URL and there is no --scratch. For a result at a URL, that folder's name is derived
+from the URL, so that another computer can find and remove the files of a killed count.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _RESUMED = ("replace", "reducers", "prose", "remote", *_JOBS, *_SUMMARIES)
 
 
 class _DeferredSignals:
-    """Context whose end Ctrl-C and SIGTERM wait for."""
+    """Context that blocks Ctrl-C and SIGTERM, so that they take effect only at its end."""
 
     def __enter__(self) -> None:
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
@@ -58,9 +58,10 @@ class _DeferredSignals:
 
 
 class WorkFolder:
-    """Context of the locked folder for the file `result`; without one, of a temporary folder.
+    """Context that creates and locks the folder for the intermediate files of a count.
 
-    The folder outlasts the context only if the count can and should be resumed.
+    `result` is the path or URL of the table to write. If it is None, the folder is a temporary one.
+    At the end, the folder is deleted unless the count can and should be resumed.
     """
 
     def __init__(self, result: str | None, request: Request) -> None:
@@ -78,7 +79,12 @@ class WorkFolder:
         self._sorts = 0
 
     def _choose_remote_parent(self, is_on_spark: bool) -> str:
-        """Return the URL below which executors write, or "". Leaves only a local `_scratch`."""
+        """Return the URL below which Spark's executors write their files, or "" if they use a
+        folder.
+
+        If `_scratch` is a URL, it is set to None, so that afterwards it only ever names a local
+        folder.
+        """
         if self._scratch and is_url(self._scratch):
             from engine.mapreduce.counting.remote_work import check_url
 
@@ -219,7 +225,8 @@ class WorkFolder:
         return any(os.path.exists(OutputDirectory(self._inside(job)).journal_path) for job in _JOBS)
 
     def keep_counts(self) -> None:
-        """After an error in writing the table, free its space but keep the jobs for --resume."""
+        """After the table could not be written, delete its partial files, but keep the word counts
+        so that `--resume` need not repeat them."""
         from contextlib import suppress
 
         self._keeps_counts = True
@@ -241,7 +248,8 @@ class WorkFolder:
             print_notice(f"temporary files are left, so delete them yourself: {error}")
 
     def _clear(self) -> None:
-        """Remove all but the lock. A kill meanwhile leaves each job whole or absent."""
+        """Remove everything in the folder except the lock. If the process is killed meanwhile, each
+        job's folder is either intact or gone."""
         self._remove_all_but("reducers", "prose", *_JOBS)
         for job in filter(os.path.exists, map(self._inside, _JOBS)):
             if os.path.exists((output := OutputDirectory(job)).journal_path):
@@ -266,7 +274,8 @@ class WorkFolder:
         return f"{self._remote.url if self._remote else self.path}/{_JOBS[index]}"
 
     def place_job(self, request: Request, index: int) -> Request:
-        """Return the request for a corpus with the folders of its job."""
+        """Return the request with its output and scratch folders set for the job of corpus
+        `index`."""
         return request._replace(out=self.job_path(index), scratch=self._scratch)
 
     def summary_path(self, index: int) -> str:
@@ -279,13 +288,14 @@ class WorkFolder:
         return self._inside("reducers")
 
     def begin_prose(self) -> bool:
-        """Record that the count uses the rule prose; False if its jobs have begun with another."""
+        """Record that the count uses the word rule "prose". Return False, and record nothing, if
+        this is a resumed count that began with another rule."""
         if not self._has_any("prose", *_JOBS, *_SUMMARIES):
             write_atomically(self._inside("prose"), b"")
         return self._has_any("prose")
 
     def new_sort_folder(self) -> str:
-        """Create a folder for the runs of one table, and return its path or URL."""
+        """Create a folder for the sorted files of one table, and return its path or URL."""
         self._sorts += 1
         if self._remote:
             return self._remote.make_folder(f"table-{self._sorts}")
@@ -294,14 +304,14 @@ class WorkFolder:
 
     @property
     def draft_path(self) -> str:
-        """Return the path at which the result is written."""
+        """Return the path at which the table is written before `publish` moves it into place."""
         return self._inside("result")
 
     def publish(self) -> None:
-        """Put the synced draft in place.
+        """Rename or upload the finished table from `draft_path` to its final place.
 
-        A file that is there without --force may be the result of this count, which was killed just
-        before it ended. Raises RefusedError if it has other bytes.
+        Without --force, an existing file is accepted only if it has the same bytes: this count may
+        have written it just before it was killed. Otherwise this raises RefusedError.
         """
         assert self._result is not None
         if self._result_url:

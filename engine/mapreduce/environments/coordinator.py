@@ -49,7 +49,8 @@ STOP_LINGER_MS = 1000
 
 
 class CoordinatorEnvironment(JobEnvironment):
-    """Implements `engine.sansio.Environment` for one thread, with processes of this computer."""
+    """Does the scheduler's I/O for workers that are connected by ZeroMQ: messages, journal syncs,
+    processes and progress pages. It implements `engine.sansio.Environment`."""
 
     def __init__(
         self,
@@ -71,7 +72,8 @@ class CoordinatorEnvironment(JobEnvironment):
         self._fsync_thread = FsyncThread()
         self._submitted_ticket = self._submitted_at = 0
         self._journal_ends: deque[tuple[int, int]] = deque()
-        """Unsynced tickets, each with the size of the journal."""
+        """For each journal write that is not synced yet: its ticket (sequence number), and the size
+        of the journal after it."""
         self._publish_thread: threading.Thread | None = None
         self._wake_read, self._wake_write = os.pipe()
         os.set_blocking(self._wake_read, False)
@@ -85,7 +87,8 @@ class CoordinatorEnvironment(JobEnvironment):
     # --- engine.sansio.Environment ---
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return syncs first, then messages, then exits, so that a worker's last messages count."""
+        """Return the pending events: finished syncs, then messages, then exits of processes. In
+        this order, the scheduler sees a worker's last messages before its exit."""
         if not self._started:
             # Worker processes are already running. The scheduler registers them in its first
             # iteration, and must not get a message from one before.
@@ -109,7 +112,8 @@ class CoordinatorEnvironment(JobEnvironment):
         return events + self._exited
 
     def send(self, sends: Iterable[Send]) -> None:
-        """Send messages. A full or closed pipe loses them, which the leases handle."""
+        """Send messages to workers. A message to a full or closed connection is dropped; the
+        scheduler recovers from that when the worker's lease expires."""
         for link, message in sends:
             if isinstance(message, messages.JobConfig):
                 if link.node not in self._slots and not self._free_slots:
@@ -119,7 +123,8 @@ class CoordinatorEnvironment(JobEnvironment):
             self.listener.send(link, message)
 
     def write(self, writes: Sequence[Write]) -> int:
-        """Append to the journal now; `wait` has the fsync thread sync it."""
+        """Append records to the journal, and return the ticket of this write. A background thread
+        syncs them later, when `wait` starts it."""
         ticket = super().write(writes)
         self._journal_ends.append((ticket, self.journal.end))
         return ticket
@@ -140,14 +145,16 @@ class CoordinatorEnvironment(JobEnvironment):
         self._assign_slot(node)
 
     def kill(self, node: int) -> None:
-        """Kill a worker if it is supervised."""
+        """Kill a worker if this coordinator has started it."""
         if self.supervisor is not None:
             self.supervisor.kill(node)
 
     def is_local(self, node: int, pid: int) -> bool:
-        """Return whether a worker is supervised, or its pid is of a process with this job's pages.
+        """Return whether the pid that a worker has reported names its process on this computer.
 
-        A joined worker may run on another host or in a container, with pids of its own.
+        A worker that has joined by itself may run on another host or in a container, with pids of
+        its own. It counts as local only if the process with that pid has mapped this job's progress
+        pages.
         """
         if node >= ASSIGNED_NODE_FIRST and node not in self._local_nodes:
             # This process has the pages too, and in containers both often have pid 1.
@@ -218,7 +225,8 @@ class CoordinatorEnvironment(JobEnvironment):
         return moved
 
     def _release_slots(self) -> None:
-        """Free the pages of dead workers, once the scheduler has their last progress."""
+        """Free the progress pages of dead workers for reuse. The scheduler has received their last
+        contents by now."""
         for event in self._exited:
             slot = self._slots.pop(event.process, None)
             self._positions.pop(event.process, None)

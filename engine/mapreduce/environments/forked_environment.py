@@ -1,5 +1,5 @@
-"""Environment that runs a job in supervised processes: one for a small job, and one
-per core for `engine.mapreduce.run`.
+"""Environment that runs a job in child processes: a single one for a small job, and one per core
+for `engine.mapreduce.run`.
 
 A child starts in milliseconds, and creates the job itself (`execution.forked_worker`). Messages go
 through a pair of sockets, without ZeroMQ. As with other workers, a record that crashes, hangs or
@@ -68,7 +68,8 @@ class _Child:
         self.position: tuple[int, ...] = ()
 
     def close_tasks(self) -> None:
-        """Send nothing more, so that the child exits after its tasks."""
+        """Close the sending side of the socket, so that the child exits when it has finished its
+        tasks."""
         with suppress(OSError):
             self.channel.socket.shutdown(socket.SHUT_WR)
 
@@ -82,7 +83,8 @@ class ForkedEnvironment(JobEnvironment):
         self._streams = ChildStreams()
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return messages, then progress, then exits: the last messages of a child still count."""
+        """Return the pending events. For each child, messages come before its progress and its
+        exit, so that the scheduler does not miss its last reports."""
         due = self._is_sample_due(False)
         for process in list(self._children.values()):
             process.channel.flush()
@@ -125,7 +127,8 @@ class ForkedEnvironment(JobEnvironment):
                 process.channel.send(to_packet(message))
 
     def wait(self, deadline: Nanos | None) -> None:
-        """Wait until a child sends or exits, or `deadline` passes; at most one page interval.
+        """Wait until a child sends a message or exits, or `deadline` passes. Return after
+        `PAGE_SAMPLE_NS` at the latest, so that progress is read.
 
         The journal is synced here, while the children work on the tasks that `send` has sent.
         """

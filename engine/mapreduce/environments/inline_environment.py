@@ -32,7 +32,8 @@ class InlineEnvironment(JobEnvironment):
         self._link = Link("worker", 0)
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Return pending events, or else handle the next message and return its events."""
+        """Return the pending events. If there are none, first run the next task in this process,
+        and return the events that it causes."""
         if not self._events and self._inbox:
             self._link, message = self._inbox.popleft()
             self._handle_message(message)
@@ -58,7 +59,7 @@ class InlineEnvironment(JobEnvironment):
                 self._task_runner.report_failure(message, error)
 
     def _drop_worker(self) -> None:
-        """Remove the current worker with its uncommitted splits."""
+        """Discard the executor of the simulated worker, together with its uncommitted splits."""
         if self._task_runner is not None:
             self._task_runner.executor.abandon()
             self._task_runner = None

@@ -1,7 +1,8 @@
 """Base class of the environments in which the scheduler of a job runs, and its main loop.
 
-Where a job runs decides how its workers get tasks and how the journal is synced. Files, publishing
-and the clock are the same everywhere.
+An environment does the I/O that the scheduler requests. The subclasses differ in how workers get
+their tasks and how the journal is synced. Deleting files, publishing and the clock are the same for
+all, and are here.
 """
 
 from __future__ import annotations
@@ -39,9 +40,11 @@ if TYPE_CHECKING:
     from engine.mapreduce.scheduling.scheduler import JobResult, Scheduler
 
 PAGE_SAMPLE_NS = 50_000_000
-"""Interval between reads of the progress pages, if they are shown or records are timed."""
+"""Interval between reads of the workers' progress pages if progress is displayed, or if the job has
+a record timeout."""
 SAMPLES_PER_LEASE, LEASE_SAMPLE_NS_MAX = 50, 200_000_000
-"""Reads of the pages if they only renew leases, and the longest interval."""
+"""If the progress pages are only needed to detect hung workers: how often they are read per lease
+period, and the longest interval between reads."""
 REMOVE_TRIES = 100
 SYNC_INTERVAL_NS = 500_000_000
 """Minimum interval between syncs of journal records for which no task waits."""
@@ -58,7 +61,8 @@ class JobEnvironment(Environment):
         self.peak_memory = 0
         """Largest resident memory of any worker process, in bytes; known once the job has ended."""
         self.urgency = Urgency()
-        """What the scheduler needs from the next `wait`."""
+        """The scheduler's hint for the next `wait`: how long messages may stay unread, and whether
+        it is waiting for a journal sync."""
         self._events: deque[Event] = deque()
         self._ticket = self._synced_ticket = 0
         self._sync_at = 0
@@ -91,8 +95,11 @@ class JobEnvironment(Environment):
             self._events.append(Synced(self._ticket))
 
     def _check_created(self, event: Event) -> Event:
-        """Return a worker's event for the scheduler. Raises NotForWorkers if the worker could not
-        create the job, unless workers may join: then the job fails."""
+        """Pass an event through, unless it says that a worker could not create the job.
+
+        In that case, raise NotForWorkers, so that the job can run in this process. If other workers
+        may join the job (`--listen`), turn the event into an ordinary failure instead.
+        """
         if not isinstance(event, Received) or not isinstance(event.message, messages.Failed):
             return event
         if event.message.reason != messages.NOT_CREATED:
@@ -108,7 +115,8 @@ class JobEnvironment(Environment):
         return events
 
     def start(self, job: Job) -> None:
-        """Carry out a job at once."""
+        """Carry out an I/O request of the scheduler, such as `Spawn` or `DeleteFiles`, and queue
+        its `JobFinished` event."""
         work = job.work
         if isinstance(work, messages.Publish):
             self.publish(job, work)
@@ -136,7 +144,8 @@ class JobEnvironment(Environment):
         return tuple(messages.Activity(node, *activity) for node, activity in found if activity)
 
     def publish(self, job: Job, work: messages.Publish) -> None:
-        """Carry out a `Publish` job; errors of the disk are the job's error."""
+        """Publish the output files and the manifest. An error of the disk is reported to the
+        scheduler, which then fails the job."""
         manifest = build_manifest(self.plan, work)
         try:
             lost = self.output.publish(work, manifest, self.crash_point)
@@ -150,7 +159,8 @@ class JobEnvironment(Environment):
         self._events.append(JobFinished(job.number, result, error))
 
     def crash_point(self, name: str) -> None:
-        """Do nothing: tests replace this method."""
+        """Do nothing. Tests replace this method to simulate a crash at the named step of
+        publishing."""
 
     def _is_sample_due(self, force_sample: bool) -> bool:
         """Return whether to read the progress pages now."""
@@ -170,7 +180,7 @@ class JobEnvironment(Environment):
         """Kill the worker with this number."""
 
     def is_local(self, node: int, pid: int) -> bool:
-        """Return whether the pid that a worker has reported is valid in this process."""
+        """Return whether the pid that a worker has reported names its process on this computer."""
         return True
 
     def bytes_read(self) -> int:
@@ -183,7 +193,8 @@ class JobEnvironment(Environment):
 
 
 def _remove_while_written(path: str) -> None:
-    """Remove a directory in which superseded attempts may still create their few files."""
+    """Remove a directory, and retry if a file appears in it meanwhile. Backup copies of finished
+    tasks may still be creating their files."""
     for tries_left in reversed(range(REMOVE_TRIES)):
         try:
             remove_tree(path)
@@ -204,7 +215,8 @@ def poll_timeout(deadline: Nanos | None, timeout_max: int) -> int:
 
 
 def run_to_end(scheduler: Scheduler, environment: JobEnvironment) -> JobResult:
-    """Return the result of the job, and show its progress meanwhile if that is requested."""
+    """Run the scheduler's loop until the job has ended, and return its result. Progress is shown
+    meanwhile if the request asks for that."""
     request = environment.plan.request
     if not request.progress and request.monitor is None:
         if request.record_timeout is None:
@@ -228,7 +240,8 @@ def _run(server: Server, scheduler: Scheduler, environment: JobEnvironment) -> J
 
 
 class _ObservedServer(Server):
-    """Server that passes the inputs and outputs of each iteration to the job's observers."""
+    """The scheduler's event loop, extended to pass the events and decisions of each iteration to
+    the progress bar and the status monitor."""
 
     def __init__(self, scheduler: Scheduler, environment: JobEnvironment) -> None:
         from engine.mapreduce.monitoring.progress_bar import ProgressBar
@@ -257,7 +270,8 @@ class _ObservedServer(Server):
             self._bar.update(now)
 
     def close(self) -> None:
-        """End the observation while the environment is still open."""
+        """Erase the progress bar and let the monitor take its last figures. This must happen before
+        the environment is closed."""
         if self._bar is not None:
             self._bar.close()
         if self._monitor is not None:

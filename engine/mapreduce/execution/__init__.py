@@ -1,5 +1,6 @@
 """The worker's side of a job: map, spill, shuffle and reduce.
 
-`worker` receives tasks, and `task_runner` passes them to an `executor`. There is one executor for
-each kind of job: Python, native word count, sort and streaming.
+`worker` receives tasks, and `task_runner` passes them to an `executor`. Each kind of job has an
+executor of its own: Python, Arrow batches, streaming, and the built-in jobs that use compiled
+kernels. The executors of Python jobs leave storing and writing the pairs to a `task_output`.
 """

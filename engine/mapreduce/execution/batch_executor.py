@@ -1,4 +1,5 @@
-"""Executor of jobs with `map_batch`: each block is one Arrow batch, and counts as one record."""
+"""Executor of jobs with `map_batch`. Each block of input becomes one Arrow batch, and is passed to
+the job in one call."""
 
 from __future__ import annotations
 
@@ -22,11 +23,15 @@ from engine.mapreduce.outputs.output_notes import NANOSECONDS, notes_of
 from engine.mapreduce.outputs.parquet_values import ON_CUT
 
 ARROW_FACTOR = 4
-"""Memory of a batch and of what the job makes of it, relative to its block."""
+"""Estimated memory of an Arrow batch and of the job's results for it, as a multiple of the size of
+the input block."""
 
 
 class BatchExecutor(PythonExecutor):
-    """With `--skip-bad`, a batch that fails is halved until its bad records are found."""
+    """Executor that calls a job's `map_batch` for each Arrow batch.
+
+    With `--skip-bad`, a batch that fails is halved again and again until its bad records are found.
+    """
 
     stages: Mapping[str, str] = {}
 
@@ -36,7 +41,8 @@ class BatchExecutor(PythonExecutor):
         super().__init__(config, job, page, output_class)
         self._batches = BatchReader(type(job).__name__, job.batch_columns)
         self._halves: list[tuple[Any, Sequence[int]]] = []
-        """Batches that are left of the block, the next one last, with their records' indexes."""
+        """Stack of the parts of the current batch that are still to be mapped, each with the
+        indexes of its records in the block."""
 
     def _read_split(self, task: Map) -> Scanned:
         token = ON_CUT.set(self._note_cut)
@@ -88,7 +94,8 @@ class BatchExecutor(PythonExecutor):
     def _map_batch(
         self, task: Map, block: Block, batch: Any, indexes: Sequence[int], number: int
     ) -> None:
-        """Map a batch, which the progress page shows as the record `number`."""
+        """Call `map_batch` for a batch, and for its halves if it fails. Meanwhile the progress page
+        shows `number` as the current record."""
         self._first_record = number
         self._halves = [(batch, indexes)] if indexes else []
         while self._halves:
@@ -96,7 +103,8 @@ class BatchExecutor(PythonExecutor):
             self._map_records(task, block, [self._current[0]], 0, 1)
 
     def _record(self, block: Block, index: int) -> Any:
-        """Return a record for a message, whose nanoseconds need no warning."""
+        """Return one record of a block as a Python value, for an error message. Nanoseconds that
+        are lost in this conversion cause no warning."""
         if block.document.format != "parquet":
             return self._record_texts()[index]
         row = block._replace(data=batch_of(block).slice(index, 1))

@@ -12,12 +12,14 @@ from engine.static_typing import Any, NoReturn
 
 
 class DebuggerStarted(BaseException):
-    """The job has started a debugger. Neither its handlers nor `--skip-bad` catch this."""
+    """Raised when the job's code starts a debugger in a worker. It is a `BaseException`, so neither
+    the job's `except Exception` nor `--skip-bad` catches it."""
 
 
 @contextmanager
 def debuggers_refused() -> Iterator[None]:
-    """Make `breakpoint()` and the prompt of pdb raise DebuggerStarted. Remote debuggers work."""
+    """Context in which `breakpoint()` and the prompt of pdb raise DebuggerStarted. Remote debuggers
+    still work."""
     read_line, on_breakpoint = builtins.input, sys.breakpointhook
 
     def read_unless_debugging(prompt: object = "") -> str:
@@ -40,7 +42,8 @@ def _refuse(*arguments: Any, **keywords: Any) -> NoReturn:
 
 
 def explain_debugger(error: DebuggerStarted) -> str:
-    """Return the sentence with which the job fails."""
+    """Return the error message for a job that has started a debugger in a worker, with the line
+    that did so."""
     from engine.mapreduce.loading.job_errors import user_location
 
     return (

@@ -46,45 +46,52 @@ from engine.storage.files import is_disk_full, unlink_if_exists
 from engine.storage.sorted_runs import RunWriter, SegmentRange
 
 COMMIT_COST_FACTOR = 30
-"""A run is committed when its work took this many times as long as writing it will take. So commits
-cost about 3 %, and little work is lost when a worker dies."""
+"""A worker writes its table to disk (commits) once mapping has taken this many times as long as the
+writing is expected to take. So commits cost about 3 %, and little work is lost when a worker dies.
+"""
 COMMIT_COST_MIN_NS = 5_000_000
 """Minimum estimate for the cost of a commit: each run is a file, a message, a synced journal
 record, and one more file to open when a partition is reduced."""
 UNCOMMITTED_NS_MAX = 10_000_000_000
-"""Commit after this much work, whatever it costs."""
+"""Nanoseconds of mapping after which a worker commits its table, however long the commit will
+take."""
 
 READING, MAP, SHUFFLE, REDUCE = STAGES = ("reading", "map", "shuffle", "reduce")
 """The stages into which `engine bench` divides the time of a task."""
 
 Segments = list[tuple[int, int, int]]
-"""(offset, length, records) of each partition, as kernels return them."""
+"""(offset, length, records) of each partition in one sorted section of a run file, as the kernels
+return them."""
 MergedPart = tuple[int, int, int, int]
 """(keys, total, bytes, digest) of the output of a partition."""
 
 
 class Executor:
-    """Base class of all executors.
+    """Base class of the executors, which carry out the map and reduce tasks in a worker.
 
-    It decides when to commit or to spill the table, opens the current run, and updates the progress
-    page.
+    It decides when the in-memory table is written to disk, manages the current run file, and
+    updates the worker's progress page. Subclasses supply the table and the merge.
     """
 
     kind = 0
-    """Kind of the run's blocks; see `engine.storage.sorted_runs`."""
+    """Kind of the blocks in this executor's run files, such as word counts or groups of values; see
+    `engine.storage.sorted_runs`."""
     key_cost_ns = 100.0
     """Initial estimate of the time to write one key; updated by each commit."""
     merge_to_section: Callable[..., tuple[int, int, int]]
-    """Function of the kernel that merges segments into one."""
+    """The compiled function that merges several sorted segments of run files into one."""
     stages: Mapping[str, str] = {"_spill": SHUFFLE, "_merge_partition": REDUCE, "_convert": REDUCE}
-    """Stage of the time in each of these methods, without that in the others and in the job's own.
+    """For `engine bench`: maps names of methods to the stage (reading, map, shuffle or reduce) for
+    which their time counts.
 
-    Every subclass declares what it adds to its bases, if only `{}`. The rest of `scan` counts as
-    reading, and the rest of `commit` and `reduce` as shuffle.
+    Time in another listed method, or in the job's own code, counts for that one's stage instead.
+    Every subclass must declare what it adds to its bases, if only `{}`. The remaining time of
+    `scan` counts as reading, and that of `commit` and `reduce` as shuffle.
     """
 
     def __init_subclass__(cls) -> None:
-        """Refuse an executor whose time `engine bench` would put into the wrong stage."""
+        """Raise TypeError if a subclass declares no `stages`, or names a method there that it
+        lacks. `engine bench` would then attribute its time wrongly."""
         if "stages" not in vars(cls):
             raise TypeError(f"{cls.__name__} must declare the `stages` of its methods")
         if missing := [name for name in cls.stages if not hasattr(cls, name)]:
@@ -120,10 +127,11 @@ class Executor:
         return stages
 
     def set_up(self) -> None:
-        """Call the job's `setup` unless that was done, as each task does. Raises AttemptFailed."""
+        """Call the job's `setup` hook unless it has been called already. Every task begins with
+        this. Raises AttemptFailed."""
 
     def tear_down(self) -> None:
-        """Call the job's `teardown` if it is due. Raises AttemptFailed."""
+        """Call the job's `teardown` hook if `set_up` has succeeded before. Raises AttemptFailed."""
 
     # --- map ---
 
@@ -165,7 +173,8 @@ class Executor:
         return Scanned(task.attempt, self._input.is_last, self._input.input_bytes)
 
     def decode(self, task: Map) -> Decoded:
-        """Put a chunk into the buffer for another worker. Raises AttemptFailed."""
+        """Decode one chunk of a stream, such as a compressed file, and save it in a file for
+        another worker to map. Raises AttemptFailed."""
         self._update_progress(task.attempt, _reading_phase(task), task.task)
         path = os.path.join(self.config.scratch, f"{chunk_files.PREFIX}{task.attempt}-{self._pid}")
         with self._wrap_errors(task.path):
@@ -182,7 +191,8 @@ class Executor:
         return self._uncommitted_ns > min(COMMIT_COST_FACTOR * cost_ns, UNCOMMITTED_NS_MAX)
 
     def commit(self) -> Committed | None:
-        """Write the rest of the table and close the run; None if there is nothing to commit."""
+        """Write the rest of the table to the run file, close that, and return the report for the
+        coordinator. Return None if no split was mapped since the last commit."""
         if not self._attempts:
             return None
         started_at = monotonic_ns()
@@ -296,17 +306,22 @@ class Executor:
         raise NotImplementedError
 
     def _read_range(self, task: Map) -> bool:
-        """Let a kernel read a range of a file by itself; return False to get it in blocks."""
+        """Let a compiled kernel read the task's range of a file directly, and return True.
+
+        Return False if that is not possible; the range is then passed to `_read_block` block by
+        block.
+        """
         return False
 
     def _finish_map(self) -> None:
-        """Add to the table what is still held elsewhere, before a commit."""
+        """Before a commit, move any map output that is still buffered elsewhere into the table."""
 
     def _clear_table(self) -> None:
         raise NotImplementedError
 
     def _on_split_gap(self, task: Map) -> None:
-        """Handle a split that does not follow the last one."""
+        """Prepare for a split that does not directly follow the one that this worker has mapped
+        last."""
         if not self.keys:
             self._first_task = task.task
 
@@ -337,9 +352,11 @@ class Executor:
 
     @contextmanager
     def _exit_forked_copies(self) -> Iterator[None]:
-        """End a process that the job's own code has forked, when it leaves that code.
+        """Context around the job's code. If that code has forked, the child process exits when it
+        leaves the context.
 
-        Otherwise it would continue as a second worker, with the files and connections of this one.
+        Otherwise the child would continue as a second worker, with the files and connections of
+        this one.
         """
         error: BaseException | None = None
         try:
@@ -373,7 +390,11 @@ class Executor:
             _raise_os_error(error, path)
 
     def _describe_full_disk(self, path: str) -> str:
-        """Return the message for a full disk. Reducing a part writes to two directories."""
+        """Return the error message for a full disk, with the flag that chooses another one.
+
+        A reduce task writes both to the scratch and to the output directory, so the fuller of the
+        two is named.
+        """
         folder, flags = self.config.scratch, "--scratch"
         parts = self.config.parts_path
         if os.path.dirname(path) == parts:
@@ -386,7 +407,11 @@ class Executor:
 
 
 def _reading_phase(task: Map) -> int:
-    """Return the phase in which a task is read. A download has a heartbeat, and its own timeout."""
+    """Return the phase to show on the progress page while a task's input is read.
+
+    For a URL it is `MAPPING`, in which a heartbeat keeps the lease alive, since a download has a
+    timeout of its own.
+    """
     is_remote = is_url(task.location) or any(is_url(file[2]) for file in task.files if file[2])
     return progress.MAPPING if is_remote else progress.READING
 
@@ -397,7 +422,8 @@ def _free_bytes(folder: str) -> int:
 
 
 def _exit_copy(error: BaseException | None) -> NoReturn:
-    """End this process as Python would: with the code of `sys.exit`, or after a traceback."""
+    """End a process that the job's code has forked, as Python would: with the code of `sys.exit`,
+    or with a traceback and code 1 after another exception."""
     code = 1
     try:
         last = error

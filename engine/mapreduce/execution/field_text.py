@@ -1,4 +1,5 @@
-"""The text of `--field` in the records of a block, as one buffer for kernels or one by one."""
+"""Extracts the text of `--field` from the records of a block: as one buffer for the kernels, or as
+one string per record for `map`."""
 
 from __future__ import annotations
 
@@ -47,7 +48,12 @@ MISSING_COUNTER = "records without the field"
 def field_values(
     job: Job, reader: RecordReader, block: Block, report: InputReport, on_unreadable: OnUnreadable
 ) -> list[str | None]:
-    """Return the text of the field in each record, or None; of an unreadable record, all of it."""
+    """Return the text of `--field` in each record of a block, or None where a record lacks the
+    field.
+
+    For a record that cannot be parsed, `on_unreadable` is called, and the list has the record's raw
+    text.
+    """
     extracted, unreadable = _extract(job, reader, block, report, BLANK_LINE)
     texts = field_strings(extracted, BLANK_LINE)
     for index, (record, reason) in unreadable.items():
@@ -70,8 +76,11 @@ def field_text(
 def field_documents(
     job: Job, reader: RecordReader, block: Block, report: InputReport
 ) -> tuple[bytes, Sequence[int], list[str] | None]:
-    """Return the texts of the records that have text, each followed by a blank line; their ends;
-    and with a `group_field`, its value in each of these records, or "".
+    """Extract `--field` from a block, for a count in which each record is a document.
+
+    Returns three things for the records that have the field: their texts in one buffer, each
+    followed by a blank line; the offset at which each ends; and the value of the field of `--by` in
+    each, with "" where it is missing. The third is None if no field is grouped by.
 
     Raises AttemptFailed for an unreadable record that cannot be skipped.
     """
@@ -113,7 +122,12 @@ def _extract_readable(
 def _extract(
     job: Job, reader: RecordReader, block: Block, report: InputReport, separator: bytes
 ) -> tuple[Extracted, dict[int, tuple[str, str]]]:
-    """Return the texts, and (record, reason) for each unreadable record. Adds the notes."""
+    """Extract `--field` from all records of a block, and add notes about missing fields to
+    `report`.
+
+    Returns the texts, and a dict with (raw record, reason) by the index of each record that cannot
+    be parsed.
+    """
     names = field_names(reader.reading.field)
     reasons: dict[int, str] = {}
     if FORMATS[block.document.format].has_fields:
@@ -143,7 +157,11 @@ def _extract(
 def _note_found(
     report: InputReport, kind: str, name: str, count: int, block: Block, first: int
 ) -> None:
-    """Count the records with a field. If a block has none, describe its record `first`."""
+    """Note that `count` records of a block have the field `name`.
+
+    If none has it, also note which fields the record at index `first` has instead, for the error
+    message.
+    """
     report.note(InputNote(kind, name, count))
     key = f"{block.document.format} {kind} {name}"
     if not count and not report.has_note(FIELD_ABSENT, key):
@@ -192,4 +210,5 @@ def _strip(
 
 
 def _ignore(index: int, reason: str) -> None:
-    """Pass over an unreadable record, which has been reported."""
+    """Do nothing. This is the callback for unreadable records when a block is read again, after
+    they have been reported."""

@@ -19,7 +19,8 @@ from engine.runtime.termination import flush_streams
 from engine.wire.codec import decode, encode
 
 PIPE_CLOSED = progress.PAGE_WORDS
-"""Word after the progress page: 1 if the job has closed the socket of the child."""
+"""Index of an extra word after the progress page. The worker sets it to 1 if the job's code has
+closed its socket, so that the parent can explain the exit."""
 
 
 def to_packet(message: object) -> bytes:
@@ -34,7 +35,8 @@ def from_packet(packet: bytes) -> object:
 
 
 def run_tasks(channel: int, page_file: int, node: int, threads: int) -> None:
-    """Run tasks until the socket ends."""
+    """Main function of a worker process: create the job, and run the tasks that arrive on the
+    socket `channel` until it is closed."""
     page = memoryview(mmap.mmap(page_file, 0)).cast("Q")
 
     def receive() -> object:
@@ -61,7 +63,8 @@ def run_tasks(channel: int, page_file: int, node: int, threads: int) -> None:
 
 @contextmanager
 def _exit_if_pipe_closed(page: memoryview) -> Iterator[None]:
-    """Exit, with a flag for the parent, if the job has closed the socket."""
+    """Context that ends the worker if its socket fails. If the job's code has closed that socket, a
+    flag in shared memory tells the parent so."""
     try:
         yield
     except OSError as error:

@@ -27,7 +27,8 @@ _PHASES = {name: phase for phase, name in progress.HOOK_PHASES.items()}
 
 
 class HookRunner:
-    """Calls those hooks that a job has, in pairs. Their exceptions become AttemptFailed."""
+    """Calls the hooks that a job has, so that each `setup` or `start_split` is matched by its
+    `teardown` or `end_split`. Their exceptions become AttemptFailed."""
 
     def __init__(self, job: Job, page: memoryview | None = None) -> None:
         self._job, self._names = job, hooks_of(type(job))
@@ -35,12 +36,18 @@ class HookRunner:
         self.has_split_hooks = "start_split" in self._names or "end_split" in self._names
         self._is_set_up = False
         self._split = ""
-        """The split that has started and not ended, as messages name it."""
+        """Description of the split for which `start_split` was called and `end_split` not yet, for
+        error messages; "" if there is none."""
         self._failure: AttemptFailed | None = None
-        """The error after which the state of the job is unknown, so that no task may use it."""
+        """The error of a failed `setup` or `end_split`. The job's state is then unknown, so every
+        later task raises this error too."""
 
     def set_up(self) -> None:
-        """Call `setup` unless that was done. Its counters are dropped, since workers vary."""
+        """Call the job's `setup` unless it has been called already.
+
+        Counters that it increments are dropped, since their sum would depend on the number of
+        workers.
+        """
         if self._failure is not None:
             raise self._failure
         if self._is_set_up:
@@ -66,13 +73,15 @@ class HookRunner:
             restore_counters(self._job, counters)
 
     def start_split(self, path: str) -> None:
-        """Call `start_split` for records of the document at `path`, which `bind_input` has set."""
+        """Call the job's `start_split` before records of the document at `path`. `bind_input` must
+        have been called for that document."""
         self._split = f"a split of {path}"
         with self.running("start_split"):
             self._call("start_split")
 
     def end_split(self) -> Iterator[Any]:
-        """Yield the items of `end_split` as they are. The caller is `running` that hook."""
+        """Call the job's `end_split`, and yield its items unchanged. Iterate over them inside `with
+        running("end_split")`."""
         if (items := self._call("end_split")) is not None:
             if isinstance(items, tuple | dict | str) or not isinstance(items, Iterable):
                 raise TypeError(f"it returned {items!r:.80}; write `yield key, value` instead")
@@ -80,7 +89,8 @@ class HookRunner:
         self._split = ""
 
     def final_pairs(self) -> Iterable[Pair]:
-        """Return the items of `end_split` in the form of the pairs of `bind_input`."""
+        """Call the job's `end_split`, and return its pairs in the form that `map` gives. In a join,
+        that means that each value is tagged with its side."""
         job: Any = self._job
         if is_join(type(job)):
             from engine.mapreduce.join import with_side
@@ -89,7 +99,8 @@ class HookRunner:
         return self.end_split()
 
     def abandon_split(self) -> None:
-        """End a split that has failed and drop its pairs, since `end_split` may reset the job."""
+        """Call `end_split` for a split that has failed, and drop its pairs. The call is still
+        needed, since the hook may reset the job's state."""
         if self._split and self._failure is None:
             try:
                 with self.running("end_split"):
@@ -99,7 +110,8 @@ class HookRunner:
 
     @contextmanager
     def running(self, name: str) -> Iterator[None]:
-        """Show a hook on the progress page, and explain its exception."""
+        """Context for a call of the hook `name`. It shows the hook on the progress page, and turns
+        its exception into an AttemptFailed with a message for the user."""
         page, subject = self._page, self._split if name.endswith("_split") else ""
         reason = TEARDOWN if name == "teardown" else "user"
         before = page[progress.PHASE]

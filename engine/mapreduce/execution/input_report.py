@@ -1,4 +1,5 @@
-"""`InputReport`: what a worker has found in its inputs since its last commit."""
+"""`InputReport`: collects the bad records and other problems that a worker has found in its inputs
+since its last commit."""
 
 from __future__ import annotations
 
@@ -15,17 +16,20 @@ from engine.mapreduce.messages import InputNote
 from engine.static_typing import Any
 
 SAMPLES_MAX = 5
-"""Maximum number of skipped records in a report."""
+"""Maximum number of skipped records that one report to the coordinator describes as examples."""
 INSPECTED_BYTES = 64 << 10
-"""Bytes of a file that `inspect` should get, which are more than any licence before a book."""
+"""Number of bytes from the beginning of a file that `InputReport.inspect` should get. It is enough
+to reach past any licence text before a book."""
 NOTES_MAX = 100
 """Documents that a report names for one kind of note; further ones are only counted."""
 NAME_CHARACTERS_MAX = 2 << 20
-"""Limit of the further names of documents that were left out, since a report is one message."""
+"""Limit for the total length of the names of unreadable or doubtful documents that a report has
+beyond the first `NOTES_MAX`. A report must fit into one message."""
 
 
 class InputReport:
-    """Skipped records and notes. It also describes records for messages."""
+    """Collects the skipped records and the notes about inputs for a worker's next report. It also
+    describes records for error messages."""
 
     def __init__(self, documents: DocumentReader, skip_bad: int) -> None:
         self.skipped = self.malformed = 0
@@ -75,7 +79,8 @@ class InputReport:
         self.skip(block, index, record, reason)
 
     def describe(self, block: Block, index: int, record: Any) -> str:
-        """Return the place and the beginning of a record."""
+        """Describe a record for an error message: its position, its file and its first
+        characters."""
         reader = self._documents.reader(block.document.format)
         position = reader.position(block, index)
         line = reader.line(block, position)
@@ -83,7 +88,8 @@ class InputReport:
         return f"the record at {reader.place(block, position)} of {block.document.path} ({shown})"
 
     def describe_rows(self, block: Block, first: int, last: int) -> str:
-        """Return the places of the records from `first` to `last`, and their document."""
+        """Describe a batch of records for an error message, as in "the batch from line 1 to line
+        900 of a.csv"."""
         reader, places = self._documents.reader(block.document.format), []
         for position in (reader.position(block, first), reader.position(block, last)):
             line = reader.line(block, position)
@@ -91,7 +97,9 @@ class InputReport:
         return f"the batch from {places[0]} to {places[1]} of {block.document.path}"
 
     def advice(self, block: Block, record: Any, error: BaseException) -> str:
-        """Return "; " and a likely cause in the input if `map` has failed for a record, or ""."""
+        """Return advice to append to the message for an error in `map`, if the way in which the
+        record was read is a likely cause. The advice begins with "; ", and is "" if there is none.
+        """
         from engine.mapreduce.execution.record_advice import record_advice
 
         found = [record_advice(block, record, error)]
@@ -113,7 +121,12 @@ class InputReport:
         notes[note.path] = add_notes(notes.get(note.path), note)
 
     def _further_note(self, note: InputNote, count: int) -> InputNote:
-        """Return the note to keep after `count` of its kind: itself, or one without a name."""
+        """Return what to store for a note when `count` notes of its kind, at least `NOTES_MAX`, are
+        stored already.
+
+        That is the note itself if it names an unreadable or doubtful document and there is room.
+        Otherwise it is a note that only counts.
+        """
         if note.kind in NAMING_KINDS:
             self._name_characters += len(note.path) + len(note.detail)
             has_room = count < NAMES_MAX and self._name_characters <= NAME_CHARACTERS_MAX
@@ -127,7 +140,8 @@ class InputReport:
         return kind in self._notes and (path is None or path in self._notes[kind])
 
     def inspect(self, job: Job, path: str, head: bytes) -> None:
-        """Add notes if the words of a text that begins with `head` are evidently meaningless."""
+        """Look at `head`, the beginning of a file, and add notes if counting its words makes little
+        sense, as for raw HTML or JSON."""
         signs = sample_signs(head) | (START_SIGN if has_name_of_markup(path) else 0)
         if signs and not self._documents.reading.field:
             self._note_signs(job, path, head, signs)
@@ -136,7 +150,8 @@ class InputReport:
             self.note(InputNote(f"{MEANINGLESS} CSV", path, 1, "CSV", advice))
 
     def inspect_letters(self, job: Job, path: str, text: bytes) -> None:
-        """Add notes if the text of some fields is HTML, or the job's rule does not suit it."""
+        """Look at text from `--field`, and add notes if it is HTML, or if the job's rule for words
+        does not suit its script."""
         if text.count(b"</", 0, 4096) > 1:
             from engine.mapreduce.inputs.text_kinds import has_many_html_tags
 
@@ -167,7 +182,8 @@ class InputReport:
             self.note(note)
 
     def describe_fields(self, block: Block, index: int, names: list[str]) -> tuple[str, str]:
-        """Return the place of a record that lacks some fields, and what it has or is instead."""
+        """Describe a record that lacks the fields `names`. Return its position, and a text about
+        the fields or the type that it has instead."""
         from engine.mapreduce.inputs.records.field_types import describe_record
 
         reader = self._documents.reader(block.document.format)

@@ -1,6 +1,7 @@
 """Flushes the files that a job has left open in a worker, before its work counts as done.
 
-A program writes such buffers when it exits. A worker is killed instead, or exits without cleanup.
+An ordinary program flushes its open files when it exits. A worker is killed or exits without
+cleanup, so their buffered data would be lost.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ if TYPE_CHECKING:  # built-in jobs start faster without this import
 
 
 class _JobFiles:
-    """The files that this process opens for writing after this object is created."""
+    """Finds and flushes the files that this process has opened for writing since this object was
+    created."""
 
     def __init__(self) -> None:
         from weakref import WeakSet
@@ -24,7 +26,8 @@ class _JobFiles:
         self._inherited = _written_descriptors()
         self._streams: WeakSet[io.IOBase] = WeakSet()
         self._searched: tuple[set[Descriptor], int] = (set(), 0)
-        """The descriptors and the number of open streams after the last search."""
+        """The open descriptors and the number of open file objects after the last search. While
+        both stay the same, no new search is needed."""
 
     def flush(self) -> None:
         descriptors = _written_descriptors() - self._inherited
@@ -36,9 +39,11 @@ class _JobFiles:
             stream.flush()
 
     def _search(self, numbers: set[int]) -> None:
-        """Find the streams with these descriptors, among the objects since the last `gc.freeze`.
+        """Find the Python file objects that have these descriptors, by scanning the objects of the
+        garbage collector.
 
-        So the search does not touch the memory that a copy shares with its program.
+        Objects from before the last `gc.freeze` are not scanned, so a forked worker does not touch
+        the memory that it shares with its parent.
         """
         objects = gc.get_objects()
         kinds = {kind for kind in set(map(type, objects)) if _is_stream_type(kind)}
@@ -72,7 +77,8 @@ _files: _JobFiles | None = None
 
 
 def watch_job_files() -> None:
-    """Count the files that this worker opens from now on as those of its job."""
+    """Start to track files: those that this worker opens for writing from now on belong to the job,
+    and `flush_job_files` flushes them."""
     global _files
     _files = _JobFiles()
 

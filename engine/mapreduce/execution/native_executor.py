@@ -1,4 +1,5 @@
-"""Executor of native jobs: compiled kernels count and merge words without the GIL."""
+"""Executor of the built-in word count, in which compiled kernels count and merge words without the
+GIL."""
 
 from __future__ import annotations
 
@@ -32,11 +33,13 @@ if TYPE_CHECKING:
     from engine.kernels.ngrams import NgramTable
 
 RELEASE_BYTES = 8 << 20
-"""A smaller table is kept during a reduce, since creating it again would cost more."""
+"""Size above which an empty word table is freed before a reduce task. A smaller one is kept, since
+creating it again would cost more than it saves."""
 
 
 class CountExecutor(Executor):
-    """Base class of the executors of the word count, with their reduce."""
+    """Base class of the two executors of the word count. It has their common reduce step, which
+    merges counts and writes them as text."""
 
     kind = COUNTS
     merge_to_section = staticmethod(count_merge.merge_to_section)
@@ -59,7 +62,8 @@ class CountExecutor(Executor):
 
 
 class NativeExecutor(CountExecutor):
-    """Word count whose kernels find the words while they count them: one without a `WordRule`."""
+    """Executor of a word count with simple options, whose kernel finds and counts the words in one
+    pass. `TokenExecutor` handles the other options."""
 
     stages: Mapping[str, str] = {"_read_range": MAP, "_text_of": READING}
 

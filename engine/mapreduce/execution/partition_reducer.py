@@ -1,4 +1,5 @@
-"""Reduces the groups of one partition to rows, and skips or explains the keys that fail."""
+"""Calls `reduce` for each key of one partition and writes the rows. A key that fails is skipped, or
+reported with an explanation."""
 
 from __future__ import annotations
 
@@ -22,7 +23,8 @@ from engine.mapreduce.outputs.output_formats import OutputFormat
 
 
 class PartitionReducer:
-    """Runs an attempt of a reduce task. `skip` has the numbers of the keys that ended workers."""
+    """Runs one attempt of a reduce task. `skip` has the positions in the partition of the keys to
+    leave out, because they have crashed workers or timed out."""
 
     def __init__(
         self, job: Job, config: JobConfig, reader: GroupReader, skip: Sequence[int]

@@ -1,7 +1,8 @@
-"""Attaches a probe of `task_probes` to an executor, and divides the time of its tasks into stages.
+"""Measures an executor for `engine bench`, and divides the time of its tasks into the stages
+reading, map, shuffle and reduce.
 
-A probe wraps the methods of one executor and of its job, so other runs pay nothing for it. Each
-executor declares the stages of its own methods, in `Executor.stages`.
+Measuring works by wrapping the methods of one executor and of its job, so other runs pay nothing
+for it. Each executor declares the stages of its own methods in `Executor.stages`.
 """
 
 from __future__ import annotations
@@ -22,17 +23,20 @@ from engine.mapreduce.task_probes import Function
 from engine.static_typing import Any
 
 TASK_STAGES = {"scan": READING, "decode": READING, "commit": SHUFFLE, "reduce": SHUFFLE}
-"""Stage of the time of each task that no method in `Executor.stages` accounts for."""
+"""For each kind of task: the stage for which its time counts, except for the time in methods that
+`Executor.stages` lists."""
 JOB_STAGES = {
     "map": MAP, "combine": MAP, "partition": MAP, "reduce": REDUCE, "secondary_sort": REDUCE,
 }  # fmt: skip
 BATCH_PAIRS = 256
-"""Pairs that are taken from a generator at a time; timing each would cost more than making it."""
+"""Number of pairs that are taken from a job's generator between two readings of the clock. Timing
+each pair would cost more than making it."""
 CALIBRATION_CALLS = 200
 
 
 def attach_probe(executor: Executor) -> None:
-    """Record the tasks of an executor, and the hooks that run between them."""
+    """Wrap the methods of an executor so that `engine bench` records the time of each task, and of
+    the hooks that run between tasks."""
     config, hooks, methods = executor.config, hooks_of(type(executor.job)), vars(executor)
     if timer := _timer_of(executor.job):
         timer.time_executor(executor)
@@ -48,7 +52,8 @@ def attach_probe(executor: Executor) -> None:
 
 
 def probed_sample(sample: Function, job: Job, config: JobConfig) -> Function:
-    """Return the task of a sampler, which reads records and calls the job for them."""
+    """Wrap the function that samples keys for `total_order`, so that `engine bench` records it as a
+    task."""
     return _task(sample, "sample", config, _timer_of(job), READING)
 
 
@@ -73,7 +78,8 @@ def _after(first: Function, method: Function) -> Function:
 
 
 class StageTimer:
-    """Divides the time of a job's tasks into stages."""
+    """Measures how much of each task's time is spent in the stages reading, map, shuffle and
+    reduce."""
 
     def __init__(self, job: Job) -> None:
         self.seconds = dict.fromkeys(STAGES, 0.0)
@@ -81,7 +87,8 @@ class StageTimer:
         self._stage, self._since = READING, 0.0
         self._in_job = False
         self._overhead = (0.0, 0.0)
-        """Seconds that timing adds to a call of the job's code: inside and outside its clock."""
+        """Seconds that measuring adds to one call of the job's code: the share inside the measured
+        interval, and the share outside it. Both are subtracted."""
         if not job.native:
             self._calibrate()
             self._time_job(job)
@@ -101,7 +108,8 @@ class StageTimer:
             vars(job)["map_batch"] = self._timed_batches(job.map_batch)
 
     def time_executor(self, executor: Executor) -> None:
-        """Time the methods that an executor and its bases declare, and the rows of its output."""
+        """Wrap the executor's methods that have a declared stage, and the function that formats its
+        output rows, so that their time is measured."""
         for name, stage in executor.method_stages().items():
             setattr(executor, name, self._timed_part(getattr(executor, name), stage))
         form = executor.output_format
@@ -116,7 +124,8 @@ class StageTimer:
             executor.output_format = timed_format(*form)
 
     def timed_task(self, method: Function, stage: str) -> Function:
-        """Return a task that begins in `stage`, and leaves its time in `seconds`."""
+        """Wrap a method that runs a whole task. Each call resets `seconds`, begins in `stage`, and
+        leaves the task's times there."""
         part = self._timed_part(method, stage)
 
         def timed(*arguments: Any) -> Any:
@@ -127,14 +136,16 @@ class StageTimer:
         return timed
 
     def _switch(self, stage: str) -> str:
-        """Begin a stage; return the one before."""
+        """Add the time since the last switch to the current stage, and change to `stage`. Return
+        the previous stage."""
         before, now = self._stage, monotonic()
         self.seconds[before] += now - self._since
         self._stage, self._since = stage, now
         return before
 
     def _timed_batches(self, map_batch: Function) -> Function:
-        """Return a timed `map_batch`. Its items are large, so they are taken one at a time."""
+        """Wrap `map_batch` so that its time counts as map. Its results are large, so they are timed
+        one at a time and not collected."""
         call, step = self._timed_part(map_batch, MAP), self._timed_part(next, MAP)
 
         def timed(*arguments: Any, **named: Any) -> Any:
@@ -156,7 +167,8 @@ class StageTimer:
         return timed
 
     def _timed_call(self, function: Function, stage: str) -> Function:
-        """Return a function of the job that moves its time from the current stage to `stage`."""
+        """Wrap a function of the job so that its time counts for `stage`, and not for the stage of
+        its caller."""
         seconds, (inside, outside) = self.seconds, self._overhead
 
         def timed(*arguments: Any, **named: Any) -> Any:
@@ -182,7 +194,8 @@ class StageTimer:
         return chain(first, chain.from_iterable(batches))
 
     def _calibrate(self) -> None:
-        """Measure the overhead; the shortest of several turns is the least disturbed."""
+        """Measure how much time the wrappers add to a call. The fastest of several trials is used,
+        since it is the least disturbed."""
 
         def plain(key: int, value: int) -> Iterator[tuple[int, int]]:
             yield key, value
@@ -200,7 +213,8 @@ class StageTimer:
 
 
 class _SteppedIterator(Iterator[Any]):
-    """An iterator that `step` advances. It keeps a generator's `gi_frame`, which warnings need."""
+    """Iterator that fetches each item of `items` through `step`, a timed version of `next`. It
+    exposes the generator's `gi_frame`, from which warnings take line numbers."""
 
     def __init__(self, items: Iterator[Any], step: Function) -> None:
         self._items, self._step = items, step

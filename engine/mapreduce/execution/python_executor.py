@@ -42,13 +42,18 @@ from engine.mapreduce.outputs.output_formats import OutputFormat
 from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
 OBJECT_BYTES = 64
-"""Memory of a short str and its place in a list, without its text."""
+"""Estimated memory overhead of a short `str` in a list, apart from its characters."""
 DICT_BLOCK_BYTES = 64 << 10
-"""Size of the blocks of tables, whose records take ten times as much and should fit the cache."""
+"""Bytes of CSV or JSON that are parsed at a time. As dicts, the records take ten times as much
+memory, and should still fit the processor's cache."""
 
 
 class PythonExecutor(Executor):
-    """Executor of any `Job` that is not native."""
+    """Executor that calls a job's Python `map` for each record.
+
+    `output_class` decides what becomes of the pairs. By default they are grouped by key for
+    `reduce`.
+    """
 
     kind = GROUPS
     merge_to_section = staticmethod(merge_to_section)
@@ -80,7 +85,8 @@ class PythonExecutor(Executor):
         """Numbers in their split of the first record of this block, and of the next one."""
         self._hooks = HookRunner(job, page)
         self._split_document: tuple[int, int, str] | None = None
-        """File, chunk and document for which `start_split` was called."""
+        """(file number, chunk number, path) of the document for which the hook `start_split` was
+        last called; None after `end_split`."""
         self._clear_table()
 
     def method_stages(self) -> dict[str, str]:
@@ -130,7 +136,8 @@ class PythonExecutor(Executor):
         return report
 
     def _start_split(self, block: Block) -> None:
-        """Call the hooks between two documents: to a job, a split never has records of several."""
+        """Call `end_split` and `start_split` if this block begins another document or chunk. So the
+        records between the two hooks never come from several documents."""
         document = self._input.file_number, self._input.chunk_number, block.document.path
         if document != self._split_document:
             self._end_split()
@@ -169,7 +176,8 @@ class PythonExecutor(Executor):
             self._report.note_malformed(block)
 
     def _begin_block(self, task: Map, block: Block, records: int, memory: int) -> None:
-        """Number the records of a block, leave memory to them, and show their document."""
+        """Prepare to map a block: call the split hooks if they are due, number its records, reserve
+        `memory` bytes for them, and show its archive member on the progress page."""
         # How many empty splits follow the end of a stream depends on the timing.
         if records and self._hooks.has_split_hooks:
             self._start_split(block)
@@ -223,7 +231,8 @@ class PythonExecutor(Executor):
         return bind_input(self.job, *block.document[:3])
 
     def _feed(self, function: MapFunction, document: str, records: list[Any]) -> None:
-        """Add the pairs of a function that cannot fail."""
+        """Call `function` for each record, and add its pairs to the table. There is no handling of
+        bad records, so the function must not fail."""
         done = 0
         while done < len(records):
             done = self._table.feed(function, document, records, done)

@@ -1,4 +1,5 @@
-"""Likely causes of an error in `map` that lie in the way in which its record was read."""
+"""Advice for errors in `map` that are probably caused by how the input was read, such as JSON that
+was read as lines of text."""
 
 from __future__ import annotations
 

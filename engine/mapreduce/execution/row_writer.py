@@ -24,7 +24,8 @@ class RowWriter:
         self._mark_length = 0
         """Number of buffered rows before the mark."""
         self._mark_totals: tuple[int, int, int] | None = None
-        """(lines, size, digest) at the mark, once later rows are in the file."""
+        """(lines, size, digest) of the file at the mark. It is None until a `flush` has written
+        rows beyond the mark, which a rollback must then truncate."""
 
     def mark(self) -> None:
         """Set the position to which `rollback` returns."""
@@ -53,7 +54,8 @@ class RowWriter:
             self.write(join_rows(lines), len(lines))
 
     def write(self, data: bytes, rows: int) -> None:
-        """Write rows that are joined already. Raises OSError."""
+        """Write `data`, which is a number of `rows` with their line ends, directly to the file.
+        Raises OSError."""
         write_all(self._fd, data)
         self.lines += rows
         self.size += len(data)

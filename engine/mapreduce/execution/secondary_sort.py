@@ -22,11 +22,15 @@ from engine.storage.external_merge import MultiPassMerge, open_temp_file
 from engine.storage.sorted_runs import SegmentRange
 
 MEMORY_DIVISOR = 4
-"""The sort takes a quarter of a worker's memory; the merge of the runs has the rest."""
+"""The sort of one key's values may use a worker's memory divided by this. The rest is for merging
+the run files."""
 
 
 class ValueSorter:
-    """Sorts the values of one group after another. A large result is valid until the next one."""
+    """Sorts the values of one key after another for `Job.secondary_sort`.
+
+    Values that had to be sorted on disk can only be read until the next call of `sort`.
+    """
 
     def __init__(self, job: Job, config: JobConfig) -> None:
         function = job.secondary_sort
@@ -49,7 +53,8 @@ class ValueSorter:
         return values
 
     def check(self) -> None:
-        """Raise the DamagedData or OSError that has ended the reading of sorted values, if any."""
+        """If an error has interrupted the reading of values that were sorted on disk, raise it:
+        DamagedData or OSError."""
         if self._reader is not None:
             with self._own_damage():
                 self._reader.check()
@@ -60,7 +65,8 @@ class ValueSorter:
         self._files.close()
 
     def _sort_on_disk(self, values: Iterable[Any]) -> Sequence[Any]:
-        """Sort by an external merge, and write the result as one group, which can be read again."""
+        """Sort values that do not fit into memory by an external merge sort. The result stays in a
+        temporary file, and can be iterated several times."""
         self.close()
         merge = partial(merge_to_section, task=0, attempt=0, **self._arguments)
         with ExitStack() as files:
@@ -107,7 +113,8 @@ class ValueSorter:
 
     @contextmanager
     def _own_damage(self) -> Iterator[None]:
-        """Report damage as that of a temporary file, not of a run."""
+        """Context that reports a damaged block as damage to the sort's temporary file, so that no
+        run file is blamed for it."""
         try:
             yield
         except DamagedBlock as error:

@@ -25,10 +25,11 @@ from engine.storage.external_merge import Merge, MultiPassMerge, open_temp_file
 from engine.storage.sorted_runs import SegmentRange, open_run
 
 DESCRIPTORS_RESERVED = 64
-"""Descriptors for other files of a worker: sockets, progress page, outputs, files of the job's
-code."""
+"""Number of file descriptors that are not used for run files, but left for a worker's sockets,
+progress page and outputs, and for the files of the job's code."""
 RUNS_OPEN_MAX = 4096
-"""With more runs, another pass costs less than opening all of them at once."""
+"""Maximum number of run files that are open at once. With more, an extra merge pass costs less than
+opening all of them."""
 INDEX_CACHE_BYTES = 16 << 20
 """Maximum size of all cached indexes: 2 million segments."""
 
@@ -37,8 +38,8 @@ RunFile = tuple[int, str, int, int]
 
 
 class DamagedRun(Exception):
-    """A run is missing or damaged: `number` is its own, or `NO_RUN` for a temporary file of the
-    merge."""
+    """Error for a run file that is missing or damaged. `number` identifies the run, or is `NO_RUN`
+    for a temporary file of the merge."""
 
     __reduce__ = reduce_exception
 
@@ -48,7 +49,8 @@ class DamagedRun(Exception):
 
 
 class _RunSegment(Record):
-    """Segment of a run: one partition of one section."""
+    """A byte range of a run file that holds the sorted data of one partition. A run has one for
+    each time that the worker's table was written to it."""
 
     task: int
     run: RunFile
@@ -61,13 +63,15 @@ _Group = list[_RunSegment]
 
 
 class _RunIndex(Record):
-    """Positions of the segments of a run, packed: each section begins where the one before ends."""
+    """Compact index of a run file, which locates each partition in each of its sorted sections.
+    Only end offsets are stored, since each range begins where the one before ends."""
 
     tasks: tuple[int, ...]
     ends: array[int]
     """End offset of every partition of every section."""
     identity: tuple[int, int]
-    """Identity of the file before its index was verified; see `_identity_of`."""
+    """Inode and time of last change that the file had when its index was verified. If they differ
+    later, the index is read again."""
 
 
 class ShuffleReader:
@@ -85,9 +89,11 @@ class ShuffleReader:
     def merged_segments(
         self, task: Reduce, merge: Merge
     ) -> AbstractContextManager[list[SegmentRange]]:
-        """Return a context with segments that can be merged at once, in the order of the input.
+        """Return a context that yields the partition's data from all run files, as sorted segments
+        in the order of the input.
 
-        Raises DamagedRun, also for a DamagedBlock that leaves the `with` block, and OSError.
+        If there are too many segments for one merge, they are first merged into fewer. Raises
+        OSError and DamagedRun; a DamagedBlock inside the `with` block becomes a DamagedRun too.
         """
         run_segments = self._find_segments(task)
         groups = list(_group_by_run(run_segments, open_runs_max()))
@@ -140,7 +146,8 @@ class ShuffleReader:
 
     @contextmanager
     def _merge_groups(self, groups: list[_Group], merge: Merge) -> Iterator[list[SegmentRange]]:
-        """Yield one segment per group."""
+        """Context that merges each group of segments into one segment of a temporary file, and
+        yields these. It is used if not all run files can be open at once."""
         out = open_temp_file(self._folder)
         try:
             whole: list[SegmentRange] = []
@@ -171,7 +178,8 @@ class ShuffleReader:
     def _merge_in_passes(
         self, segments: list[SegmentRange], runs: Sequence[RunFile], merge: Merge
     ) -> Iterator[list[SegmentRange]]:
-        """Merge in passes until all segments fit into memory; damage is reported with its run."""
+        """Context that merges segments in passes until few enough remain for one merge in memory,
+        and yields those. A damaged block raises DamagedRun with the number of its run."""
         try:
             with MultiPassMerge(segments, merge, memory=self._memory, folder=self._folder) as few:
                 yield few.segments

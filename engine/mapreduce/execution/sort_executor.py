@@ -17,12 +17,12 @@ from engine.storage.files import OpenFile, write_all
 from engine.storage.sorted_runs import GROUPS, RunWriter, SegmentRange
 
 RESERVED_BYTES = 48 << 20
-"""Part of a worker's memory that is left to the interpreter and the buffers, or half if that is
-less. A smaller table only makes the merge a little wider."""
+"""Bytes of a worker's memory that the sort leaves to the interpreter and to buffers, but at most
+half of it. A smaller table costs little: the merge only gets a few more inputs."""
 
 
 class SortExecutor(Executor):
-    """Sort: `job.native` is "sort"."""
+    """Executor of the built-in job `sort`, which passes no record through Python."""
 
     kind = GROUPS
     merge_to_section = staticmethod(shuffle.merge_to_section)
@@ -35,7 +35,7 @@ class SortExecutor(Executor):
         memory = max(config.memory - RESERVED_BYTES, config.memory // 2)
         self._table = record_sort.RecordTable(memory, self._record_bytes, page)
         self._split_bytes = 0
-        """Bytes of the table that the last split has taken."""
+        """Bytes by which the last split has filled the table, as an estimate for the next one."""
 
     @property
     def keys(self) -> int:
@@ -43,7 +43,8 @@ class SortExecutor(Executor):
         return self._table.records
 
     def should_commit(self) -> bool:
-        """Also commit if another split would not fit: the table must be written then anyway."""
+        """Return whether to commit now. Besides the usual rule, commit if another split would not
+        fit into the table, since it would have to be written then anyway."""
         full = self._keys_written or (self.keys and self._table.room < self._split_bytes)
         return bool(full) or super().should_commit()
 
@@ -73,7 +74,11 @@ class SortExecutor(Executor):
             self._add(file.fileno(), 0, len(block.data), block.document.path, block.offset)
 
     def _add(self, fd: int, position: int, end: int, path: str, offset: int) -> None:
-        """Add the records that begin in a range of a file, which is at `offset` of a document."""
+        """Add the records that begin between `position` and `end` of the open file `fd` to the
+        table.
+
+        `path` and `offset` say where that file's data comes from, for error messages.
+        """
         try:
             while (position := self._table.read(fd, position, end)) < end:
                 self._spill()

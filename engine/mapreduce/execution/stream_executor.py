@@ -31,11 +31,12 @@ from engine.terminal import print_data
 
 SHELL = "/bin/sh"
 BATCH_BYTES = 1 << 20
-"""Output of a command that is handled at a time."""
+"""Bytes of a command's output that are read and processed at a time."""
 ERROR_BYTES = 2000
-"""End of the stderr of a failed command that is shown."""
+"""Bytes from the end of a failed command's stderr that are shown to the user."""
 _WATCHDOG = "read -r _; kill -9 0"
-"""Kills its process group when its input ends, which the worker keeps open."""
+"""Shell script that kills its own process group when its stdin is closed. The worker holds that
+pipe open, so a command cannot outlive its worker."""
 _counter_line = re.compile(rb"reporter:counter:(.+),(-?\d+)\s*")
 """A line on stderr that adds to a counter, as in Hadoop Streaming."""
 _OLD_VARIABLES = {
@@ -60,7 +61,8 @@ class StreamExecutor(PythonExecutor):
         super().__init__(config, job, page)
         self._combiner = combine_command(job)
         self.counted_commands = {"map", "combine", "reduce"}
-        """Commands whose counters are kept."""
+        """The commands whose `reporter:counter:` lines are added to the job's counters. `engine mr
+        chaos` removes "combine"."""
 
     def _map_records(
         self, task: Map, block: Block, records: list[Any], start: int, end: int
@@ -191,7 +193,8 @@ class StreamExecutor(PythonExecutor):
 
 
 def _sorted_texts(batches: Iterable[list[str]], memory: int) -> Iterator[str]:
-    """Yield as many lines at a time as fit the memory, sorted by key and then in their order."""
+    """Sort lines by their key for the combine command, and yield them as texts that each fit into
+    `memory`. Lines with equal keys keep their order."""
     groups: defaultdict[str, list[str]] = defaultdict(list)
     size = 0
 
@@ -210,7 +213,8 @@ def _sorted_texts(batches: Iterable[list[str]], memory: int) -> Iterator[str]:
 
 
 def _refuse_skip(method: str, skip: tuple[int, ...]) -> None:
-    """Fail a task whose first record is to be skipped, since that stands for its whole command."""
+    """Fail a task if the coordinator asks to skip a record of it. A whole command is timed as one
+    record, so `--skip-bad` cannot leave out just the bad line."""
     if skip:
         text = f"the {method} command took longer than --record-timeout"
         raise AttemptFailed(

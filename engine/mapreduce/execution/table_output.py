@@ -107,7 +107,12 @@ class TableOutput(OrderedOutput):
 
 
 def _table_of(job: Job, item: Any) -> Any:
-    """Return the output rows of (keys, values) as a table; None if their values must decide."""
+    """Convert the `(keys, values)` that `map_batch` has yielded to the Arrow table of their output
+    rows.
+
+    Returns None if the columns of the output cannot be derived from Arrow's types alone. The rows
+    then go through Python one by one.
+    """
     if not isinstance(item, tuple) or len(item) != 2:
         return None
     keys, values = item
@@ -137,7 +142,8 @@ def _table_of(job: Job, item: Any) -> Any:
 
 
 def _typed(data: Any) -> Any:
-    """Return a column or table in Arrow; None for anything else, and for objects of NumPy."""
+    """Convert a column or table of pyarrow, pandas, Polars or NumPy to Arrow. Return None for
+    anything else, and for NumPy arrays of objects or other unsupported dtypes."""
     if not is_instance(data, "numpy", "ndarray"):
         return to_arrow(data)
     if not _is_arrow_dtype(data.dtype.str):
@@ -148,7 +154,11 @@ def _typed(data: Any) -> Any:
 
 
 def _table_of_columns(given: Mapping[Any, Any]) -> Any:
-    """Return the table of typed columns of one length, and of constants; else None."""
+    """Build an Arrow table from a dict of columns, in which constants are repeated for each row.
+
+    Returns None unless the names are texts, and the other columns convert to Arrow arrays of one
+    length.
+    """
     arrays = {name: _typed(data) for name, data in given.items() if not _is_constant(data)}
     if not all(isinstance(one, pa.Array | pa.ChunkedArray) for one in arrays.values()):
         return None
@@ -164,7 +174,10 @@ def _is_constant(data: Any) -> bool:
 
 
 def _with_declared_columns(job: Job, table: Any) -> Any:
-    """Return a table with the `output_columns`; None unless its own go there by their names."""
+    """Reorder a table to match the job's `output_columns`, and add missing columns as nulls.
+
+    Returns None unless each column of the table would be written under its own name.
+    """
     if not set(names := table.schema.names).issubset(job.output_columns):
         return None
     row = row_builder(job)(None, {name: name for name in names})

@@ -79,13 +79,15 @@ class TaskRunner:
             self._send_result(committed)
 
     def _send_result(self, report: messages.Report) -> None:
-        """Send a report after which the worker may be ended."""
+        """Flush the files that the job has open, and then send a report. The worker may be killed
+        as soon as the report has arrived."""
         flush_job_files()
         self.send(report)
 
 
 def configure_job(job: Job, config: messages.JobConfig) -> None:
-    """Give a job what the planner has read or decided for it."""
+    """Give a worker's job what the planner has prepared for it: stop words, lemmas, and which
+    inputs are the left side of a join."""
     if config.stop_words:
         from engine.mapreduce.apps.wordcount import set_stop_words
 
@@ -149,7 +151,8 @@ def _output_class(config: messages.JobConfig, job: Job) -> type[TaskOutput]:
 
 
 def attach_any_probe(executor: Executor) -> None:
-    """Attach the probe of `engine bench`, if this run has one."""
+    """If the job runs under `engine bench`, wrap the executor's methods so that their time is
+    measured."""
     if os.environ.get(PROBE_VARIABLE):
         from engine.mapreduce.execution.probes import attach_probe
 

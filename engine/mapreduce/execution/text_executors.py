@@ -29,7 +29,8 @@ from engine.mapreduce.messages import JobConfig, Map
 
 
 class _TextExecutor(PythonExecutor):
-    """Executor that takes the text of a block as a whole."""
+    """Base class of the executors of `grep` and `index`, which pass a whole block of text to a
+    kernel instead of calling `map` for each line."""
 
     stages: Mapping[str, str] = {"_read_block": MAP, "_text_of": READING}
 
@@ -54,7 +55,8 @@ class _TextExecutor(PythonExecutor):
 
 
 class GrepExecutor(_TextExecutor):
-    """Calls `map` only for the lines that contain one of the literals that the pattern needs."""
+    """Executor of `grep`. A compiled filter selects the lines that contain a literal string which
+    the pattern requires, and `map` is called only for those."""
 
     stages: Mapping[str, str] = {}
 
@@ -74,7 +76,8 @@ class GrepExecutor(_TextExecutor):
 
 
 class IndexExecutor(_TextExecutor):
-    """Collects the distinct words of a document in the kernel, and adds a pair for each."""
+    """Executor of `index`. A compiled table collects the distinct words of a document, and each
+    then becomes one pair (word, document)."""
 
     stages: Mapping[str, str] = {"_finish_map": SHUFFLE}
 
@@ -91,7 +94,8 @@ class IndexExecutor(_TextExecutor):
 
     @property
     def keys(self) -> int:
-        """Return the number of keys in both tables."""
+        """Return the number of keys in the table of pairs, plus the words collected for the current
+        document."""
         return super().keys + self._words.keys
 
     def _clear_table(self) -> None:
@@ -99,7 +103,8 @@ class IndexExecutor(_TextExecutor):
         self._words.clear()
 
     def _on_split_gap(self, task: Map) -> None:
-        """Go on with the same table, since the order of the values does not matter."""
+        """Do nothing. Other jobs write their table to disk before a split that is not the next one,
+        to keep values in order, but an index does not need that order."""
 
     def _read_block(self, task: Map, block: Block) -> None:
         if not block.offset and not self.documents.reading.field:

@@ -1,6 +1,7 @@
 """Shows calls of `combine` and `partition` on the progress page, for `--record-timeout`.
 
-Kernels do that for `map` and `reduce`. This costs more per call, so only jobs with a timeout pay.
+For `map` and `reduce`, the compiled loops do that. The Python wrappers here cost more per call, so
+they are only installed for jobs with a timeout.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from engine.mapreduce.progress import PHASE, RECORD_STARTED_AT, TIMED_METHODS
 
 
 class _TimedMethod:
-    """A method that runs in a phase of its own; it has the attributes of the original."""
+    """Wrapper that shows a method's phase and start time on the progress page during each call.
+    Other attributes are passed through to the method."""
 
     def __init__(self, method: Callable[..., Any], phase: int, page: memoryview) -> None:
         self._method, self._phase, self._page = method, phase, page
@@ -35,7 +37,8 @@ class _TimedMethod:
 
 
 def time_methods(job: Job, page: memoryview) -> None:
-    """Replace the methods of this instance of a job."""
+    """Wrap `combine` and `partition` of this job object, so that `--record-timeout` applies to each
+    of their calls."""
     for phase, name in TIMED_METHODS.items():
         method = getattr(job, name)
         if callable(method):

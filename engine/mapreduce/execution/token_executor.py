@@ -1,14 +1,16 @@
-"""Executor of a word count with a `WordRule`, which also counts the documents of each word.
+"""Executor of a word count with advanced options (a `WordRule`), which also counts in how many
+documents each word occurs.
 
-A table counts each document once, but one document may be read by several workers. So the words of
-such a *part* are written with an identifier of its document, and the reduce counts these
-identifiers; `engine.storage.sorted_runs` has the keys. Parts have a table of their own, so that the
-large one of whole documents need not be written whenever a part ends.
+A table counts each document once per word, but one document may be read by several workers. So the
+words from a *part* of a document are written with an identifier of that document, and the reduce
+task counts the distinct identifiers; `engine.storage.sorted_runs` describes these keys. Parts have
+a table of their own, so that the large table of whole documents need not be written whenever a part
+ends.
 
-With groups, whole documents wait as token texts. Then one group after another is counted and
-written, which keeps the table in the cache.
+With groups (`--by`), the tokenized text of whole documents is first collected by group. Then one
+group after another is counted and written, which keeps the table in the processor's cache.
 
-The tables get the token texts of words. A table of n-grams joins these words itself.
+The tables always receive single words. A table of n-grams joins these words itself.
 """
 
 from __future__ import annotations
@@ -53,13 +55,17 @@ if TYPE_CHECKING:
     Table = WordTable | NgramTable
 
 HELD_BYTES_MAX = 2 << 20
-"""Tokens of a document that wait until it is known to be whole."""
+"""Bytes of a document's tokenized text that are held back until it is clear whether this worker
+sees the whole document. Beyond this, counting begins anyway."""
 GROUPED_BYTES_MAX = 32 << 20
-"""Tokens of all groups that wait; each time they are counted makes a section."""
+"""With `--by`: limit for the tokenized text that is collected for all groups. When it is reached,
+the groups are counted and written as one section of the run file."""
 GROUP_BYTES_MAX = 4096
-"""Limit of the value of a field that names a group, since each of its words repeats it."""
+"""Limit for the length of a value of the `--by` field, since that value is stored with each word of
+its group."""
 _WAITING_BYTES = 200
-"""Memory of a waiting document besides its tokens."""
+"""Estimated memory overhead of each document that is collected for its group, apart from its
+text."""
 _END = DOCUMENT_END + PADDING
 
 
@@ -86,14 +92,16 @@ class TokenExecutor(CountExecutor):
         self._waiting: dict[bytes, list[bytes]] = defaultdict(list)
         self._waiting_bytes = 0
         self._section: dict[int, tuple[int, int]] = {}
-        """Length and records of the partitions of the open section."""
+        """(bytes, records) of each partition in the section of the run file that is being
+        written."""
         self._section_bytes = self._cut_documents = self._run_task = 0
 
         # The current document has either its tokens held, or them counted in one of the tables.
         self._path, self._group = "", b""
         self._held: list[bytes] = []
         self._context = b""
-        """Tokens before the held ones, with which their first n-grams begin."""
+        """The last words before the text in `_held`, which are needed to form the n-grams that
+        cross into it."""
         self._target: Table | None = None
 
     def _new_table(self) -> Table:
@@ -115,11 +123,13 @@ class TokenExecutor(CountExecutor):
 
     @property
     def keys(self) -> int:
-        """Return the number of keys in both tables, and an estimate for the waiting groups."""
+        """Return the number of keys in memory: those in the tables for whole and for partial
+        documents, plus an estimate for the text that is not counted yet."""
         return self._whole.keys + self._parts.keys + self._waiting_bytes // 16
 
     def should_commit(self) -> bool:
-        """Return whether to commit now; a large document may end first, which saves a section."""
+        """Return whether to commit now. In the middle of a large document the commit is postponed,
+        since cutting the document would add a section to the run file."""
         can_wait = self._target is self._whole and self._uncommitted_ns < UNCOMMITTED_NS_MAX
         return not can_wait and super().should_commit()
 
@@ -171,7 +181,8 @@ class TokenExecutor(CountExecutor):
             self._count_held()
 
     def _read_records(self, task: Map, block: Block) -> Block:
-        """Count each record as a document; return the block with their text."""
+        """Count the words in `--field` of each record, with each record as a document. Return a
+        copy of the block that holds the extracted text."""
         text, ends, values = self._documents_of(block)
         documents = self._finder.tokens(text, ends)
         if values is None:
@@ -218,7 +229,8 @@ class TokenExecutor(CountExecutor):
         self._count_part(tokens, position, self._group, self._identifier())
 
     def _end_document(self, *, is_whole: bool = True) -> None:
-        """Finish the current document, or the part of it that this run has."""
+        """Finish counting the current document. With `is_whole=False`, this worker has seen only a
+        part of it, whose words are written with the document's identifier."""
         if not self._path:
             return
         if self._target is None and is_whole:
@@ -280,7 +292,7 @@ class TokenExecutor(CountExecutor):
         return partition(group, self.config.partitions) if self._by else 0
 
     def _append(self, table: Table, group: bytes, identifier: bytes = b"") -> None:
-        """Add a table to the open section, and empty it."""
+        """Write a table to the unfinished section of the run file, and empty the table."""
         writer, first = self._run_writer(), self._partition_of(group)
         self._records += table.words
         if not isinstance(table, WordTable) and table.left_out and text_option(self.job, "table"):
@@ -342,7 +354,8 @@ class TokenExecutor(CountExecutor):
 
 
 def _group_key(name: str) -> bytes:
-    """Return the beginning of the keys of a group: its name, with escapes for what is no text."""
+    """Return the prefix of all keys in a group of `--by`: its name and a tab. Control characters
+    and bytes that are not UTF-8 are escaped."""
     if not name.isprintable():
         name = re.sub("[\0-\x1f\ud800-\udfff]", lambda found: repr(found[0])[1:-1], name)
         name = name.replace("\\udc", "\\x")  # a byte of a file's name that is not UTF-8

@@ -1,7 +1,8 @@
 """Total order: samples the keys of `map` and chooses the range of keys of each partition.
 
-The sample is taken at fixed places of the inputs, so the ranges, and with them the output files, do
-not depend on the workers. It runs in a process of its own, since a record may crash or hang.
+The sample is taken at fixed positions in the inputs, called *places*. So the ranges, and with them
+the output files, do not depend on the workers. Sampling runs in a process of its own, since a
+record may crash or hang.
 """
 
 from __future__ import annotations
@@ -49,28 +50,31 @@ PLACES = 100
 RECORDS_PER_PARTITION = 1000
 """Sampled records per partition; the sizes of the partitions then differ by about 3 %."""
 PLACE_BYTES = 64 << 10
-"""Bytes that are read at a place."""
+"""Bytes that are read at each sampled position of a file."""
 STREAM_BLOCK_BYTES = 32 << 10
 STREAM_BLOCKS_MIN = 32
-"""A place in a stream is several blocks of that size, for which all of the stream is decoded."""
+"""Number of blocks of `STREAM_BLOCK_BYTES` that may always be kept as the sample of a stream, such
+as a compressed file. The whole stream is decoded to pick evenly spaced ones."""
 KEYS_PER_PLACE = 2000
-"""If a place has more keys, each key in the sample stands for several."""
+"""Maximum number of keys in the sample from one position. If `map` yields more, every Nth is kept,
+with the weight N."""
 KEY_BYTES_MAX = 256
 """Longer keys are cut in the sample."""
 RETRIES = 20
-"""Attempts if the sampling process is killed from outside."""
+"""Number of times that the sampling process is started again if it is killed from outside."""
 
 Sample = list[tuple[bytes, int]]
-"""Encoded keys, each with the number of keys that it stands for."""
+"""Sampled keys in encoded form, each with its weight: the number of keys that it represents."""
 
 
 class Places(Record):
-    """Places in one file."""
+    """The positions in one input file at which keys are sampled."""
 
     entry: InputFile
     display_name: str
     numbers: list[int]
-    """Their positions among the `ranges` of `step` bytes that the file would have."""
+    """Indexes of the sampled ranges, if the file is divided into `ranges` ranges of `step`
+    bytes."""
     ranges: int
     step: int
 
@@ -82,10 +86,12 @@ def sample_ranges(
     supervisor: Supervisor | None = None,
     folder: str = "",
 ) -> tuple[bytes, ...]:
-    """Return the first encoded key of each partition but the first; fewer if the sample is empty.
+    """Sample the job's keys in a child process, and return the encoded key at which each partition
+    after the first begins. There are none if the sample is empty.
 
-    The record `timeout` is the limit for one place. `supervisor` is that of the job's workers, and
-    `folder` is for `start_job`. Raises NotForWorkers.
+    `timeout`, the job's record timeout, limits the time for each sampled position. `supervisor` is
+    the one that starts the job's workers. `folder` is the job's unpacked archive on Spark. Raises
+    NotForWorkers.
     """
     total = sum(len(some.numbers) for some in places)
     sample: Sample = []
@@ -108,7 +114,11 @@ def sample_ranges(
 
 
 def sample_inline(config: JobConfig, places: list[Places], job: Job) -> tuple[bytes, ...]:
-    """Return the result of `sample_ranges` from another object of a job, in this process."""
+    """Sample the job's keys in this process, and return the key at which each partition after the
+    first begins.
+
+    A second instance of the job is used, so that sampling does not change the state of `job`.
+    """
     sample: Sample = []
     with open(os.devnull, "w") as null, redirect_stdout(null), redirect_stderr(null):
         other = probed(create_job, "load")(type(job), config.app, config.options)
@@ -121,7 +131,8 @@ def sample_inline(config: JobConfig, places: list[Places], job: Job) -> tuple[by
 
 
 def choose_places(job: Job, inputs: InputList, name_of: Callable[[str], str]) -> Iterator[Places]:
-    """Yield at most `PLACES` places that are spread evenly over the ranges of all files."""
+    """Choose up to `PLACES` positions for sampling, evenly spread over all input, and yield them
+    file by file."""
     step = split_size(inputs.bytes, split_bytes_of(job), PLACES // SPLITS_PER_WORKER)
 
     def ranges(entry: InputFile) -> int:
@@ -151,7 +162,10 @@ def _quantiles(sample: Sample, partitions: int) -> tuple[bytes, ...]:
 
 
 class _Sampler:
-    """Maps the first records at each place. `beat` is called after `setup`, and while reading."""
+    """Calls `map` for the first records at each sampled position, and collects their keys.
+
+    `beat` is called after `setup` and during long reads, to show that the sampler is alive.
+    """
 
     def __init__(
         self,
@@ -170,7 +184,12 @@ class _Sampler:
         self._limit = -(-RECORDS_PER_PARTITION * config.partitions // max(total, 1))
 
     def sample(self, done: int, send: Callable[[Sample], None]) -> None:
-        """Send the sample of each place after the first `done`. Raises AttemptFailed."""
+        """Sample the keys at each chosen position in the inputs, and pass each position's sample to
+        `send`.
+
+        The first `done` positions are skipped, since an earlier process has handled them. The job's
+        `setup` and `teardown` run before and after. Raises AttemptFailed.
+        """
         sample_places = self._sample_places
         if os.environ.get(PROBE_VARIABLE):
             from engine.mapreduce.execution.probes import probed_sample
@@ -189,7 +208,11 @@ class _Sampler:
                     send(self._sample_blocks(blocks))
 
     def _read_places(self, places: Places) -> list[Iterable[Block]]:
-        """Return the blocks of each place; none where its task will report an error."""
+        """Return the blocks of input for each sampled position in one file.
+
+        If the file cannot be read, the positions have no blocks. Its map task will report the
+        error.
+        """
         entry, name, numbers, count, step = places
         try:
             if (ends := self._documents.cut(entry, step) if entry.size else [0]) is None:
@@ -207,7 +230,8 @@ class _Sampler:
         return found
 
     def _sample_blocks(self, blocks: Iterable[Block]) -> Sample:
-        """Return the sorted keys of the first records of a place."""
+        """Map the first records of these blocks, and return their keys in sorted order, each with
+        its weight."""
         keys: list[bytes] = []
         share = (
             self._limit // len(blocks) + 1 if isinstance(blocks, list) and blocks else self._limit
@@ -252,7 +276,8 @@ class _Sampler:
 
 
 def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
-    """Return evenly spaced blocks of a stream, a few for each place; its length is not known."""
+    """Read a stream of unknown length to its end, and return evenly spaced blocks of it: a few for
+    each of `places` sampled positions."""
     kept: list[Block] = []
     stride = 1
     for number, block in enumerate(blocks):
@@ -266,9 +291,11 @@ def _spread(blocks: Iterable[Block], places: int) -> list[Block]:
 def _sample_in_child(
     arguments: tuple[Any, ...], count: int, timeout: float | None, supervisor: Supervisor | None
 ) -> tuple[list[Sample] | None, bool]:
-    """Return up to `count` samples of a process, and whether that was killed from outside.
+    """Start a sampling process, and collect up to `count` samples from it until it ends or times
+    out.
 
-    In place of samples there is None if the job has failed before its first record.
+    Returns the samples, and whether the process was killed from outside. The samples are None if
+    the job failed before its first record.
     """
     channel, theirs = socket.socketpair()
     channel.setblocking(True)
@@ -311,7 +338,11 @@ def _sample_in_child(
 def _send_samples(
     channel: int, message: tuple[int, bytes], fields: Any, done: int, folder: str
 ) -> None:
-    """Send the sample of each place, None for progress, or the cause of a `NotForWorkers`."""
+    """Main function of the sampling process, which sends its results through the socket `channel`.
+
+    Each message is the sample of one position, None as a sign of life, or a text that says why the
+    job could not be created.
+    """
     connection = socket.socket(fileno=channel)
     connection.setblocking(True)
     sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__

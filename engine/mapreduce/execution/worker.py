@@ -1,4 +1,4 @@
-"""Worker process: one connection, one executor, one message at a time.
+"""Main loop of a worker process that is connected to its coordinator by ZeroMQ.
 
 It handles messages synchronously, so it does not respond while it runs user code. Its progress page
 shows the coordinator where it is, and the coordinator kills it to cancel its task. It exits when it
@@ -21,11 +21,12 @@ from engine.runtime.workers.supervisor import parent_pipe
 from engine.wire.endpoint import Dialer
 
 CONNECT_SECONDS = 30.0
-"""Time limit for a joining worker whose coordinator does not listen yet."""
+"""How long a joining worker waits for its coordinator to start listening."""
 
 
 def main(node: int, address: str, arguments: tuple[Any, ...]) -> None:
-    """Run a supervised worker (`engine.runtime.workers.supervisor`) until the job has ended."""
+    """Run a worker that the coordinator has started (`engine.runtime.workers.supervisor`), until
+    the job has ended."""
     token, threads = arguments
     pipe = parent_pipe()
     watch = () if pipe is None else (pipe,)

@@ -1,5 +1,8 @@
-"""The start-up of every process that runs a job's code: local and joined workers, the sampler of a
-total order, and the tasks of Spark. All have the same limits, and the same guards."""
+"""Start-up code that all processes which run a job's code share: local and joined workers, the
+sampler for `total_order`, and tasks on Spark.
+
+So all of them set the same limits, and protect the job's open files in the same way.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +31,19 @@ HEARTBEAT_PHASES = sum(
         *progress.HOOK_PHASES,
     )
 )
-"""Phases in which a worker may show no progress for long: a thread updates the heartbeat. Reading
-is not among them, since it updates the page itself; if it does not, the disk hangs."""
+"""Bit mask of the phases in which a thread updates the heartbeat, because the worker may otherwise
+show no progress for long.
+
+Reading is not among them. It updates the progress page itself, so silence there means that the disk
+hangs.
+"""
 
 
 def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folder: str = "") -> Job:
     """Set the limits of this process, and create its job. Raises an EngineError.
 
-    `threads` is its share of the cores. `folder` is the unpacked archive on an executor of Spark.
+    `threads` is the number of threads that libraries may use in this process. On Spark, `folder` is
+    where the job's archive is unpacked.
     """
     raise_descriptor_limit()
     limit_new_pools(threads)
@@ -52,7 +60,8 @@ def start_job(config: messages.JobConfig, node: int = 0, threads: int = 1, folde
 def start_worker(
     config: messages.JobConfig, page: memoryview, node: int, threads: int
 ) -> Executor | messages.Failed:
-    """Start the job of a coordinator's worker; return its executor, or the report of the error."""
+    """Create the job and its executor in a worker. Return the executor, or the `Failed` message to
+    send to the coordinator if that fails."""
     from engine.kernels.process import start_heartbeat
 
     start_heartbeat(page, progress.HEARTBEAT, progress.PHASE, HEARTBEAT_PHASES, HEARTBEAT_MS)
@@ -73,7 +82,8 @@ def start_worker(
 
 
 def cause_of(error: EngineError) -> str:
-    """Return the cause of a `NotForWorkers` for an error of `start_job`."""
+    """Explain why a worker could not create the job, as the rest of a sentence that begins with
+    "The job". It becomes the `cause` of a `NotForWorkers`."""
     if isinstance(error, NotForWorkers):
         return error.cause
     return (
@@ -83,7 +93,8 @@ def cause_of(error: EngineError) -> str:
 
 
 def tune_gc() -> None:
-    """Collect garbage rarely: the table has millions of objects without cycles.
+    """Make the garbage collector run rarely, since a worker's table has millions of objects without
+    cycles.
 
     Only the job's own code may create cycles. Objects that exist already are never scanned again,
     so a forked worker neither copies their memory nor runs their finalizers.

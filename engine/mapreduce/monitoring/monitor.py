@@ -25,18 +25,19 @@ if TYPE_CHECKING:
     from engine.mapreduce.request import Summary
 
 PUBLISH_SECONDS = 0.25
-"""Interval between calls of the listener while no task begins."""
+"""Interval at which the status is passed to the listener, such as the status page. It is also
+passed whenever a task is sent."""
 PUBLISH_SHARE = 0.02
-"""Largest part of a core that is spent on the listener."""
+"""Largest fraction of a core that may be spent on building the status for the listener."""
 PUBLISH_BURST_SECONDS = 0.05
-"""CPU time that the listener may use ahead of its share."""
+"""CPU time that status updates may use in a burst, before `PUBLISH_SHARE` slows them down."""
 ERRORS_MAX = 50
 SAMPLES_MAX = 50
 COUNTERS_MAX = 1000
 DEAD_WORKERS_MAX = 64
 RATES_MAX = 240
 TEXT_MAX = 8000
-"""Characters of an error message or a traceback."""
+"""Characters of an error message or a traceback that are kept in the status."""
 
 Status = dict[str, Any]
 
@@ -70,20 +71,22 @@ class Monitor:
         self._bytes_read: Callable[[], int] = int
         self._steps: list[Status] = []
         self._totals: Status = {}
-        """Counts from the summary, which replace the sums of the steps."""
+        """Deaths, skipped records and counters from the final summary. Once they are set, the
+        status shows them instead of the sums over the steps."""
         self._timeline = Timeline()
         self._workers: dict[int, Status] = {}
         self._usage = WorkerUsage()
         self._errors: deque[Status] = deque(maxlen=ERRORS_MAX)
         self._samples: list[str] = []
         self._read: list[tuple[float, int]] = [(0.0, 0)]
-        """(seconds, input bytes that were read until then), at most `RATES_MAX`."""
+        """Up to `RATES_MAX` samples of (seconds, input bytes read until then), for the chart of the
+        throughput."""
         self._read_interval = PUBLISH_SECONDS
         self._published_at = self._busy_until = -PUBLISH_SECONDS
 
     @property
     def has_begun(self) -> bool:
-        """Return whether a scheduler has run."""
+        """Return whether the job has got past planning, so that its scheduler has started."""
         return bool(self._steps)
 
     def _now(self) -> float:
@@ -97,7 +100,10 @@ class Monitor:
         bytes_read: Callable[[], int],
         is_local: Callable[[int, int], bool],
     ) -> None:
-        """Follow a new scheduler. The functions are those of its environment."""
+        """Start to observe a job, or the next step of a pipeline.
+
+        `bytes_read` and `is_local` are the methods of that step's `JobEnvironment`.
+        """
         self._meter, self._bytes_read = meter, bytes_read
         step, self._fields["step_count"] = meter.plan.request.step
         self._fields["step"] = step
@@ -142,7 +148,7 @@ class Monitor:
             self._publish(now)
 
     def end_step(self) -> None:
-        """Keep the last figures of the current scheduler."""
+        """Record the final figures of the current job or pipeline step, and stop observing it."""
         now = self._now()
         self._discard_all(now)
         self._update_step()
@@ -184,7 +190,8 @@ class Monitor:
         self._timeline.start(number, span)
 
     def _update_workers(self, now: float, exits: dict[int, str]) -> set[int]:
-        """Follow the worker pool; return the workers that have failed in this iteration."""
+        """Update which workers are alive from the scheduler's pool. Record and return those that
+        have died or stopped responding in this iteration."""
         assert self._meter is not None
         states, died = self._meter.scheduler.pool.workers, set()
         for node, worker in self._workers.items():
@@ -221,7 +228,8 @@ class Monitor:
                 self._usage.forget(oldest)
 
     def _close_revoked(self, now: float, died: set[int], ready: Ready) -> None:
-        """Close the attempts that have ended, or were superseded, without an accepted report."""
+        """End the timeline's bars for attempts that the scheduler has given up, because their
+        worker died or another copy of the task won."""
         assert self._meter is not None
         attempts, spans = self._meter.scheduler.attempts, self._timeline.open
         sent = sum(isinstance(send.message, messages.Map | messages.Reduce) for send in ready.sends)
@@ -244,7 +252,8 @@ class Monitor:
             self._read_interval *= 2
 
     def _publish(self, now: float) -> None:
-        """Call the listener, unless it has used up its share of the time."""
+        """Pass the current status to the listener, unless status updates have used up their share
+        of CPU time."""
         if self.listener is None or now < self._busy_until - PUBLISH_BURST_SECONDS / PUBLISH_SHARE:
             return
         started_at = thread_time()
@@ -345,6 +354,6 @@ def _first_counters(counters: Mapping[str, int]) -> dict[str, int]:
 
 
 def _shorten(text: str) -> str:
-    """Return a text of at most about `TEXT_MAX` characters, without its middle."""
+    """Cut the middle out of a text that is longer than `TEXT_MAX` characters."""
     half = TEXT_MAX // 2
     return text if len(text) <= TEXT_MAX else f"{text[:half]} … {text[-half:]}"

@@ -18,7 +18,7 @@ LOG_SECONDS = 10.0
 
 
 class _Line:
-    """A progress line, and the times at which it is drawn."""
+    """Base class of the progress lines, which decides when a line is due and draws it."""
 
     def __init__(self, now: float) -> None:
         self._in_place = can_redraw()
@@ -27,7 +27,8 @@ class _Line:
         """Phase of the last line; "" before the first."""
 
     def _is_due(self, phase: str, now: float) -> bool:
-        """Return whether the interval has passed; in a log, also whether a phase begins."""
+        """Return whether to draw the line now: if the refresh interval has passed, or, in a log
+        file, if a new phase has begun."""
         return now >= self._next_refresh or not (self._in_place or phase == self._phase)
 
     def _draw(self, phase: str, parts: list[str], now: float) -> None:
@@ -98,7 +99,8 @@ def line_parts(estimate: Estimate, status: JobProgress, step: tuple[int, int]) -
 
 
 def fit_line(parts: list[str], columns: int) -> str:
-    """Return as many parts as fit. The last column stays free, since some terminals wrap there."""
+    """Join as many of the parts as fit into a line of `columns` characters. The last column stays
+    free, since some terminals wrap there."""
     count = len(parts)
     while count > 1 and len("  ".join(parts[:count])) >= columns:
         count -= 1
@@ -106,7 +108,8 @@ def fit_line(parts: list[str], columns: int) -> str:
 
 
 def show_line(text: str) -> None:
-    """Show any progress line at once; "" erases it from a terminal."""
+    """Show a progress line on stderr now: in place on a terminal, or else as a new line. An empty
+    text erases the line from a terminal."""
     try:
         if can_redraw():
             redraw_line(text)

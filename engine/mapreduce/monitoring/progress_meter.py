@@ -31,9 +31,10 @@ class Estimate(Record):
     seconds_left: float | None
     """Time until the current phase ends; None until some of its work has been measured."""
     bytes_done: int
-    """Input that is mapped. It decreases when the work of a dead worker is lost."""
+    """Bytes of input that have been mapped. The number decreases when the work of a dead worker is
+    lost."""
     bytes_per_second: float
-    """Average of the map phase, without the work of earlier coordinators."""
+    """Average speed of the map phase. Work from before a resume is not counted."""
 
 
 class ProgressMeter:
@@ -42,14 +43,16 @@ class ProgressMeter:
     def __init__(self, scheduler: Scheduler, plan: Plan, now: float) -> None:
         self.scheduler, self.plan = scheduler, plan
         self.bytes_total = plan.inputs.bytes
-        """Size of the inputs as they are stored, to which all progress refers."""
+        """Size of the inputs as they are stored, before decompression. Progress of the map phase is
+        a fraction of this."""
         self.partition_bytes = [0] * plan.planned.partitions
         """Output of map so far, by partition."""
         self._counted = bytearray(len(plan.splits))
         """1 for each split that is included in `partition_bytes`."""
         self._resumed_bytes = self._committed_bytes()
         self._spans: dict[int, tuple[int, int]] = {}
-        """(offset, input bytes) of each current attempt to map; 0 for a chunk until it is read."""
+        """(start offset, input bytes) of the split of each running map attempt, by the attempt's
+        number. For a chunk of a stream, the size is 0 until it has been read."""
         self._map_started_at = now
         self._map_ended_at: float | None = None
         self._has_sent_split = False
@@ -95,7 +98,8 @@ class ProgressMeter:
             self._map_ended_at = now
 
     def _add_run(self, tasks: tuple[int, ...], sizes: Sequence[int]) -> None:
-        """Add a run to `partition_bytes`, without the share of splits that are read again."""
+        """Add the partition sizes of a run file to `partition_bytes`. If some of its splits were
+        counted before, and have been mapped again, only the share of the others is added."""
         new = [task for task in tasks if not self._counted[task]]
         for task in new:
             self._counted[task] = 1
@@ -103,7 +107,8 @@ class ProgressMeter:
             self.partition_bytes[partition] += size * len(new) // len(tasks)
 
     def _read_partition_bytes(self, run: messages.RunAccepted) -> list[int]:
-        """Return the sizes of the partitions of an earlier coordinator's run, from its index."""
+        """Read the size of each partition from the index of a run file that was written before the
+        job was resumed."""
         planned = self.plan.planned
         try:
             with open_run(run.path, job=planned.job, partitions=planned.partitions) as reader:
@@ -115,7 +120,8 @@ class ProgressMeter:
     # --- estimating ---
 
     def estimate(self, now: float) -> Estimate:
-        """Return the progress. Its cost grows with the number of partitions and of attempts."""
+        """Estimate the progress and the remaining time of the current phase. The cost of a call
+        grows with the number of partitions and of attempts."""
         phase = self.scheduler.status().phase
         done = self._bytes_mapped()
         seconds = (self._map_ended_at or now) - self._map_started_at
@@ -177,7 +183,8 @@ class ProgressMeter:
         return page[progress.RECORD] * committed.bytes // max(1, committed.records)
 
     def _reduce_seconds_left(self, now: float, weights: dict[int, int]) -> float | None:
-        """Return the time for the remaining partitions, at least that for the largest one."""
+        """Estimate the seconds until all partitions are reduced: their work divided by the workers,
+        but no less than the slowest one needs. Return None if that is unknown."""
         if not weights or not self._reduced_weight:
             return None
         cost = self._reduce_seconds / self._reduced_weight
@@ -202,7 +209,8 @@ def accepted_reports(
 ) -> list[
     tuple[messages.RunAccepted | messages.OutputAccepted, messages.Committed | messages.Reduced]
 ]:
-    """Return the journal record and the worker's report of each file that the iteration accepts."""
+    """Return (journal record, worker's report) for each run file or output file that the scheduler
+    has accepted in this iteration."""
     if not ready.writes:
         return []
     reports = {

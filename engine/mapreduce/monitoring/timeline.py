@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from engine.record import Record
 
 SPANS_MAX = 1000
-"""Spans that remain after merging; up to twice as many are kept between two merges."""
+"""Number of bars (spans) to which a timeline is reduced by merging neighbours. Up to twice as many
+accumulate before the next merge."""
 
 
 class Span(Record):
@@ -21,14 +22,14 @@ class Span(Record):
     step: int
     node: int
     kind: str
-    """"map", "commit" (writing a run) or "reduce"."""
+    """What the worker did: "map", "commit" (writing a run file) or "reduce"."""
     task: int
-    """The split or partition; of merged spans, that of the first."""
+    """Number of the split or partition. If several spans were merged, it is that of the first."""
     start: float
     end: float
     outcome: str
-    """"running", "uncommitted", "done", "failed", "lost" (with its worker) or "discarded" (without
-    a failure: another copy has won, or the job has ended)."""
+    """One of "running", "uncommitted", "done", "failed", "lost" (its worker died) and "discarded"
+    (nothing failed, but another copy has won or the job has ended)."""
     backup: bool = False
     """The attempt began while its task had another one: it is a speculative copy."""
     tasks: int = 1
@@ -41,7 +42,8 @@ class Timeline:
         self.open: dict[int, Span] = {}
         """Spans of the current attempts, by number."""
         self._queues: dict[int, list[int]] = {}
-        """Attempts that each worker has not yet reported; it is running the first."""
+        """For each worker, the attempts that it was sent and has not reported yet. It is running
+        the first of them."""
         self._free_at: dict[int, float] = {}
         """Time of the last report of each worker."""
         self._durations: dict[tuple[int, str], list[float]] = {}
@@ -55,7 +57,8 @@ class Timeline:
         self._queues.setdefault(span.node, []).append(number)
 
     def reported(self, number: int, now: float) -> None:
-        """End the work on an attempt. Its outcome is not known before `close`."""
+        """Record that a worker has finished working on an attempt. Whether its result is accepted
+        is only known at `close`."""
         span = self.open.get(number)
         if span is not None and span.outcome == "running":
             self.open[number] = self._until(span, now)._replace(outcome="uncommitted")
@@ -63,7 +66,8 @@ class Timeline:
             self._free_at[span.node] = now
 
     def committed(self, numbers: Iterable[int], now: float) -> None:
-        """Add the time since a worker's last report, in which it has written the run of these."""
+        """Record that a worker has committed the attempts `numbers`. The time since its last report
+        becomes a span of the kind "commit"."""
         for number in numbers:
             self.reported(number, now)
         spans = [self.open[number] for number in numbers if number in self.open]
@@ -73,7 +77,8 @@ class Timeline:
             self._free_at[first.node] = now
 
     def close(self, number: int, now: float, outcome: str) -> None:
-        """Give an attempt its outcome. One that its worker has not begun leaves no span."""
+        """Record the final outcome of an attempt. If its worker had not started it yet, the attempt
+        leaves no span."""
         span = self.open.pop(number, None)
         if span is None:
             return
@@ -91,7 +96,7 @@ class Timeline:
             self._add(span._replace(outcome=outcome))
 
     def forget(self, node: int) -> None:
-        """Remove the spans of a worker without current attempts."""
+        """Remove all spans of a worker from the timeline. It must have no running attempts."""
         self._closed = [span for span in self._closed if span.node != node]
         self._queues.pop(node, None)
         self._free_at.pop(node, None)
@@ -105,7 +110,8 @@ class Timeline:
         return sorted(self._closed + waiting + running, key=lambda span: span.start)
 
     def task_seconds(self, step: int) -> dict[str, list[float]]:
-        """Return the shortest, the quartiles and the longest of a step's tasks, by kind."""
+        """Return five durations for each kind of task in a step: the minimum, the three quartiles
+        and the maximum."""
         found = {}
         for (number, kind), seconds in self._durations.items():
             if number == step:
@@ -124,7 +130,8 @@ class Timeline:
 
 
 def merge_spans(spans: list[Span]) -> list[Span]:
-    """Merge the spans of a worker that are alike and begin in the same interval.
+    """Reduce the number of spans by merging those of one worker and kind that begin in the same
+    interval of time.
 
     The intervals are as short as `SPANS_MAX` allows. Spans with different outcomes are never
     merged, so a failure stays visible.

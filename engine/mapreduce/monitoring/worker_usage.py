@@ -29,21 +29,25 @@ class WorkerUsage:
         self._rows: dict[tuple[int, int], dict[str, Any]] = {}
         """Figures by step and node."""
         self._earlier: dict[int, tuple[float, float]] = {}
-        """Time and processor time from which the next rate of each node counts."""
+        """For each worker: the time and its CPU seconds at an earlier sample, from which its
+        current CPU load is computed."""
         self._pids = Counter[int]()
         """Number of workers of this step that have reported each pid."""
         self._own_seconds = 0.0
-        """Processor time of this process before the step, for a worker that runs in it."""
+        """CPU seconds that this process had used when the step began. They are subtracted if this
+        process is itself the worker."""
         self._due_at = 0.0
 
     def begin_step(self, step: int, is_local: Callable[[int, int], bool]) -> None:
-        """Follow new workers. `is_local` checks that the pid of a node is one of this computer."""
+        """Start to sample the workers of a job or of the next pipeline step. `is_local(node, pid)`
+        says whether a worker's pid is valid on this computer."""
         self._step, self._is_local = step, is_local
         self._pids.clear()
         self._own_seconds = usage[0] if (usage := read_usage(os.getpid())) else 0.0
 
     def end_step(self) -> None:
-        """Keep only the totals of the workers."""
+        """Clear the current CPU load and memory of all workers, since they have ended. Their total
+        CPU time and peak memory stay."""
         for row in self._rows.values():
             row |= _NOT_RUNNING
 
@@ -56,7 +60,8 @@ class WorkerUsage:
         self._sample_one(now, node)
 
     def on_death(self, node: int) -> None:
-        """Keep the totals of a worker's last sample."""
+        """Mark a worker as dead. Its total CPU time and peak memory stay as they were last
+        sampled."""
         self._rows[self._step, node] |= {"died": True, **_NOT_RUNNING}
 
     def forget(self, node: int) -> None:

@@ -1,7 +1,7 @@
-"""Makes arrays of Arrow from values of Python.
+"""Builds Arrow arrays from Python values.
 
-`pyarrow.array` alone cuts nanoseconds, and the time of a datetime that follows a date. It also
-refuses the missing values of pandas.
+`pyarrow.array` alone is not enough. It drops nanoseconds, drops the time of a datetime that follows
+a date in the list, and refuses the missing values of pandas.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ def has_times(kind: Any) -> bool:
 
 
 def column_of(name: Any, values: list[Any], kind: Any = None) -> Any:
-    """Return the array of a column. Raises ValueError with the first value that does not fit."""
+    """Convert a list of values to an Arrow array, of the type `kind` if that is given.
+
+    Raises ValueError with the column's `name` and the first value that does not fit.
+    """
 
     def fails(last: int) -> bool:
         with suppress(*ERRORS):

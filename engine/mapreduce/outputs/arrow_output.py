@@ -1,8 +1,10 @@
-"""Outputs of the tables that `map_batch` yields, whose rows never become Python objects.
+"""Writes the Arrow tables that `map_batch` yields to output files, without turning their rows into
+Python objects.
 
-A map task encodes each table, so that an error names its batch: for JSON as its lines, for CSV as
-an IPC stream of its cells' text, and for Parquet as an IPC stream in the types that the file will
-have. The task of an output file gives these tables one schema, and writes them.
+The map task encodes each table, so that an error can name its batch. For JSON lines, it writes the
+finished lines. For CSV, it writes an IPC stream of the cells as text, and for Parquet an IPC stream
+in the types that the file will have. The reduce task of an output file converts these tables to one
+schema, and writes them.
 
 In run files, an encoded table is cut into values `(rows, bytes, is last)`. Parquet files of such
 tables have the key `engine.types` in their metadata.
@@ -30,7 +32,8 @@ from engine.mapreduce.outputs.parquet_values import ipc_bytes, values_of
 
 
 def encode_table(table: Any, form: OutputFormat) -> memoryview:
-    """Return a table as a run has it. Raises the errors of a row that does not fit the format."""
+    """Encode an Arrow table as the bytes in which a run file stores it for the output format
+    `form`. Raises an error if a row does not fit that format."""
     table = without_views(table)
     if form.name == "parquet":
         table = _storable(table)
@@ -47,7 +50,10 @@ def encode_table(table: Any, form: OutputFormat) -> memoryview:
 
 
 def _storable(table: Any) -> Any:
-    """Return a table as Parquet gives it back. Of a type that Parquet lacks, the values count."""
+    """Convert a table to the types that it would have if it were written to Parquet and read back.
+
+    For a column whose type Parquet lacks, a type is inferred from its values.
+    """
     table = table.replace_schema_metadata()
     for index, (name, column) in enumerate(zip(table.schema.names, table.columns, strict=True)):
         if pa.types.is_run_end_encoded(kind := column.type):
@@ -71,7 +77,8 @@ def _storable(table: Any) -> Any:
 
 @lru_cache(64)
 def _stored_schema(schema: bytes) -> tuple[Any, list[int]]:
-    """Return the schema of a Parquet file for a table, and the columns that it cannot have."""
+    """Return the schema that a table with this serialized schema has after a round trip through
+    Parquet, and the indexes of the columns that Parquet cannot store."""
     from pyarrow import parquet
 
     fields, lacking = list(parse_schema(schema)), []
@@ -88,12 +95,12 @@ def _stored_schema(schema: bytes) -> tuple[Any, list[int]]:
 
 
 def decode_table(data: bytes) -> Any:
-    """Return the table of a result of `encode_table` for CSV or Parquet."""
+    """Decode the bytes that `encode_table` has made for CSV or Parquet back into an Arrow table."""
     return pa.ipc.open_stream(data, options=pa.ipc.IpcReadOptions(use_threads=False)).read_all()
 
 
 def table_of_rows(rows: list[Row], form: OutputFormat) -> Any:
-    """Return the table of plain rows, which a job may yield between its tables."""
+    """Convert ordinary rows, which a job may yield between its tables, to an Arrow table."""
     if form.name == "parquet":
         return parquet_output.table_of(rows)
     names = form.table().merge_columns(rows)
@@ -102,16 +109,18 @@ def table_of_rows(rows: list[Row], form: OutputFormat) -> Any:
 
 
 class _OtherSchema(Exception):
-    """A table does not have the schema with which the file was begun."""
+    """Raised if a table's schema differs from the one with which the output file was begun. The
+    file is then written again with a common schema."""
 
 
 def write_tables(
     job: Job, form: OutputFormat, read: Callable[[], Iterator[Any]], file: BinaryIO
 ) -> None:
-    """Write a final file of CSV or Parquet. Each call of `read` yields the same tables.
+    """Write Arrow tables as one finished CSV or Parquet file. Raises JobFailed.
 
-    A table without rows counts only if it is the first and all are empty, since pandas and Python
-    cannot infer types from no values. Raises JobFailed.
+    `read` may be called several times, and must yield the same tables each time. The schemas of
+    empty tables are ignored, since pandas and Python cannot infer types without values. If all
+    tables are empty, the first one gives the schema.
     """
     first = next(tables := read())
     first = first or next(filter(len, tables), first)

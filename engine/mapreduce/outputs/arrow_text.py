@@ -1,6 +1,8 @@
-"""CSV and JSON lines of Arrow tables, with the bytes that `output_rows` gives to their rows.
+"""Formats Arrow tables as CSV and JSON lines, with exactly the bytes that `output_rows` writes for
+the same rows.
 
-Kernels of pyarrow write the types for which they have the same text, and Python writes the others.
+Where pyarrow's compiled functions give the same text for a type, they are used. Other types are
+formatted in Python.
 """
 
 from __future__ import annotations
@@ -17,22 +19,24 @@ from engine.mapreduce.outputs.parquet_values import values_of
 
 _TEXT = pa.large_string()
 _DAYS = range(-719_162, 2_932_897)
-"""The years 1 to 9999."""
+"""The dates of the years 1 to 9999, as days since 1970. Python has no other dates."""
 _PLAIN_SCALES = range(7)
-"""Scales of decimals that never have an exponent."""
+"""Numbers of digits after the point with which a decimal is always written without an exponent."""
 _JSON_ESCAPED = bytes(range(32)) + b'"\\'
 _scalar = partial(pa.scalar, type=_TEXT)
 
 
 def cell_texts(array: Any, text_of: Callable[[Any], str] = cell_text) -> Any:
-    """Return the CSV cells of an array, without quotes; nulls stay."""
+    """Convert an Arrow array to an array with the text of each CSV cell, not yet quoted. Nulls stay
+    null."""
     if text_of is cell_text and _has_same_text(array):
         return array.cast(_TEXT)
     return _written_by(text_of, array)
 
 
 def csv_lines(columns: Sequence[Any], special: str) -> bytes:
-    """Return the lines for results of `cell_texts`; a cell with a special character is quoted."""
+    """Join columns of cell texts into lines of CSV. A cell that contains one of the characters in
+    `special` is quoted."""
     parts = []
     for column in columns:
         cells = column.fill_null("")
@@ -47,7 +51,7 @@ def csv_lines(columns: Sequence[Any], special: str) -> bytes:
 
 
 def json_lines(batch: Any) -> bytes:
-    """Return a line with an object for each row."""
+    """Format an Arrow batch as JSON lines, with one object for each row."""
     parts: list[Any] = []
     for name, array in zip(batch.schema.names, batch.columns, strict=True):
         start = f"{',' if parts else '{'}{json_bytes(name).decode()}:"
@@ -66,7 +70,8 @@ def _json_texts(array: Any) -> Any:
 
 
 def _has_same_text(array: Any) -> bool:
-    """Return whether a cast to string gives the text of `cell_text`."""
+    """Return whether pyarrow's cast of this array to strings gives the same text as the Python
+    function `cell_text`."""
     if types.is_date32(kind := array.type):
         ends = compute.min_max(array.view(pa.int32())).as_py().values()
         return all(day is None or day in _DAYS for day in ends)

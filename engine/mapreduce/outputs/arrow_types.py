@@ -1,4 +1,5 @@
-"""Types of Arrow: their plain forms, the schema that holds several tables, and casts to it."""
+"""Helpers for Arrow's types: replacing view types, finding a schema that holds several tables, and
+casting tables to it."""
 
 from __future__ import annotations
 
@@ -17,9 +18,11 @@ _INTEGER_DIGITS = 20
 
 
 def without_views(table: Any) -> Any:
-    """Return a table with string and binary in place of their views, which few kernels take.
+    """Cast a table's `string_view` and `binary_view` columns to `string` and `binary`, since few
+    functions of pyarrow take views.
 
-    Categories of an extension type, as from `pandas.cut`, are decoded, since IPC garbles them.
+    Dictionary columns of an extension type, as from `pandas.cut`, are decoded too, since Arrow's
+    IPC format garbles them.
     """
     for index, kind in enumerate(table.schema.types):
         if types.is_dictionary(kind) and isinstance(kind.value_type, pa.BaseExtensionType):
@@ -32,7 +35,8 @@ def without_views(table: Any) -> Any:
 
 
 def parse_schema(data: bytes) -> Any:
-    """Return a serialized schema. Caches use that form, since some types have no hash."""
+    """Parse a serialized Arrow schema. Caches use the serialized bytes as their keys, since some
+    types cannot be hashed."""
     return pa.ipc.read_schema(pa.py_buffer(data))
 
 
@@ -62,12 +66,13 @@ def _is_list(kind: Any) -> bool:
 
 
 def is_text(kind: Any) -> bool:
-    """Return whether a type is a string of either size."""
+    """Return whether an Arrow type is `string` or `large_string`."""
     return bool(types.is_string(kind) or types.is_large_string(kind))
 
 
 def follows_from_values(kind: Any) -> bool:
-    """Return whether pyarrow infers a type, or one like it, from its values in Python."""
+    """Return whether an Arrow type survives a round trip through Python values: pyarrow would infer
+    it, or an equivalent type, from them."""
     if types.is_struct(kind) or _is_list(kind):
         return all(follows_from_values(kind.field(at).type) for at in range(kind.num_fields))
     plain = (pa.null(), pa.bool_(), pa.int64(), pa.float64(), pa.binary(), pa.date32())
@@ -137,7 +142,8 @@ def _common_decimal(kinds: Sequence[Any]) -> Any:
 
 
 def conform(table: Any, schema: Any) -> Any:
-    """Return a table in a schema from `common_schema`. Raises JobFailed if a value would change."""
+    """Cast a table to `schema`, and add the columns that it lacks as nulls. Raises JobFailed if a
+    value would change."""
     if table.schema == schema:
         return table
     found, columns = dict(zip(table.schema.names, table.columns, strict=True)), []

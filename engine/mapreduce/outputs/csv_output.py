@@ -31,7 +31,8 @@ _Batch = tuple[Iterable[Row], bytes]
 _is_formula = re.compile(r"\s*(?![-+]\d*\.?\d+(?:[eE][-+]?\d+)?\s*\Z)[-=+@]\s*\S", re.ASCII).match
 _CLASSES = bytes.maketrans(b"\n+@", b",-=")
 _SUSPECTS = (rb"=(?<=[,\s]=)", rb"-(?<=[,\s]-)(?![0-9]+(?:\.[0-9]+)?,)", rb'"[\s,]*[-=]')
-"""Patterns of CSV that may have a formula. Each begins with a rare byte, which makes it fast."""
+"""Patterns for a quick search in CSV bytes for a cell that a spreadsheet might take for a formula.
+Each begins with a rare byte, which makes the search fast."""
 
 
 class CsvTable:
@@ -44,7 +45,8 @@ class CsvTable:
     _needs_quotes = re.compile(f"[{_special}]").search
 
     def row_function(self, job: JobOrClass) -> Callable[[Any, Any], bytes]:
-        """Return the function that makes the plain row of a pair: its cells by column."""
+        """Return a function that encodes a pair as one line of the reduce task's intermediate file:
+        a dict with the text of each cell by column."""
         build_row, encode_pair, text_of = row_builder(job), pair_encoder(), self.cell
 
         def encode_row(key: Any, value: Any) -> bytes:
@@ -54,7 +56,8 @@ class CsvTable:
         return encode_row
 
     def write_table(self, job: Job, path: str, target: BinaryIO, compression: str) -> None:
-        """Write the rows of a plain file as CSV. `target` applies the compression."""
+        """Convert the reduce task's intermediate file at `path` to CSV, and write that to `target`.
+        `compression` is unused, since `target` compresses by itself."""
         columns = declared_columns(job) or self.merge_columns(
             row for batch in read_batches(path) for row in batch
         )
@@ -68,7 +71,8 @@ class CsvTable:
     def write_tables(
         self, job: Job, tables: Iterable[Any], target: BinaryIO, columns: Columns
     ) -> None:
-        """Write Arrow tables with the text of these columns."""
+        """Write Arrow tables as CSV with the header `columns`. Their cells must have been converted
+        to text already."""
         from engine.mapreduce.outputs.arrow_text import csv_lines
 
         def rows_of(batch: Any) -> Iterator[Row]:  # which are rarely needed
@@ -96,11 +100,13 @@ class CsvTable:
         return columns, next(lines, None) is not None
 
     def has_schema(self, columns: Columns) -> bool:
-        """Return whether the columns of a file without rows are the job's own."""
+        """Return whether the header of a file without rows names the job's real columns, and not
+        just the default `key,value`."""
         return columns != DEFAULT_COLUMNS
 
     def merge_columns(self, tables: Iterable[Iterable[str]]) -> Columns:
-        """Return all names in the order in which they first appear. Raises JobFailed."""
+        """Return the union of several lists of column names, in the order of first appearance.
+        Raises JobFailed if there are too many."""
         names: dict[str, None] = {}
         for columns in tables:
             names.update(dict.fromkeys(columns))
@@ -108,7 +114,8 @@ class CsvTable:
         return tuple(names) or DEFAULT_COLUMNS
 
     def copy_table(self, source: BinaryIO, target: BinaryIO, columns: Columns) -> None:
-        """Copy a CSV file with other columns; new ones are empty."""
+        """Copy a CSV file so that it has the header `columns`. Columns that the source lacks are
+        left empty."""
         target.write(self._header(columns))
         for row in CsvTable.read_rows(self, source):
             target.write(self._line([row.get(name, "") for name in columns]))
@@ -134,7 +141,8 @@ class CsvTable:
 
 
 class SpreadsheetTable(CsvTable):
-    """CSV of `--spreadsheet`: with a byte-order mark, and the cells of `spreadsheet_cells`."""
+    """Writer and reader of the CSV for `--spreadsheet`. It begins with a byte-order mark, and its
+    text is protected from conversion by Excel (`spreadsheet_cells`)."""
 
     _start = BOM_UTF8
     cell = staticmethod(spreadsheet_cell)
@@ -143,7 +151,8 @@ class SpreadsheetTable(CsvTable):
     _needs_quotes = re.compile(f"[{_special}]").search
 
     def read_rows(self, source: BinaryIO) -> Iterator[Row]:
-        """Yield the rows as plain CSV has them."""
+        """Yield the rows of the file with their original text, without the `="…"` that protects it
+        in a spreadsheet."""
         for row in super().read_rows(source):
             yield {name: restore_text(cell) for name, cell in row.items()}
 

@@ -16,8 +16,10 @@
         published                   names of the old and new outputs, once publishing has begun
 
 Only the coordinator renames files. Publishing can be repeated: if a coordinator dies halfway, the
-next one finds each part either in `.job/parts` or already in place. The name of the
-journal is durable before the first rename, since it shows that outputs without a manifest are ours.
+next one finds each output file (*part*) either in `.job/parts` or already in place. The journal's
+directory entry is synced before the first rename, because after a crash the journal shows that
+outputs without a manifest belong to this job. Publishing waits for the disk three times: for the
+files, for their names, and for the manifest's name.
 
 Publishing waits for the disk three times: for the files, for their names, and for the manifest's
 name.
@@ -48,7 +50,8 @@ if TYPE_CHECKING:
 
 MANIFEST = "manifest.json"
 HIDDEN_MANIFEST = f"_{MANIFEST}"
-"""Readers of a Parquet dataset fail on any other file, unless its name begins with "_" or "."."""
+"""Name of the manifest in a Parquet output, or with `--manifest hidden`. Readers of a Parquet
+dataset fail on any file that is not Parquet, unless its name begins with "_" or "."."""
 MANIFESTS = (MANIFEST, HIDDEN_MANIFEST)
 HIDDEN, BESIDE = "hidden", "beside"
 """Values of `--manifest`."""
@@ -61,7 +64,8 @@ STEPS = ".steps"
 """Directory with the outputs of the earlier steps of a pipeline, until the last one is complete."""
 MANIFEST_BYTES_MAX = 1 << 30
 _HEAD_BYTES = 4096
-"""The format is the first entry of a manifest."""
+"""Bytes at the beginning of a file that are searched for `FORMAT`, to see whether it is a manifest.
+The format is a manifest's first entry."""
 
 
 class Part(Record):
@@ -88,9 +92,10 @@ class OutputDirectory:
         self._published_path = os.path.join(self.job_path, "published")
         self.created = False
         self.interrupted = False
-        """Publishing has begun and not ended, so the journal must be kept for a resume."""
+        """True from the start of publishing until its end. If the job stops in between, the journal
+        must be kept for a resume."""
         self.has_plan = False
-        """The job has started, and its plan is in the journal."""
+        """True once the job has started and its plan is in the journal."""
         self._lock: DirectoryLock | None = None
 
     # --- acquire and release ---
@@ -122,7 +127,11 @@ class OutputDirectory:
         return "fresh"
 
     def _check_contents(self, force: bool, resume: bool) -> tuple[bool, bool]:
-        """Return (our manifest exists, a journal exists). Raises RefusedError."""
+        """Return whether the directory has a manifest of engine, and whether it has a journal.
+
+        Raises RefusedError if it has foreign files, or has an earlier job and neither `force` nor
+        `resume` is set.
+        """
         manifest = read_manifest(self.path) is not None
         journal = os.path.exists(self.journal_path)
         if not manifest and not journal:
@@ -173,7 +182,8 @@ class OutputDirectory:
             self._lock = None
 
     def sync_path(self) -> None:
-        """Make the name of the journal durable, with those of the directories that lead to it."""
+        """Sync the journal's directory and those above it, so that the journal can be found after a
+        power loss."""
         sync_together(self._directories())
 
     def _directories(self) -> list[str]:
@@ -202,7 +212,8 @@ class OutputDirectory:
         os.mkdir(self.parts_path, 0o700)
 
     def _clear_job_directory(self, *, interrupted: bool) -> None:
-        """Empty `.job`. `interrupted`: a job was killed here, perhaps while it published."""
+        """Empty `.job` for a new job. `interrupted` means that an earlier job was killed here; its
+        half-published outputs and its scratch directory are then deleted too."""
         self._remove_socket_directory()
         if interrupted:
             # Outputs without a manifest are from an interrupted publish. Delete them before the
@@ -219,7 +230,11 @@ class OutputDirectory:
         os.mkdir(self.parts_path, 0o700)
 
     def _remove_old_journal(self) -> None:
-        """Delete the journal, once no power loss can bring back outputs without a manifest."""
+        """Delete the journal of an earlier job.
+
+        The directory is synced first. Otherwise a power loss could bring back deleted outputs
+        without the journal that shows whose they are.
+        """
         if os.path.exists(self.journal_path):
             sync_directory(self.path)
             os.unlink(self.journal_path)
@@ -255,10 +270,10 @@ class OutputDirectory:
             pass
 
     def release(self, *, keep: bool = False) -> None:
-        """Delete `.job`, and the directory itself if this job created it and it is empty; then
-        unlock.
+        """Delete `.job` and release the lock. If this job created the output directory and it is
+        empty, delete it too.
 
-        `keep` leaves all files for a later `--resume`.
+        With `keep`, all files stay for a later `--resume`.
         """
         try:
             if not keep and os.path.isdir(self.job_path):
@@ -275,9 +290,11 @@ class OutputDirectory:
     def publish(
         self, work: Publish, manifest: dict[str, Any], crash_point: Callable[[str], None]
     ) -> tuple[int, ...]:
-        """Carry out a `Publish` job of the scheduler; see `publish_parts`.
+        """Carry out the scheduler's `Publish` request; return the partitions that must be reduced
+        again.
 
-        All parts count as lost if their rows disagree about the layout of the columns.
+        These are the partitions whose file is lost, or all of them if their rows disagree about how
+        pairs fill the columns.
         """
         if notes := dict(work.totals).get("notes"):
             from engine.mapreduce.outputs.output_notes import revise_layout
@@ -292,7 +309,10 @@ class OutputDirectory:
         manifest: dict[str, Any],
         crash_point: Callable[[str], None] = lambda name: None,
     ) -> tuple[int, ...]:
-        """Put all parts in place, the manifest last; return the partitions whose part is lost."""
+        """Rename all output files into place, and write the manifest last.
+
+        If some files are missing or damaged, nothing is renamed, and their partitions are returned.
+        """
         form = format_of_manifest(manifest)
         paths = [self._find_intact(part, form) for part in parts]
         if not all(paths):
@@ -345,7 +365,8 @@ class OutputDirectory:
                 raise
 
     def _find_intact(self, part: Part, form: OutputFormat) -> str:
-        """Return the path of a part, in `.job/parts` or already in place; "" if it is damaged."""
+        """Return where an output file is: still in `.job/parts`, or already in place. Return "" if
+        it is missing or damaged."""
         for path in (part.path, os.path.join(self.path, _output_name(part, form))):
             try:
                 # Read the whole file: parts are not synced yet, so a crash may have damaged them.
@@ -355,9 +376,11 @@ class OutputDirectory:
         return ""
 
     def _record_names(self, new: set[str]) -> None:
-        """Write down which files are outputs, before the old manifest that lists them is deleted.
+        """Save the names of the old and the new output files in `.job/published`, before the old
+        manifest that lists them is deleted.
 
-        A name with a suffix is not enough to tell: `mr-out-0.gz` may be a copy by the user.
+        A later cleanup cannot recognize them by name alone: `mr-out-0.gz` may be a copy that the
+        user has made.
         """
         old = listed_outputs(read_manifest(self.path))
         names = [name for name in new | old | self._recorded_names() if not _is_plain_output(name)]
@@ -410,10 +433,12 @@ def _is_plain_output(name: str) -> bool:
 def _align(
     form: OutputFormat, accepted: list[Part], paths: list[str], only_filled: bool
 ) -> list[Part]:
-    """Return the parts in their order, with copies for those that lack the common columns.
+    """Make all output files have the same columns, and return them in the order of their
+    partitions.
 
-    The originals stay in `.job/parts`, so a later coordinator makes the same copies again.
-    `only_filled` leaves out the files from which other programs would infer wrong types.
+    A file with other columns is replaced by a rewritten copy. The original stays in `.job/parts`,
+    so a later coordinator can make the same copy again. `only_filled` leaves out CSV and JSON files
+    without rows, from which other programs would infer wrong types.
     """
     ordered = sorted(zip(accepted, paths, strict=True))
     if not form.has_layout:
@@ -434,7 +459,7 @@ def _align(
 
 
 def with_files(manifest: dict[str, Any], parts: list[Part]) -> dict[str, Any]:
-    """Return the whole manifest of these parts."""
+    """Complete a manifest by adding its format and the list of these output files."""
     form = format_of_manifest(manifest)
     return {"format": FORMAT, **manifest, "files": [_manifest_entry(part, form) for part in parts]}
 
@@ -450,31 +475,36 @@ def _manifest_entry(part: Part, form: OutputFormat) -> dict[str, Any]:
 
 
 def manifest_name(manifest: dict[str, Any]) -> str:
-    """Return the name of the file for a manifest that is inside its folder."""
+    """Return the file name for a manifest inside the output folder: `_manifest.json` for Parquet or
+    with `--manifest`, and otherwise `manifest.json`."""
     is_hidden = "manifest" in manifest or format_of_manifest(manifest).name == "parquet"
     return HIDDEN_MANIFEST if is_hidden else MANIFEST
 
 
 def path_beside(folder: str) -> str:
-    """Return the path of `--manifest beside`, whose dot hides it from readers of the parent."""
+    """Return where `--manifest beside` puts the manifest of a folder: `.NAME.manifest.json` in its
+    parent. The dot hides it from programs that read the parent."""
     parent, name = os.path.split(folder.rstrip("/"))
     return os.path.join(parent, f".{name}.{MANIFEST}")
 
 
 def manifest_paths(out: str) -> list[str]:
-    """Return the places that the manifest of a local directory can have."""
+    """Return all paths at which the manifest of the local output directory `out` may be: two inside
+    it, and one beside it."""
     return [*(os.path.join(out, name) for name in MANIFESTS), path_beside(os.path.realpath(out))]
 
 
 def manifest_path(out: str, manifest: dict[str, Any]) -> str:
-    """Return the place of this manifest of a local directory."""
+    """Return the path at which this manifest of the local output directory `out` must be
+    written."""
     if manifest.get("manifest") == BESIDE:
         return manifest_paths(out)[-1]
     return os.path.join(out, manifest_name(manifest))
 
 
 def listed_outputs(manifest: dict[str, Any] | None) -> set[str]:
-    """Return the names of the output files in a manifest; they never lead to another folder."""
+    """Return the names of the output files that a manifest lists. Names that no output can have,
+    such as those with a slash, are left out for safety."""
     names = (str(entry["name"]) for entry in (manifest or {}).get("files", ()))
     return {name for name in names if name.startswith(OUTPUT_PREFIX) and "/" not in name}
 
@@ -489,7 +519,8 @@ def manifest_bytes(manifest: dict[str, Any]) -> bytes:
 
 
 def read_manifest(out: str) -> dict[str, Any] | None:
-    """Return the manifest of a complete output directory, or None if it has none of ours."""
+    """Return the manifest of a complete output directory, or None if it has no manifest that engine
+    has written."""
     *inside, beside = manifest_paths(out)
     for path in inside:
         if (manifest := _read_manifest_file(path)) is not None:
@@ -515,7 +546,7 @@ def _read_manifest_file(path: str) -> dict[str, Any] | None:
 
 
 def parse_manifest(file: BinaryIO) -> dict[str, Any] | None:
-    """Return the manifest in an open file, or None if it is not one of ours."""
+    """Return the manifest in an open file, or None if the file is not a manifest of engine."""
     head = file.read(_HEAD_BYTES)
     if FORMAT.encode() not in head:
         return None  # data of this name, perhaps gigabytes

@@ -10,11 +10,13 @@ from engine.mapreduce.outputs.output_formats import SPREADSHEET
 from engine.mapreduce.request import Request
 
 _NAME_BYTES_MAX = 235
-"""A name has at most 255 bytes, and the temporary name of a manifest is up to 18 longer."""
+"""Limit for the length of a manifest's file name. File systems allow 255 bytes, and its temporary
+name is up to 18 longer."""
 
 
 def apply_output_flags(request: Request) -> Request:
-    """Return the request with the format that `--spreadsheet` stands for. Raises UsageError."""
+    """Check `--manifest` and `--spreadsheet`, and return the request with the output format that
+    `--spreadsheet` implies. Raises UsageError."""
     if request.manifest not in ("", HIDDEN, BESIDE):
         raise UsageError(
             f"--manifest {request.manifest}: give {HIDDEN} for OUT/_manifest.json, "

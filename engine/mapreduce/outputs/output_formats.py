@@ -1,9 +1,9 @@
 """Output formats: how the pairs of `reduce` become the bytes of an output file.
 
-A reduce task writes one row per pair into a plain file, each followed by a newline, so that the
-rows of a skipped key can be removed again. `convert` then turns that file into its final format.
-The columns of CSV and Parquet may depend on the data, so the committer finally gives all files of a
-job the same ones (`common_columns`).
+A reduce task first writes an intermediate *plain file*, with one line for each pair. In that form,
+the rows of a skipped key are easy to remove again. `convert` then turns the file into its final
+format. The columns of CSV and Parquet may depend on the data, so before publishing, all files of a
+job are given the same ones (`common_columns`).
 """
 
 from __future__ import annotations
@@ -38,10 +38,11 @@ PARQUET_COMPRESSIONS = ("", "gzip", "zstd")
 GZIP_LEVEL = 6
 """Default level of the `gzip` program. Python's default, 9, is much slower for little gain."""
 XZ_PRESET = 3
-"""Needs 32 MB in each worker; the default, 6, needs 94 MB."""
+"""Compression level of xz. It needs 32 MB in each worker, where the default, 6, needs 94 MB."""
 _CHUNK_BYTES = 1 << 20
 _MEASURE_BYTES = 64 << 10
-"""Size of a buffer that stays in the cache, and needs no new pages."""
+"""Size of the buffer for checksumming a file: small enough to stay in the processor's cache, and to
+need no fresh memory pages."""
 
 RowFunction = Callable[[Any, Any], str | bytes]
 
@@ -52,10 +53,12 @@ class TableLayout(Record):
     columns: tuple[Any, ...]
     has_rows: bool
     is_final: bool = True
-    """False if it must be rewritten even if it keeps its columns."""
+    """False if the file must be rewritten even if its columns stay, because it is a Parquet file
+    with its raw rows still appended."""
 
     def fits(self, columns: tuple[Any, ...]) -> bool:
-        """Return whether the file can be published as it is."""
+        """Return whether the file can be published unchanged if the job's files are to have these
+        `columns`."""
         return self.is_final and self.columns == columns
 
 
@@ -124,10 +127,12 @@ class OutputFormat(Record):
         return function
 
     def convert(self, job: Job, path: str) -> tuple[int, int] | None:
-        """Replace a plain file by its final form; return (size, digest), or None if it is final.
+        """Convert the file that a reduce task has written at `path` to this format and compression,
+        in place.
 
-        The plain file of a native job is its text output; `Job.native_pairs` reads it. After an
-        error only `path` is left, which the caller deletes.
+        Returns the new (size, digest), or None if the file needed no conversion. A compiled job
+        writes text, which `Job.native_pairs` reads back for other formats. After an error, no file
+        but `path` is left, and the caller deletes that.
         """
         needs_rows = bool(job.native) and self.name != "text"
         is_table = self.name in _TABLES
@@ -145,11 +150,13 @@ class OutputFormat(Record):
 
     @property
     def has_layout(self) -> bool:
-        """Return whether the files of a job may have to be aligned, or left out."""
+        """Return whether this format has columns: CSV, JSON lines or Parquet. Before publishing,
+        such files may be rewritten with common columns, or left out if they are empty."""
         return self.name in (*_TABLES, "jsonl")
 
     def read_layout(self, path: str) -> TableLayout:
-        """Return the layout of a result of `convert`, if the format `has_layout`."""
+        """Read which columns a converted output file has, and whether it has rows. The format must
+        be one with columns (`has_layout`)."""
         if self.name == "parquet":
             return TableLayout(*self.table().read_layout(path))
         with open(path, "rb") as file, self.stream(file, "rb") as source:
@@ -158,7 +165,11 @@ class OutputFormat(Record):
             return TableLayout(*self.table().read_layout(source))
 
     def without_surplus(self, layouts: Sequence[TableLayout]) -> list[int]:
-        """Return the indexes without CSV and JSON lines that lack rows, which mislead readers."""
+        """Return the indexes of the files to publish if empty ones are unwanted.
+
+        CSV and JSON files without rows mislead other programs, and are left out. Parquet files all
+        stay, and so does the first file if all are empty.
+        """
         kept = [at for at, one in enumerate(layouts) if one.has_rows or self.name == "parquet"]
         return kept or [0]
 
@@ -167,7 +178,8 @@ class OutputFormat(Record):
     ) -> tuple[Any, ...]:
         """Return the columns with which the files of a job can be read as one table.
 
-        `fetch` returns the path of a file by its index; it is not called if `columns_agree`.
+        `fetch(index)` must return the local path of a file. It is only called if the files differ
+        in their columns.
         """
         if columns_agree(layouts):
             known = [one for one in layouts if one.has_rows] or [
@@ -180,7 +192,8 @@ class OutputFormat(Record):
         return tuple(self.table().merge_columns(filled.values()))
 
     def rewrite(self, path: str, copy: str, columns: tuple[Any, ...]) -> None:
-        """Write the final form of a file with these columns to `copy`."""
+        """Write a copy of the output file at `path` that has these `columns` and is ready to be
+        published."""
         if self.name == "parquet":
             self.table().rewrite(path, copy, columns, self.compression)
             return
@@ -226,7 +239,8 @@ class OutputFormat(Record):
             raise UsageError(f"--compress {self.compression} needs {name}; {advice}") from error
 
     def table(self) -> Any:
-        """Return the object whose functions write and read the files of CSV or Parquet."""
+        """Return the writer and reader for this format: a `CsvTable` for CSV, or the module
+        `parquet_output`, which has functions of the same names."""
         if self.name != "parquet":
             from engine.mapreduce.outputs.csv_output import CsvTable, SpreadsheetTable
 
@@ -278,7 +292,8 @@ def _chunks(path: str) -> Iterator[bytes]:
 
 
 class _Replacement:
-    """Context of a new file, which replaces `path` at the end, or is deleted after an error."""
+    """Context that yields a new file. It replaces `path` if the block succeeds, and is deleted
+    after an error."""
 
     def __init__(self, path: str) -> None:
         self._path, self._temporary = path, f"{path}.new"

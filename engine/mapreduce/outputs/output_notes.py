@@ -1,11 +1,12 @@
-"""Notes of reduce tasks about their rows, which only the whole job can interpret.
+"""Notes that tasks make about their output rows, and that are evaluated for the whole job.
 
-One pair does not always show its layout: a dict without the field of the first column may lack it,
-or leave that column to the key. So each task notes what its rows have shown and what it has assumed
-for them. If an assumption contradicts another row, the committer saves what was shown, and all
-reduce tasks run once more with it. The result does not depend on the partitions.
+One pair does not always show how it should fill `output_columns`. If a dict has no field for the
+first column, that cell may be empty, or may be meant for the key. So each task notes what its rows
+have shown and what it has assumed. If an assumption contradicts another row, the coordinator saves
+what was shown, and all reduce tasks run once more with that knowledge. So the result does not
+depend on the partitions. Other notes only lead to warnings.
 
-Notes are hidden counters of the job, so they are journaled, and taken back with a skipped key.
+A note is a hidden counter of the job. So it is journaled, and is undone if its key is skipped.
 """
 
 from __future__ import annotations
@@ -20,56 +21,73 @@ from engine.storage.files import write_atomically
 
 # Shown by a row:
 NAMED = f"{NOTE_PREFIX}named "
-"""Fields went to the columns of their names. The number of columns before them follows."""
+"""Note that a value's fields were written to the columns with their names. It is followed by the
+number of columns before the first such field."""
 KEYED = f"{NOTE_PREFIX}keyed"
-"""A key and a tuple were the two cells of a row."""
+"""Note that a row of two columns had the key in the first and a whole tuple in the second."""
 # Assumed for a row:
 KEY_WIDTH = f"{NOTE_PREFIX}key width "
-"""The key was written before named fields. The number of its columns follows."""
+"""Note that a key was written to the columns before a value's named fields. It is followed by the
+number of columns that the key took."""
 KEYLESS = f"{NOTE_PREFIX}keyless"
-"""A key of None was left out, and its tuple filled both columns."""
+"""Note that a key of None was left out, and the two items of its tuple value filled the two
+columns."""
 WHOLE = f"{NOTE_PREFIX}whole"
-"""A value with fields was written as one cell."""
+"""Note that a dict, dataclass or named tuple was written as one cell, and not spread over
+columns."""
 WHOLE_WITH_FIELD = f"{NOTE_PREFIX}whole with the field "
-"""Like `WHOLE`, but the value has a field with the name of that column, which follows."""
+"""Note that a dict or similar value was written as one cell, although it has a field with the name
+of that column. It is followed by that name."""
 # For a warning:
 FORMULA = f"{NOTE_PREFIX}formula "
-"""A CSV cell looks like a formula. The name of its column follows."""
+"""Note for a warning: a CSV cell looks like a spreadsheet formula. It is followed by the name of
+the column."""
 TIME_COLUMN = f"{NOTE_PREFIX}time "
-"""A column of Parquet has got the type `time`. Its name follows."""
+"""Note for a warning: a Parquet column has the type `time`, which Spark refuses by default. It is
+followed by the name of the column."""
 NANOSECONDS = f"{NOTE_PREFIX}nanoseconds "
-"""A column of `map_batch` has lost its nanoseconds. Its type and its job follow."""
+"""Note for a warning: a column from `map_batch` has lost its nanoseconds. It is followed by the
+column's type and the job's name."""
 CUT_COLUMN = f"{NOTE_PREFIX}cut "
-"""A column of Parquet has lost the nanoseconds of Python's values. Its name follows."""
+"""Note for a warning: times were cut to microseconds when they were written to Parquet. It is
+followed by the name of the column."""
 KEY_TYPES = f"{NOTE_PREFIX}key types "
-"""The types that an item of the keys had in one batch. `LINE.ITEM:TYPE,TYPE` follows."""
+"""Note of the types that the keys of one batch had, to warn if they differ between batches. It is
+followed by `LINE.ITEM:TYPE,TYPE`: the line of the `yield`, the position in a tuple key, and the
+types."""
 TWO_TUPLES = f"{NOTE_PREFIX}two tuples"
-"""`map_batch` has yielded two tuples of constants that are equally long."""
+"""Note for a warning: `map_batch` has yielded two equally long tuples of constants. They count as
+one key and one value, but were probably meant as columns."""
 LOST_TYPE = f"{NOTE_PREFIX}lost type "
-"""A column has another type in the batches of the next step. Its name, job and type follow."""
+"""Note for a warning: a column will reach the next step of the pipeline with another type. It is
+followed by the column's name, the job's name and the type."""
 
 LAYOUT_FILE = "layout"
 _SHOWN = "_engine_layout"
 
 
 def notes_of(job: Job | type[Job]) -> dict[str, int]:
-    """Return the dict in which a note is set to 1."""
+    """Return the dict in which notes about a job's output are recorded, as `notes[name] = 1`. It is
+    the job's counters, or for a class a dict that is thrown away."""
     return {} if isinstance(job, type) else job_counters(job)
 
 
 def shown_layout(job: Job | type[Job]) -> Collection[str]:
-    """Return the notes that `load_layout` has found for a job."""
+    """Return the notes on how pairs fill the columns, which `load_layout` has read from an earlier
+    round of reduce tasks. There are none in the first round."""
     shown: Collection[str] = vars(job).get(_SHOWN, ())
     return shown
 
 
 def key_width_max(notes: Collection[str]) -> int | None:
-    """Return the number of columns that no field has claimed; None without named fields."""
+    """Return how many leading columns are free for the key, because no row has filled them with a
+    named field. Return None if no row had named fields."""
     return min(map(int, _details(notes, NAMED)), default=None)
 
 
 def load_layout(job: Job, parts_path: str) -> None:
-    """Give a job what the rows of an earlier round of reduce tasks have shown, if there was one."""
+    """Load into a job what an earlier round of reduce tasks has found out about how pairs fill the
+    columns, if `revise_layout` has saved anything."""
     try:
         with open(os.path.join(parts_path, LAYOUT_FILE)) as file:
             vars(job)[_SHOWN] = file.read().split("\n")
@@ -78,7 +96,8 @@ def load_layout(job: Job, parts_path: str) -> None:
 
 
 def revise_layout(notes: Collection[str], parts_path: str) -> bool:
-    """Return whether the reduce tasks must run again; if so, save what their rows have shown."""
+    """Return whether all reduce tasks must run again, because some have guessed wrongly how pairs
+    fill the columns. If so, save the right layout for them in `parts_path`."""
     width, has_field = key_width_max(notes), any(_details(notes, WHOLE_WITH_FIELD))
     if width is None and has_field and WHOLE not in notes:
         width = 1  # every value has the field of the column, and unknown ones
@@ -141,7 +160,11 @@ def output_warnings(notes: Collection[str]) -> Iterator[str]:
 
 
 def _changed_key_types(notes: Collection[str]) -> Iterator[tuple[str, str]]:
-    """Yield two types if one has replaced the other. pandas makes floats of ints beside a null."""
+    """Yield two type names for each case in which the keys of `map_batch` had one type in some
+    batches and another in others.
+
+    The usual cause is that pandas turns a column of ints into floats if it has a null.
+    """
     places: dict[str, list[set[str]]] = {}
     for place, _, names in (note.partition(":") for note in _details(notes, KEY_TYPES)):
         places.setdefault(place, []).append(set(names.split(",")))

@@ -30,7 +30,8 @@ def read_output(folder: str | os.PathLike[str]) -> Iterator[Any]:
 
 
 def read_files(folder: str) -> Iterator[tuple[str, Iterator[Any]]]:
-    """Yield the path of each output file with its records, which end with the next file."""
+    """Yield the path of each output file with an iterator over its records. That iterator is only
+    valid until the next file is requested."""
     manifest = read_manifest(folder)
     if manifest is None:
         raise NotFoundError(f"{folder} holds no complete output of a job: it has no manifest.")

@@ -64,7 +64,11 @@ def row_builder(job: JobOrClass) -> Callable[[Any, Any], Row]:
 
 
 class _Layout:
-    """Distributes pairs over `output_columns`. `output_notes` keeps that the same in all rows."""
+    """Turns each pair into a row with the job's `output_columns`.
+
+    Where a pair could fill the columns in several ways, it records its choice as a note
+    (`output_notes`), so that all rows of the job end up alike.
+    """
 
     def __init__(self, job: JobOrClass, columns: tuple[str, ...]) -> None:
         self._columns, self._known, self._is_pair = columns, frozenset(columns), len(columns) == 2
@@ -97,7 +101,11 @@ class _Layout:
         return row
 
     def _row_by_names(self, key: Any, fields: Mapping[str, Any]) -> Row:
-        """Return a row with the key in the columns before the first field that is not the key."""
+        """Build a row in which the value's fields go to the columns with their names.
+
+        The key fills the columns before the first field. A field that merely repeats the key does
+        not count as the first.
+        """
         columns = self._columns
         parts = key if isinstance(key, tuple) else (key,)
         free = 0
@@ -148,7 +156,11 @@ class _Layout:
         )
 
     def _check_whole(self, key: Any, fields: Mapping[Any, Any], row: Row) -> None:
-        """Raise ValueError if a value in the last column is a record with unknown fields."""
+        """Check a dict or similar value that is about to be written as one cell in the last column.
+
+        Raises ValueError if it was evidently meant to be spread over the columns, but has unknown
+        fields.
+        """
         last = self._columns[-1]
         if self._is_named:
             raise self._unknown_fields(fields)
@@ -160,7 +172,8 @@ class _Layout:
             self._notes[notes.WHOLE_WITH_FIELD + last] = 1
 
     def _check_places(self, items: Any, start: int) -> None:
-        """Raise ValueError if a named tuple from this column on has a column's name elsewhere."""
+        """Check a named tuple whose items fill the columns by position, beginning at column
+        `start`. Raise ValueError if one of its fields has the name of a different column."""
         for name, column in zip(getattr(items, "_fields", ()), self._columns[start:], strict=False):
             if name != column and name in self._known:
                 raise ValueError(
@@ -209,7 +222,8 @@ def _default_row(key: Any, value: Any) -> Row:
 
 
 def check_column_count(count: int) -> None:
-    """Raise JobFailed if the fields of the values make too many columns."""
+    """Raise JobFailed if an output would have more than `COLUMNS_MAX` columns, as happens if the
+    keys of dicts are data."""
     if count > COLUMNS_MAX:
         raise JobFailed(
             f"The output would have at least {count:,} columns, one for each key of a dict, and "
@@ -218,7 +232,8 @@ def check_column_count(count: int) -> None:
 
 
 def read_batches(path: str) -> Iterator[list[Row]]:
-    """Yield the rows of a plain file of CSV or Parquet, whose lines are pairs (None, row)."""
+    """Yield lists of the rows in a reduce task's intermediate file for CSV or Parquet. Each line of
+    that file is an encoded pair (None, row)."""
     with open(path, "rb") as file:
         while data := file.read(BATCH_BYTES):
             lines = data if data.endswith(b"\n") else data + file.readline()
@@ -297,7 +312,7 @@ def _scalar_to_json(value: Any) -> Any:
 
 
 def exact_seconds(nanoseconds: int) -> float | Decimal:
-    """Return a duration in seconds: as a float if that has all its digits."""
+    """Convert nanoseconds to seconds: a float if that loses no digit, and otherwise a `Decimal`."""
     exact = Decimal(f"{nanoseconds}e-9")
     return float(exact) if Decimal(repr(float(exact))) == exact else exact
 

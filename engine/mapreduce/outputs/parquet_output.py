@@ -1,15 +1,19 @@
-"""Parquet output: files that are written one row group at a time, and then get the same columns.
+"""Parquet output: writes each file one row group at a time, and afterwards gives all files of a job
+the same columns.
 
-A file has the narrowest columns for its own rows, and another file may need wider ones. Widening
-twice would depend on the partitions: 6 would become 6.0 and then "6.0". So a file whose cells
-cannot be read back as they were keeps its plain rows, until the columns are chosen::
+A file first gets the narrowest types that hold its own rows, but another file may need wider ones.
+Widening a written file would make the result depend on the partitions: 6 could become 6.0 and then
+"6.0". So if the original values cannot be read back from a file, its rows are also appended in
+their intermediate (*plain*) form, until the final types are chosen::
 
     the Parquet file | the plain rows | size of the Parquet file (8 bytes) | "ROWS"
 
-A file of Arrow tables (`arrow_output`) has their schema instead, and `_OF_TABLES` in its metadata.
-If a job has such a file with rows, `arrow_types` chooses the columns of all.
+A file that is written from Arrow tables (`arrow_output`) has their schema instead, and is marked
+with `_OF_TABLES` in its metadata. If a job has such a file with rows, `arrow_types` chooses the
+columns of all its files.
 
-Only functions that read or write files import pyarrow, so a coordinator forks its workers without.
+pyarrow is imported only inside the functions that read or write files, so that a coordinator can
+fork its workers before pyarrow starts threads.
 """
 
 from __future__ import annotations
@@ -54,7 +58,8 @@ from engine.mapreduce.outputs.parquet_types import (
 from engine.mapreduce.outputs.parquet_values import rows_of
 
 Columns = tuple[tuple[str, Any], ...]
-"""Name and `Kind` of each column; for a file of tables, its name and its serialized field."""
+"""The columns of a Parquet file, as (name, type). The type is a `parquet_types.Kind`, or in a file
+written from Arrow tables the serialized Arrow field."""
 
 ROW_GROUP_BYTES = 16 << 20
 """Size of the values that are kept in memory until they are written as one row group."""
@@ -63,11 +68,12 @@ _TRAILER, _ROWS_MARK = Struct("<Q4s"), b"ROWS"
 _OF_TABLES = {b"engine.types": b"arrow"}
 _SAMPLE_ROWS = 8192
 _CHUNK_BYTES = 512
-"""Memory of a column of a table, without its values."""
+"""Estimated memory overhead of each column of an Arrow table, apart from its values."""
 
 
 def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
-    """Return the function that makes the plain row of a pair: its cells by column."""
+    """Return a function that encodes a pair as one line of the reduce task's intermediate file: a
+    dict with the value of each cell by column."""
     build_row, encode_pair = row_builder(job), pair_encoder()
     declared, structs = declared_kinds(job), writes_structs(job)
 
@@ -90,7 +96,11 @@ def row_function(job: JobOrClass) -> Callable[[Any, Any], bytes]:
 
 
 def write_table(job: Job, path: str, target: BinaryIO, compression: str) -> None:
-    """Write the rows of a plain file as Parquet, and append them if `rewrite` may need them."""
+    """Convert the reduce task's intermediate file at `path` to Parquet, and write that to `target`.
+
+    If the values cannot be read back exactly, the intermediate file is appended too, in case
+    `rewrite` has to change their types.
+    """
     declared = declared_kinds(job)
     profiles = defaultdict(Profile, {name: Profile() for name in declared_columns(job)})
     for name, kind in declared.items():
@@ -119,7 +129,8 @@ def _add_rows(profiles: dict[str, Profile], rows: list[Row]) -> None:
 
 
 def table_of(rows: list[Row]) -> Any:
-    """Return plain rows as an Arrow table with the narrowest columns."""
+    """Convert rows, given as dicts, to an Arrow table whose columns have the narrowest types that
+    hold the values."""
     _add_rows(profiles := defaultdict[str, Profile](Profile), rows)
     return _to_table(rows, _columns_of(profiles))
 
@@ -135,7 +146,12 @@ def write_tables(tables: Iterable[Any], target: BinaryIO, schema: Any, compressi
 
 
 def _with_one_dictionary(group: Any) -> list[Any]:
-    """Return a row group, or its parts if their categories together exceed the index's type."""
+    """Give all chunks of each dictionary column in a row group the same dictionary, and return the
+    group in a list.
+
+    If the categories together are too many for the type of the index, return each batch as a row
+    group of its own.
+    """
     import pyarrow
 
     try:
@@ -145,10 +161,11 @@ def _with_one_dictionary(group: Any) -> list[Any]:
 
 
 def _encodings(group: Any) -> dict[str, Any]:
-    """Return the writer's options for a file that begins with this row group, or with None.
+    """Choose options for the Parquet writer by looking at the file's first row group, which is None
+    for an empty file.
 
-    By default it builds a dictionary even of values that never repeat, which costs time and space.
-    Small decimals are stored as integers, as Spark and DuckDB do, which is faster too.
+    Dictionary encoding is only used for columns whose values repeat, since otherwise it costs time
+    and space. Small decimals are stored as integers, as Spark and DuckDB do, which is faster too.
     """
     from pyarrow import __version__, types
 
@@ -168,18 +185,21 @@ def _encodings(group: Any) -> dict[str, Any]:
 
 
 def has_schema(columns: Columns) -> bool:
-    """Return whether these are the columns of a file of tables."""
+    """Return whether these columns are those of a file written from Arrow tables, whose types were
+    given and not inferred from values."""
     return isinstance(columns[0][1], bytes)
 
 
 def read_layout(path: str) -> tuple[Columns, bool, bool]:
-    """Return the columns of a file, whether it has rows, and whether it lacks plain ones."""
+    """Return the columns of a Parquet output file, whether it has rows, and whether it is final,
+    that is, has no intermediate rows appended."""
     file = _File(path)
     return *file.layout(), not file.rows_bytes
 
 
 def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
-    """Write a file with these columns, and without its plain rows."""
+    """Write a copy of the Parquet file at `path` that has these `columns`, and no intermediate rows
+    appended."""
     file, columns = _File(path), _restored(columns)
     with open(copy, "wb") as target:
         if file.layout()[0] == columns:
@@ -195,7 +215,8 @@ def rewrite(path: str, copy: str, columns: Columns, compression: str) -> None:
 
 
 def _restored(columns: Columns) -> Columns:
-    """Return columns whose nested kinds may have arrived in a message, as plain tuples."""
+    """Rebuild the `Nested` types in a list of columns. They arrive as plain tuples if the columns
+    were sent in a message."""
     return tuple(
         (name, kind if isinstance(kind, str | bytes) else Nested(kind[0], _restored(kind[1])))
         for name, kind in columns
@@ -209,7 +230,8 @@ def read_rows(source: BinaryIO) -> Iterator[Row]:
 
 
 class _File:
-    """A result of `write_table`."""
+    """Reader of an unpublished Parquet output file, which may have its rows appended once more in
+    their intermediate form."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -245,7 +267,8 @@ class _File:
                 yield file.read_row_group(group, use_threads=False)
 
     def batches(self, names: list[str] | None = None) -> Iterator[list[Row]]:
-        """Yield the rows as they were before they were written; at least these columns."""
+        """Yield lists of the file's rows, with the values that they had before they were converted
+        to Parquet. If `names` is given, other columns may be missing."""
         with open(self._path, "rb") as file:
             if not self.rows_bytes:
                 yield from _read_batches(file, names)
@@ -256,14 +279,19 @@ class _File:
                 yield [row for _, row in decode_pairs(lines)]
 
     def copy_table(self, target: BinaryIO) -> None:
-        """Write the Parquet file without the plain rows."""
+        """Copy only the Parquet data to `target`, without the intermediate rows that may be
+        appended to it."""
         with open(self._path, "rb") as file:
             while data := file.read(min(BATCH_BYTES, self._table_bytes - file.tell())):
                 target.write(data)
 
 
 def common_columns(layouts: dict[int, Columns], fetch: Callable[[int], str]) -> Columns:
-    """Return the columns that one file with the rows of all would have. Raises JobFailed."""
+    """Return the columns that a single Parquet file would have if it held the rows of all these
+    files.
+
+    `fetch(index)` returns the path of a file whose values must be inspected. Raises JobFailed.
+    """
     if any(map(has_schema, layouts.values())):
         from engine.mapreduce.outputs.arrow_types import common_schema
 

@@ -1,10 +1,12 @@
-"""Types of the columns of a Parquet output: declared ones, and those that hold given values.
+"""Types of the columns of a Parquet output: either declared in `output_columns`, or inferred from
+the values.
 
 A column's type is called its *kind* here, and a value that is ready for a column a *cell*. Every
 cell fits into "str", so a column of mixed values becomes text. `docs/jobs/parquet.md` has the
 rules.
 
-Only functions about Arrow's types import pyarrow, so a coordinator forks its workers without.
+pyarrow is imported only inside the functions that need it, so that a coordinator can fork its
+workers before pyarrow starts threads.
 """
 
 from __future__ import annotations
@@ -30,29 +32,36 @@ from engine.mapreduce.outputs.output_rows import (
 from engine.record import Record
 
 DECIMAL_DIGITS, DECIMAL_SCALE = 38, 18
-"""Precision of decimals, which is the one that Spark gives to those of Python."""
+"""Total digits, and digits after the point, of a decimal column. Spark uses the same for Python's
+`Decimal`."""
 DEPTH_MAX = 24
-"""Dicts that are nested more deeply are JSON, since readers limit the depth of a schema."""
+"""Nesting depth up to which dicts become structs or maps. Deeper ones are written as JSON, since
+readers limit the depth of a schema."""
 
 
 class Nested(Record):
-    """The kind of a list, a map or a struct."""
+    """The type of a Parquet column that holds lists, maps or structs. `shape` is "list", "map" or
+    "struct"."""
 
     shape: str
     parts: tuple[tuple[str, Any], ...]
-    """Name and kind of each field; a list has "item", and a map "key" and "value"."""
+    """Name and type of each field of a struct. A list has the one part "item", and a map has "key"
+    and "value"."""
 
 
 Kind = str | Nested
-"""A text is a key of `_arrow_types`."""
+"""The type of a Parquet column: a `Nested` one, or a name such as "int" or "str", which
+`_arrow_types` maps to Arrow's type."""
 
 _UTC = "datetime in UTC"
 _NUMBERS = ("int", "Decimal", "float")
 _NARROW_KINDS = {f"{sign}int{bits}": "int" for sign in ("", "u") for bits in (8, 16, 32)}
-"""Dtypes that the items of NumPy's arrays keep, and their kinds among other values."""
+"""NumPy dtypes that a column keeps if all its values come from arrays of that dtype. Each is mapped
+to the wider type that it becomes when mixed with other values."""
 _NARROW_KINDS["float32"] = "float"
 _EMPTY_MAP = Nested("map", (("key", "str"), ("value", "null")))
-"""Kind of dicts that are all empty; Parquet has no struct without fields."""
+"""The column type for dicts that are all empty. It is a map, since Parquet has no struct without
+fields."""
 _DAYS_MAX = (1 << 63) // (86_400 * 10**6) - 1
 FIXED_KINDS: dict[type, str] = {
     NoneType: "null",
@@ -62,7 +71,8 @@ FIXED_KINDS: dict[type, str] = {
     bytes: "bytes",
     date: "date",
 }
-"""Types whose values are cells, and all have one kind."""
+"""The Python types whose values need no conversion and always get the same column type, each with
+the name of that type."""
 _CELL_TYPES = frozenset((*FIXED_KINDS, int, Decimal, datetime, time, timedelta))
 _DECLARED_KINDS = FIXED_KINDS | {
     int: "int",
@@ -99,7 +109,7 @@ def _arrow_types() -> dict[str, Any]:
 
 
 def arrow_type(kind: Kind) -> Any:
-    """Return the type of pyarrow for a kind."""
+    """Convert a column type of this module, such as "int" or a `Nested`, to pyarrow's type."""
     import pyarrow
 
     if isinstance(kind, str):
@@ -111,7 +121,8 @@ def arrow_type(kind: Kind) -> Any:
 
 
 def kind_of_arrow_type(found: Any) -> Kind:
-    """Return the kind for a result of `arrow_type`."""
+    """Convert a type of pyarrow back to a column type of this module. It is the inverse of
+    `arrow_type`."""
     from pyarrow import types
 
     if types.is_struct(found):
@@ -133,7 +144,8 @@ def _map_of(key: Kind, value: Kind) -> Nested:
 
 @cache
 def converter(kind: Kind) -> Callable[[Any], Any] | None:
-    """Return the function that makes a cell acceptable to pyarrow, or None if it is already."""
+    """Return the function that prepares a value for a pyarrow array of the column type `kind`, or
+    None if values need no preparation."""
     if isinstance(kind, str):
         convert = _CONVERSIONS.get(kind)
         if convert is None:
@@ -172,7 +184,11 @@ _CONVERSIONS: dict[str, Callable[[Any], Any]] = {
 
 
 def to_cell(value: Any, structs: bool, depth: int = 0) -> Any:
-    """Return a value as a cell. Without `structs`, dicts of the job's own become JSON."""
+    """Convert a value of a job to the plain Python types that can be stored in a Parquet column.
+
+    Dicts and dataclasses become structs or maps if `structs` is true, and otherwise JSON text.
+    Structs and maps that were read from Parquet stay what they are.
+    """
     cls: type = type(value)
     if cls in _CELL_TYPES:
         return value
@@ -208,7 +224,8 @@ def _fields_of(dataclass: Any) -> dict[str, Any]:
 
 
 def _scalar_kind(cell: Any) -> str:
-    """Return the narrowest kind that holds a cell; "text" if only its text does."""
+    """Return the name of the narrowest column type that holds a single value, or "text" if the
+    value can only be stored as text."""
     if (kind := FIXED_KINDS.get(type(cell))) is not None:
         return kind
     if type(cell) is int and -(1 << 63) <= cell < 1 << 63:
@@ -234,7 +251,8 @@ def _fits_decimal(number: Decimal) -> bool:
 
 
 def _fits_float(number: int | Decimal) -> bool:
-    """Return whether a double has the value of a number, or the digits of a Decimal."""
+    """Return whether a number can be stored as a float without loss. For a `Decimal`, it is enough
+    that the float prints with the same digits."""
     if len(str(number)) <= 15:  # a double keeps that many digits
         return True
     near = float(number)
@@ -247,7 +265,8 @@ def _fits_float(number: int | Decimal) -> bool:
 
 
 def declared_kinds(job: JobOrClass) -> dict[str, Kind]:
-    """Return the kinds in `output_columns`, by name. Raises UsageError for an unknown type."""
+    """Return the column types that a job declares in `output_columns`, by column name. Raises
+    UsageError for an unsupported type."""
     columns = job.output_columns.items() if isinstance(job.output_columns, Mapping) else ()
     kinds = {}
     for name, declared in columns:
@@ -268,7 +287,8 @@ def writes_structs(job: JobOrClass) -> bool:
 
 
 def _declared_kind(declared: Any, structs: bool, depth: int) -> Kind:
-    """Return the kind of a type. Raises TypeError, or NameError for an unknown annotation."""
+    """Convert a Python type from `output_columns`, such as `list[int]`, to a column type. Raises
+    TypeError, or NameError for an unknown annotation."""
     origin = get_origin(declared) or declared
     inner = [one for one in get_args(declared) if one not in (NoneType, ...)]
     if origin in (Union, UnionType) and len(inner) == 1:
@@ -295,11 +315,12 @@ def _declared_kind(declared: Any, structs: bool, depth: int) -> Kind:
 
 
 class Misfit(Exception):
-    """A value does not have its declared kind."""
+    """Raised if a value does not fit the type that `output_columns` declares for its column."""
 
 
 def to_declared_cell(value: Any, kind: Kind) -> Any:
-    """Return a value as a cell of exactly this kind. Raises Misfit, TypeError and ValueError."""
+    """Convert a value so that it has exactly the declared column type `kind`. Raises Misfit,
+    TypeError or ValueError if it does not fit."""
     if type(value) not in _CELL_TYPES:
         value = array_items(value) if is_array(value) else python_scalar(value)
     if value is None:
@@ -335,7 +356,7 @@ def _has_dicts(kind: Kind) -> bool:
 
 
 def describe(kind: Kind) -> str:
-    """Return a kind for messages."""
+    """Return a column type as text for error messages, such as "list int"."""
     if isinstance(kind, str):
         return kind
     if kind.shape == "struct":
@@ -347,23 +368,29 @@ def describe(kind: Kind) -> str:
 
 
 class Profile:
-    """Summary of the cells of a column. It gives the column's kind in any order of them."""
+    """Collects facts about the values of one column, to infer its type. The result does not depend
+    on the order of the values."""
 
     def __init__(self) -> None:
         self._seen: set[str] = set()
-        """Kinds of single values, shapes of nested ones, and "empty" for an empty dict."""
+        """What has occurred in the column: type names of single values, "list", "map" or "struct"
+        for nested ones, and "empty" for an empty dict."""
         self._lossy: set[str] = set()
-        """Kinds of numbers that would change one of the cells."""
+        """The numeric types, "float" and "Decimal", that cannot hold one of the column's values
+        exactly."""
         self._parts: dict[str, dict[str, Profile]] = {}
-        """Profiles of the parts of nested values, by the shape of these values."""
+        """For nested values: the profile of each field or item, by shape ("list", "map" or
+        "struct") and then by name."""
         self._orders: set[tuple[str, ...]] = set()
-        """Up to two different lists of the fields of structs."""
+        """Up to two different lists of field names that structs in the column had. If there is only
+        one, its order is kept; otherwise the fields are sorted."""
         self._dtypes: set[str] = set()
-        """Dtypes of the arrays whose items the cells are, and "" for other cells."""
+        """The dtypes of the NumPy arrays that the column's values came from, with "" for values
+        that came from no array."""
         self._has_nanoseconds = False
 
     def add_kind(self, kind: Kind) -> None:
-        """Make the result at least as wide as a kind."""
+        """Widen the inferred type so that it also holds values of the type `kind`."""
         if kind == _EMPTY_MAP:
             self._seen.add("empty")
         elif isinstance(kind, Nested):
@@ -376,7 +403,8 @@ class Profile:
             self._dtypes.add(kind if kind in _NARROW_KINDS else "")
 
     def add(self, cells: list[Any], dtype: str = "") -> None:
-        """Add cells. Raises JobFailed if structs have too many fields."""
+        """Take these values of the column into account. `dtype` is that of the NumPy array that
+        they came from, if any. Raises JobFailed if structs have too many fields."""
         classes = set(map(type, cells))
         for cls in classes - {NoneType}:
             self._dtypes.add(dtype)
@@ -436,7 +464,7 @@ class Profile:
         return self._parts.setdefault(shape, {}).setdefault(name, Profile())
 
     def kind(self) -> Kind:
-        """Return the narrowest kind that holds all cells."""
+        """Return the narrowest column type that holds all values seen so far."""
         seen = self._seen
         if not seen or seen == {"empty"}:
             return _EMPTY_MAP if seen else "null"
@@ -457,13 +485,15 @@ class Profile:
         return next(iter(seen)) if len(seen) == 1 and "text" not in seen else "str"
 
     def loses_nanoseconds(self) -> bool:
-        """Return whether a cell has nanoseconds that its kind lacks."""
+        """Return whether a time in the column has nanoseconds that the inferred type would cut
+        off."""
         parts = (part for shape in self._parts.values() for part in shape.values())
         has_some = self._has_nanoseconds or any(part.loses_nanoseconds() for part in parts)
         return has_some and self.kind() != "str"
 
     def is_reversible(self) -> bool:
-        """Return whether the cells can be read back from their column just as they are."""
+        """Return whether reading the column back from Parquet would give exactly the original
+        values."""
         if self._seen == {"list"}:
             return self._parts["list"]["item"].is_reversible()
         changed = {"Decimal", _UTC, "text", "empty", *self._parts}

@@ -19,8 +19,11 @@ from engine.kernels.shuffle_values import ParquetMap, ParquetStruct
 from engine.mapreduce.outputs.output_rows import exact_seconds
 
 ON_CUT: ContextVar[Callable[[Any], None] | None] = ContextVar("on_cut", default=None)
-"""Function that gets the type of each array whose values lose nanoseconds. While there is one,
-timestamps and durations keep them, if pandas is installed."""
+"""Optional callback that is called with the type of each array whose nanoseconds are lost in the
+conversion to Python.
+
+While it is set, timestamps and durations keep their nanoseconds if pandas is installed.
+"""
 
 
 def ipc_bytes(table: Any) -> bytes:
@@ -33,12 +36,17 @@ def ipc_bytes(table: Any) -> bytes:
 
 
 def rows_of(batch: Any) -> list[dict[str, Any]]:
-    """Return the rows of a batch. Raises ValueError or OverflowError for values beyond Python's."""
+    """Convert an Arrow batch to a list of dicts. Raises ValueError or OverflowError for values that
+    Python's types cannot hold, such as the year 10000."""
     return _zip_fields(dict, batch.schema.names, batch.columns, batch.num_rows, False)
 
 
 def values_of(array: Any, for_text: bool = False) -> list[Any]:
-    """Return the values of an array. `for_text`: those with nanoseconds are in their JSON form."""
+    """Convert an Arrow array to a list of Python values.
+
+    With `for_text`, times that have nanoseconds are returned in the form in which JSON output shows
+    them, so that no digit is lost.
+    """
     import pyarrow
     from pyarrow import types
 
@@ -94,7 +102,7 @@ def _zip_fields(
 
 
 def numbered(names: list[str]) -> list[str]:
-    """Return the names with `a_2` for a second `a`, as in the header of CSV."""
+    """Make column names unique: a second `a` becomes `a_2`, as in the header of a CSV input."""
     result: dict[str, None] = {}
     for name in names:
         unique, number = name, 1
@@ -129,7 +137,8 @@ def _lists_of(array: Any, for_text: bool) -> list[Any]:
 
 
 def _times_of(array: Any, for_text: bool) -> list[Any]:
-    """Return the values of an array of nanoseconds."""
+    """Convert an Arrow array of timestamps, times or durations in nanoseconds to a list of Python
+    values."""
     values, on_cut = values_of(_in_microseconds(array)), ON_CUT.get()
     counts = array.view("int64").to_pylist() if for_text or on_cut else ()
     if for_text:

@@ -17,11 +17,14 @@ from engine.mapreduce.outputs.output_rows import cell_text, to_json
 DIGITS_MAX = 15
 """Significant digits that a spreadsheet keeps."""
 FORMULA_TEXT_MAX = 3500
-"""Characters of text in one formula. Excel allows 8,192, where quotes and emoji count twice."""
+"""Longest text that is protected by writing it as a formula. Excel allows a formula 8,192
+characters, where quotes and emoji count twice."""
 _LITERAL_MAX = 120
-"""Characters of one string in a formula. Excel allows 255."""
+"""Length of each string literal in a formula; longer text is split and joined with `&`. Excel
+allows 255 characters."""
 _DATE_MAX = 64
-"""Text that begins with a letter and is longer than this is no date in any language."""
+"""Length above which a text that begins with a letter cannot be a date in any language, and so
+needs no protection."""
 _is_boolean = re.compile(
     "(true|false|wahr|falsch|vrai|faux|verdadei?ro|vero|falso|(on)?waar|san[td]|falskt?|u?sann"
     r"|(epä)?tosi|prawda|fałsz|(ne)?pravda|igaz|hamis|doğru|yanliş|истина|ложь)\s*$",
@@ -33,7 +36,8 @@ _literals = re.compile(r'"((?:[^"]|"")*)"').findall
 
 
 def spreadsheet_cell(value: Any) -> str:
-    """Return the cell of a value. Numbers, booleans and dates are left for the reader to parse."""
+    """Return the CSV cell for a value with `--spreadsheet`. Text is protected from conversion.
+    Numbers, booleans and dates are written plainly, so that the spreadsheet parses them."""
     if type(value) is str:
         return protect_text(value)
     plain, text = to_json(value), cell_text(value)
@@ -57,12 +61,13 @@ def protect_text(text: str) -> str:
 
 
 def _may_be_value(text: str) -> bool:
-    """Return whether text that begins with a letter may be parsed, like `SEPT2` or `TRUE`."""
+    """Return whether a spreadsheet might convert a text that begins with a letter to a date or a
+    boolean, as it does with `SEPT2` or `TRUE`."""
     return len(text) <= _DATE_MAX and bool(_has_digit(text) or _is_boolean(text))
 
 
 def restore_text(cell: str) -> str:
-    """Return the cell as plain CSV has it."""
+    """Undo `protect_text`: return the original text of a cell such as `="007"`."""
     if cell.startswith("="):
         return "".join(piece.replace('""', '"') for piece in _literals(cell))
     return cell.removeprefix("'")

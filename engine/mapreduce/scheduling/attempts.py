@@ -9,8 +9,9 @@ A task with speculative copies has several current attempts. When one is accepte
 *superseded*. They stay current, so that the timeouts of their workers still apply, but their
 reports are rejected. Current attempts that are not superseded are *live*.
 
-The attempt that finds the end of a stream takes over the free splits after it, which are empty.
-They are accepted with it, or become free with it.
+A stream, such as a compressed file, gets more splits than it needs, since its length is not known.
+The attempt that finds its end takes over the free splits after that, which are empty. They are
+accepted together with that attempt, or become free again if it fails.
 """
 
 from __future__ import annotations
@@ -41,9 +42,11 @@ class WorkerState:
     """State of a worker process in the scheduler.
 
     `in_flight` has the attempts that were sent and not yet reported. `uncommitted` has those whose
-    splits are in the worker's table, which are lost if it dies. `dead`: exited or killed; its
-    number is never used again. `unreachable`: a joined worker that disconnected or exceeded its
-    lease; it has no attempts until it sends a message or makes progress.
+    splits are mapped but only in the worker's memory, and are lost if it dies.
+
+    A worker is `dead` once it has exited or was killed; its number is never used again. It is
+    `unreachable` if it joined by itself and has disconnected or exceeded its lease. It then gets no
+    attempts until it sends a message or makes progress.
     """
 
     def __init__(self, node: int, supervised: bool, now: Nanos) -> None:
@@ -54,30 +57,36 @@ class WorkerState:
         self.dead = False
         self.unreachable = False
         self.unreachable_since: Nanos | None = None
-        """Time at which its lease expired; None if it disconnected."""
+        """Time at which the worker's lease expired; None if it has not, or if the worker is
+        unreachable because it disconnected."""
         self.in_flight: list[int] = []
         self.uncommitted: list[int] = []
         self.preferred_split = -1
-        """The split that follows the last one it was given."""
+        """The split that follows the last one that this worker was given. It gets that one next if
+        possible, so that it reads sequentially."""
         self.last_chunk = -1
-        """The last chunk of a stream that it was asked to decode; see `stream_router`."""
+        """The last chunk of a stream, such as a compressed file, that this worker was asked to
+        decode; see `stream_router`."""
         self.rewind_attempt = 0
-        """The last attempt for which it has to decode a stream from the beginning."""
+        """The latest attempt for which this worker has to decode a stream from its beginning in
+        order to reach its chunk."""
         self.last_attempt = 0
-        """The last attempt that was sent to it."""
+        """Number of the last attempt that was sent to this worker."""
         self.teardown_after = 0
-        """The worker's `last_attempt` when it was last sent a `TearDown`."""
+        """The value that `last_attempt` had when the worker was last sent `TearDown`. If the two
+        differ, the worker has had tasks since then, and needs another one."""
         self.owes_teardown = False
-        """Set until it has answered that message."""
+        """True from the time that the worker is sent `TearDown` until it has answered."""
         self.commit_requested = False
-        """Set when it got a `Commit`, until it gets a new task."""
+        """True from the time that the worker is sent `Commit` until it gets a new task."""
         self.has_revoked_splits = False
-        """Set if its table may hold splits that were revoked. They must be committed (and rejected)
-        before it gets new ones."""
+        """True if the worker's table may still hold splits that were taken away from it. Before it
+        gets new ones, it must empty the table with a commit, which is then rejected."""
         self.contested = False
-        """Set while it has a copy or a task that was copied. It gets no other task meanwhile."""
+        """True while the worker runs a task that another worker runs too, as the original or as the
+        backup copy. It gets no other task meanwhile."""
         self.slow_since: Nanos | None = None
-        """Time since which it is known to be a straggler."""
+        """Time at which the worker was found to be a straggler; None if it is not one."""
         self.started_at = self.last_progress_at = self.record_started_at = now
         self.position = (0,) * progress.PAGE_WORDS
         self.current_record: tuple[int, int, int] = (0, 0, 0)
@@ -105,10 +114,11 @@ class WorkerState:
         return progress.is_timed(self.position)
 
     def on_progress(self, now: Nanos, position: tuple[int, ...]) -> None:
-        """Store a changed progress page.
+        """Store new contents of the worker's progress page, and restart its lease and its record
+        timer if they show progress.
 
-        The heartbeat of an idle worker does not count as progress, since the task that was sent to
-        it must have been lost.
+        A change in only the update counter of an idle worker does not count. If such a worker was
+        sent a task, the message must have been lost, and its lease should expire.
         """
         rest = slice(progress.UPDATES + 1, None)
         if position[progress.PHASE] != progress.IDLE or position[rest] != self.position[rest]:
@@ -136,20 +146,23 @@ class AttemptTable:
         """Number of attempts by outcome; "stale" counts reports of attempts that were not current.
         """
         self.copies = 0
-        """Number of attempts that were started while their task had a live one."""
+        """Number of backup copies started so far: attempts for a task that another worker was
+        already running."""
         self.partition_of: dict[int, int] = {}
-        """Partition of each attempt to reduce, past ones included."""
+        """Maps the number of each reduce attempt, running or past, to its partition."""
         self.decoding: set[int] = set()
-        """Current attempts that only put their chunk into the buffer."""
+        """The running attempts that only decode a chunk of a stream for another worker, and do not
+        map it."""
         self.empty_splits: dict[int, list[int]] = {}
-        """The splits that live attempts have taken over, by attempt."""
+        """For each attempt that has found the end of a stream: the empty splits after that end,
+        which will be accepted together with it."""
         self._live: dict[tuple[str, int], list[Attempt]] = {}
         self.free_splits = SplitQueue(len(job_state.run_of))
         for task, run in enumerate(job_state.run_of):
             if run:
                 self.free_splits.remove(task)
         self.free_partitions = sorted(set(range(job_state.partitions)) - job_state.outputs.keys())
-        """A heap."""
+        """Heap of the partitions that are neither reduced nor being reduced."""
         self._last_number = job_state.epoch << EPOCH_BITS
 
     def start(self, worker: WorkerState, kind: str, item: int) -> int:
@@ -168,18 +181,20 @@ class AttemptTable:
         return self._last_number
 
     def find_owned(self, worker: WorkerState | None, number: int, kind: str) -> Attempt | None:
-        """Return the attempt if it is current, of this kind, and belongs to this worker."""
+        """Return the attempt with this number if it has not ended, is of this kind, and was sent to
+        this worker. Otherwise return None."""
         attempt = self.current.get(number)
         if attempt is None or worker is None or attempt.node != worker.node:
             return None
         return attempt if attempt.kind == kind else None
 
     def find_live(self, worker: WorkerState | None, number: int, kind: str) -> Attempt | None:
-        """Return the attempt if this worker's report of it can be accepted."""
+        """Return the attempt with this number if this worker's report of it can be accepted: the
+        worker owns it, and no other copy has won. Otherwise return None."""
         return None if number in self.superseded else self.find_owned(worker, number, kind)
 
     def live_attempts(self, kind: str, item: int) -> list[Attempt]:
-        """Return the live attempts of a task, oldest first."""
+        """Return the running attempts of a task that can still win, oldest first."""
         return list(self._live.get((kind, item), ()))
 
     def current_attempt(self, worker: WorkerState) -> Attempt | None:
@@ -191,14 +206,15 @@ class AttemptTable:
         return self.current.get(number)
 
     def complete_decoding(self, worker: WorkerState, number: int) -> bool:
-        """End an attempt to decode; return whether its split is free now."""
+        """End an attempt that has only decoded a chunk for other workers. Return whether that
+        chunk's split is now free to be mapped."""
         task, was_live = self.current[number].item, number not in self.superseded
         self.fail(worker, number, "")
         return was_live and task in self.free_splits
 
     def complete(self, worker: WorkerState, number: int) -> int:
-        """End a live attempt successfully, and supersede the others of its task; return its split
-        or partition."""
+        """Accept an attempt, and mark other copies of its task as superseded, so that their reports
+        will be rejected. Return the number of its split or partition."""
         attempt = self.current[number]
         for rival in self.live_attempts(attempt.kind, attempt.item):
             if rival != attempt:
@@ -207,7 +223,11 @@ class AttemptTable:
         return self._end(worker, number, "committed").item
 
     def _reported_with(self, attempt: Attempt) -> list[Attempt]:
-        """Return the live attempts that may be in one report with this one, itself included."""
+        """Return the attempts that lose if this one loses, including itself.
+
+        For a map attempt, these are all map attempts of its worker that can still win, since one
+        run file holds them and is rejected as a whole.
+        """
         if attempt.kind == REDUCE:
             return [attempt]
         live = (one for one in self.current.values() if one.number not in self.superseded)
@@ -219,7 +239,8 @@ class AttemptTable:
         self._release_if_abandoned(attempt)
 
     def fail(self, worker: WorkerState, number: int, outcome: str) -> None:
-        """End a current attempt without success, and free its task if it was the last live one."""
+        """End an attempt without success. Its task becomes free again, unless another copy of it is
+        still running or has won."""
         was_live = number not in self.superseded
         attempt = self._end(worker, number, outcome)
         if was_live:
@@ -230,7 +251,8 @@ class AttemptTable:
             self.release(attempt.kind, attempt.item)
 
     def release(self, kind: str, item: int) -> None:
-        """Make a split or partition free. It must have no live attempt."""
+        """Make a split or partition available to be assigned again. No attempt that can still win
+        may be running for it."""
         if kind == REDUCE:
             heappush(self.free_partitions, item)
         else:
@@ -255,7 +277,7 @@ class AttemptTable:
         return attempt
 
     def _retire(self, attempt: Attempt, outcome: str) -> None:
-        """Remove an attempt from the live ones, and count its outcome."""
+        """Remove an attempt from those that can still win, and count its outcome."""
         task = attempt.kind, attempt.item
         self._live[task].remove(attempt)
         if not self._live[task]:

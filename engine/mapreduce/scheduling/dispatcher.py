@@ -3,10 +3,11 @@
 *Speculative execution.* When no task is free and a worker is idle, it gets a copy of a task whose
 attempts are all on stragglers (see `stragglers`). The first report wins (see `attempts`).
 
-A run is accepted or rejected as a whole, which has two consequences. A worker gets a copy only with
-an empty table, and no other task until it has reported the copy, so a copy that loses takes no
-other work with it. And a copy that wins makes all uncommitted splits of the straggler worthless, so
-the more of them it has, the longer it must have been slow before any of them is copied.
+A run file is accepted or rejected as a whole, which has two consequences. First, a worker gets a
+copy only if its table is empty, and no other task until it has reported the copy. So a copy that
+loses takes no other work with it. Second, a copy that wins makes all uncommitted splits of the
+straggler worthless. So the more of these it has, the longer it must have been slow before any of
+them is copied.
 """
 
 from __future__ import annotations
@@ -28,15 +29,20 @@ IN_FLIGHT_MAX = 2
 """Splits in flight per worker, so that the next one is there when one is done. With more, more work
 would be lost when a worker dies, and the last workers would finish later."""
 TAIL_SPLITS = 2
-"""With this many free splits per worker or fewer, each worker has only one in flight, so that no
-split waits at one worker while another worker is idle."""
+"""Marks the end of the map phase: with this many free splits per worker or fewer, each worker gets
+only one at a time. So no split waits at a busy worker while another worker is idle."""
 WAITS_PER_LEASE = 10
-"""A worker that waits for chunks commits after this part of its lease, which then cannot expire."""
+"""A worker that is waiting for chunks of a stream is asked to commit after its lease divided by
+this. So the lease does not expire while it waits with uncommitted splits."""
 SLACK_GROWTH = 0.05
-"""Splits may be uneven, so the slack is halved when a worker has run out of them. It grows back by
-this part of its limit while every worker reads one split."""
+"""Rate at which `Dispatcher.slack`, the time for which reports may stay unread, recovers.
+
+The slack is halved whenever a worker has run out of splits. It grows back by this fraction of its
+limit in the time in which every worker reads one split.
+"""
 COPIES_MAX = 3
-"""Copies of one task at a time. A further one starts only if the last one is on a straggler too."""
+"""Maximum number of backup copies of one task at a time. A further copy starts only if all earlier
+ones are on stragglers too."""
 
 
 class Dispatcher:
@@ -53,9 +59,11 @@ class Dispatcher:
         self._first_started_at: Nanos | None = None
         self._scanned = 0
         self._time_per_split: Nanos = 0
-        """Time in which all workers together read one split."""
+        """Average time between two finished splits in the whole job, that is, with all workers
+        together."""
         self._scanned_at: deque[Nanos] = deque(maxlen=config.workers + 1)
-        """Times of the last reports of splits; they span the time that a worker needs for one."""
+        """Times at which the latest splits were reported, one more than there are workers. So the
+        first and the last are about as far apart as one worker needs for a split."""
         self.slack: Nanos = 0
         """Time for which reports may stay unread, because every worker has its next split."""
         self._slack_share = 1.0
@@ -90,7 +98,12 @@ class Dispatcher:
         return earliest(self.stragglers.probe_at, self._commit_at, resume_at)
 
     def on_scanned(self, now: Nanos, report: messages.Scanned) -> None:
-        """Update the speed of the job with a split that a worker has read, and end its stream."""
+        """Handle a worker's report that it has mapped a split, and update the estimates of the
+        job's speed.
+
+        If the split was the end of a stream, the remaining splits of that stream are known to be
+        empty, and are assigned to no worker.
+        """
         self._scanned += 1
         self._scanned_at.append(now)
         growth = SLACK_GROWTH / max(1, self._config.workers)
@@ -106,7 +119,11 @@ class Dispatcher:
                 self._outbox.delete_file(self.router.buffered.pop(chunk))
 
     def on_decoded(self, worker: WorkerState | None, report: messages.Decoded) -> None:
-        """Put a chunk into the buffer, unless it has gone to another worker meanwhile."""
+        """Handle a worker's report that it has saved a decoded chunk in a file.
+
+        The file is kept for the worker that will map the chunk, or deleted if the chunk was
+        assigned to another worker meanwhile.
+        """
         attempts = self._attempts
         attempt = attempts.find_owned(worker, report.attempt, MAP)
         if worker and attempt and attempts.complete_decoding(worker, attempt.number):
@@ -115,9 +132,12 @@ class Dispatcher:
             self._outbox.delete_file(report.path)
 
     def _slack(self, usable: list[WorkerState], split_time: Nanos) -> Nanos:
-        """Return half the time of a split, less for few workers, and 0 if a worker might wait.
+        """Return how long the coordinator may leave reports unread without a worker running out of
+        tasks.
 
-        The reader of a stream needs far less for its tasks than the other workers.
+        That is up to half the time of a split, and less with few workers. It is 0 unless every
+        worker has its next split already. It is also 0 for a job with streams, since a worker that
+        only decodes finishes its tasks much sooner than the others.
         """
         count = len(usable)
         if count <= 2 or count < self._config.workers or self._config.streams:
@@ -128,7 +148,11 @@ class Dispatcher:
         return int(self._slack_share * split_time * (count - 2) / (2 * count))
 
     def _request_commits(self, waiting: list[WorkerState]) -> None:
-        """Let workers without a task commit, but not after each chunk for which they must wait."""
+        """Send `Commit` to workers that have uncommitted splits and no task.
+
+        If a worker is only waiting for the next chunk of a stream, the commit is delayed, so that
+        it does not commit after every chunk.
+        """
         self._commit_at = None
         for worker in waiting:
             if not worker.uncommitted or worker.commit_requested:
@@ -164,7 +188,8 @@ class Dispatcher:
     # --- copies ----------------------------------------------------------------------------------
 
     def _to_copy(self, usable: list[WorkerState], can_reduce: bool) -> Iterator[Attempt]:
-        """Yield an attempt of each task that needs a copy, which must start before the next."""
+        """Yield an attempt of each task that should get a backup copy, because all its attempts are
+        on stragglers. The caller must start each copy before it asks for the next."""
         overdue = [worker for worker in usable if self._is_overdue(worker)]
         nodes = {worker.node for worker in overdue}
         for worker in overdue:
@@ -178,10 +203,11 @@ class Dispatcher:
                     yield attempt
 
     def _worth_copying(self, worker: WorkerState) -> list[Attempt]:
-        """Return the live attempts of a straggler, but only its first chunk of each stream.
+        """Return the attempts of a straggler that are worth a backup copy: all that can still win,
+        but of each stream only the first chunk.
 
-        Each copy decodes its stream from the beginning. When that of the first chunk wins, the
-        later ones are free, and its worker is their reader.
+        A copy has to decode its stream from the beginning. If the copy of the first chunk wins, the
+        later chunks become free, and the winner is already positioned to decode them.
         """
         attempts, stream_of = self._attempts, self.router.stream_of
         numbers = worker.in_flight + worker.uncommitted
@@ -192,8 +218,8 @@ class Dispatcher:
         return [one for one in live if one.kind != MAP or one.item not in later]
 
     def _is_overdue(self, worker: WorkerState) -> bool:
-        """Return whether a worker has been slow for half the time that it takes to read its
-        uncommitted splits again."""
+        """Return whether a straggler has been slow for long enough to copy its tasks: half the time
+        that it would take to map its uncommitted splits again."""
         patience = len(worker.uncommitted) * self._time_per_split // 2
         return worker.slow_since is not None and self._now >= worker.slow_since + patience
 

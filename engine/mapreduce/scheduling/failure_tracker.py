@@ -3,14 +3,14 @@
 If a worker is killed from outside (SIGKILL, SIGTERM), its input is probably not the cause: its task
 is retried, up to `DEATHS_MAX` times. If a crash (such as SIGSEGV) happens `CRASHES_MAX` times at
 the same record, that record is the cause. The same is true of an exit (`os._exit`, or `exit` in a C
-library) that happens `EXITS_MAX` times in a row at the same record. A record is one of `map`, or a
-key of `reduce`.
+library) that happens `EXITS_MAX` times in a row at the same record. "Record" here means a record of
+`map` or a key of `reduce`.
 
-A record that takes all memory gets its workers killed by SIGKILL. But a slow record is also where
-random kills land, and the signal does not show its sender. So such a record is skipped only when
-its task would otherwise fail, and only after a control experiment: no task starts for twice the
-time that `KILLS_BEFORE_PAUSE` kills have taken. Random kills go on meanwhile and hit an idle
-worker; those for memory stop, and come back with the record.
+A record that takes all memory gets its workers killed by SIGKILL. But random kills also tend to hit
+a slow record, and the signal does not show its sender. So such a record is skipped only when its
+task would otherwise fail, and only after a control experiment: no task starts for twice the time
+that `KILLS_BEFORE_PAUSE` kills have taken. Random kills would go on during that pause, and hit an
+idle worker. Kills for lack of memory would stop, and return with the record.
 """
 
 from __future__ import annotations
@@ -25,25 +25,29 @@ from engine.record import Record
 from engine.sansio import Nanos
 
 DEATHS_MAX = 20
-"""Deaths of workers with the same task before the job fails. Of consecutive exits at one record,
-only the first one counts here."""
+"""Number of workers that may die while they run one task; one more fails the job. If workers exit
+several times in a row at the same record, only the first exit counts here."""
 CRASHES_MAX = 4
-"""Crashes at one record before it counts as bad. Hadoop allows a task as many
-(mapreduce.map.maxattempts), and it is enough to rule out a coincidence with another fault of the
-computer."""
+"""Number of crashes at one record after which the record counts as bad. Hadoop allows a task as
+many attempts (mapreduce.map.maxattempts), and it is enough to rule out a coincidence with another
+fault of the computer."""
 EXITS_MAX = 15
 """Consecutive exits at one record before it counts as bad. A job may exit at random: the crashing
 application of MIT's labs does so in every third call, whatever the record, and must finish all the
 same. The chance of fifteen in a row is one in 14 million; of four it would be one in 81."""
 KILLS_BEFORE_PAUSE = 12
-"""Kills at one record before the control experiment; they measure how often kills come."""
+"""Number of SIGKILLs at one record after which all tasks are paused, to see whether kills go on
+without that record. The intervals between these kills determine the length of the pause."""
 BAD_FILES_MAX = 5
-"""Limit of missing or damaged accepted files per task, during the life of one coordinator. A disk
-that loses more would not keep the output either. Files lost in a power failure do not count, since
-that also ends the coordinator."""
-SPAWN_FAILURES_MAX = 5
-"""Processes in a row that end before they join: the job cannot be imported, or there is no memory.
+"""Number of times that the accepted file of one task may turn out missing or damaged before the job
+fails. A disk that loses more would not keep the output either.
+
+The count starts again with each coordinator, so files that are lost in a power failure do not add
+up.
 """
+SPAWN_FAILURES_MAX = 5
+"""Number of worker processes in a row that may end before they have joined; then the job fails. The
+usual causes are that the job cannot be imported, or that there is no memory."""
 
 # SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGALRM, SIGTERM: sent from outside the process.
 _EXTERNAL_SIGNALS = frozenset({1, 2, 9, 13, 14, 15})
@@ -51,7 +55,7 @@ _SIGKILL = 9
 _SIGNAL_NAMES = {4: "SIGILL", 5: "SIGTRAP", 6: "SIGABRT", 7: "SIGBUS", 8: "SIGFPE", 11: "SIGSEGV"}
 
 TaskKey = tuple[str, int]
-"""(kind, split or partition)"""
+"""Identifies a task: ("map", number of the split) or ("reduce", number of the partition)."""
 
 
 class TrackedTask(Record):
@@ -60,25 +64,30 @@ class TrackedTask(Record):
     kind: str
     item: int
     describe: Callable[[int | None], str]
-    """(one of its records, or None for the whole task) -> text for messages"""
+    """Function that describes a record of the task for messages, given its number. Given None, it
+    describes the whole task."""
 
 
 class _Kills:
-    """The kills of workers at one record."""
+    """The times at which workers were killed by SIGKILL while they processed one particular
+    record."""
 
     def __init__(self) -> None:
         self.times: list[Nanos] = []
         self.pause_ends_at: Nanos | None = None
-        """End of its control experiment; None if there was none, or a kill has refuted it."""
+        """End of the pause that tests whether kills go on without this record. It is None if there
+        was no pause, or if a worker was killed during it, which clears the record."""
 
     def duration(self) -> Nanos:
-        """Return the time that the kills have taken, without long waits of the task in a queue."""
+        """Return the time from the first kill to the last. Unusually long gaps, in which the task
+        probably waited in a queue, are shortened."""
         gaps = sorted(later - earlier for earlier, later in pairwise(self.times))
         return sum(min(gap, 4 * gaps[len(gaps) // 2]) for gap in gaps)
 
 
 def describe_partition(partition: int, record: int | None) -> str:
-    """Return a partition, or one of its keys by its number, for messages."""
+    """Describe a partition for a message to the user. With `record`, describe the key with that
+    number in it."""
     what = f"partition {partition} of the output"
     return what if record is None else f"record {record} of {what}"
 
@@ -93,7 +102,8 @@ def _describe_record(task: TrackedTask, page: Sequence[int]) -> str:
 
 
 def is_crash(code: int) -> bool:
-    """Return whether the exit code (minus the signal) is that of a crash in the process itself."""
+    """Return whether a process has crashed by its own fault, as with SIGSEGV. A negative `code` is
+    the number of the signal."""
     return code < 0 and -code not in _EXTERNAL_SIGNALS
 
 
@@ -110,8 +120,12 @@ def describe_exit(code: int) -> str:
 
 
 class FailureTracker:
-    """Counts deaths and bad files by task, and crashes and exits by record; has the records to
-    skip. The methods `on_…` return the sentence with which the job fails, or "" for a retry."""
+    """Counts the failures of each task and record, and decides whether to retry, to skip the
+    record, or to fail the job.
+
+    The methods `on_…` return the error message with which the job must fail, or "" if the task
+    should be retried.
+    """
 
     def __init__(self, skip_bad: int) -> None:
         self._skip_bad = skip_bad
@@ -119,12 +133,14 @@ class FailureTracker:
         self._bad_files: Counter[TaskKey] = Counter()
         self._crashes: dict[TaskKey, Counter[int]] = {}
         self._exits: dict[TaskKey, tuple[int, int]] = {}
-        """(record of the last exit, number of consecutive exits there)"""
+        """For each task: the record at which a worker last exited, and how many workers in a row
+        have exited there."""
         self._skipped_records: dict[TaskKey, tuple[int, ...]] = {}
         self._kills: dict[TaskKey, dict[int, _Kills]] = {}
         self._hook_exits: Counter[str] = Counter()
         self.paused_until: Nanos = 0
-        """Time before which workers must run, but get no task."""
+        """Time until which no task may start, although workers keep running. The pause tests
+        whether workers are killed even without a suspect record."""
 
     def on_exit(self, task: TrackedTask, page: Sequence[int], code: int, now: Nanos) -> str:
         """Handle the end of a worker's process, whose last progress page is `page`."""
@@ -199,7 +215,11 @@ class FailureTracker:
         )
 
     def record_idle_kill(self, now: Nanos) -> None:
-        """End the control experiments that are running, since no record has caused this kill."""
+        """Record that a worker was killed while it processed no record.
+
+        That shows that kills come from elsewhere, so any running pause to test a suspect record is
+        cancelled.
+        """
         self.paused_until = 0
         for kills in (kills for of_task in self._kills.values() for kills in of_task.values()):
             if kills.pause_ends_at is not None and now < kills.pause_ends_at:
@@ -233,9 +253,10 @@ class FailureTracker:
         return self._bad_files[kind, item] > BAD_FILES_MAX
 
     def record_crash(self, kind: str, item: int, record: int) -> bool:
-        """Count a crash at this record; return whether the record is the cause.
+        """Count a crash at this record; return whether there have been enough to blame the record.
 
-        A record that is already skipped is not: the progress page was out of date.
+        A record that is being skipped already is never blamed: the progress page must have been out
+        of date.
         """
         if record in self.skipped_records(kind, item):
             return False
@@ -244,10 +265,10 @@ class FailureTracker:
         return crashes[record] >= CRASHES_MAX
 
     def record_exit(self, kind: str, item: int, record: int) -> int:
-        """Count an exit at this record; return the number of consecutive ones.
+        """Count that a worker has exited at this record; return how many have done so in a row.
 
-        At `EXITS_MAX`, the record is the cause. An exit at another record of the task shows that
-        this one can be processed, so its count starts again at 1.
+        At `EXITS_MAX`, the record is the cause. An exit at another record of the same task starts
+        the count again at 1.
         """
         if record in self.skipped_records(kind, item):
             return 0
@@ -272,7 +293,8 @@ class FailureTracker:
         return True
 
     def reset_keys(self) -> None:
-        """Forget crashes and skips of keys, since a rewritten run may change their numbers."""
+        """Forget the crashes and skips of all reduce tasks. They identify keys by their position in
+        a partition, which may change when a lost run file is written again."""
         for counts in (self._crashes, self._exits, self._kills, self._skipped_records):
             for task in [task for task in counts if task[0] == REDUCE]:
                 del counts[task]

@@ -37,16 +37,19 @@ class JobState:
         """Number of the run that contains each task, or 0."""
         self.tasks_done = 0
         self.empty_tasks = 0
-        """Number of the `tasks_done` that lie after the end of a stream."""
+        """Number of finished tasks that had no input, because their splits lay past the end of a
+        stream such as a compressed file."""
         self.outputs: dict[int, OutputAccepted] = {}
         self.skipped_keys: dict[str, KeysSkipped] = {}
-        """Skipped keys by path of the output without them, whether or not that was accepted."""
+        """The `KeysSkipped` record for each output file that lacks keys, by the file's path,
+        whether or not the file was accepted."""
         self._job_counters: dict[str, tuple[tuple[str, int], ...]] = {}
         """Counters of the job's code by path of a run or output, whether or not it was accepted."""
         self._notes: dict[str, tuple[InputNote, ...]] = {}
-        """The same for the notes about inputs."""
+        """Notes about the inputs of each run file, by its path, whether or not it was accepted."""
         self._named: dict[str, int] = {}
-        """Number of the documents that these notes name, by their kind."""
+        """Number of documents that the notes about inputs have named so far, for each kind of note.
+        It enforces `document_names.NAMES_MAX`."""
         self.accepted_paths: set[str] = set()
         """Paths of accepted files, which must not be deleted before publication."""
         self.last_run = 0
@@ -124,7 +127,8 @@ class JobState:
         return dict(sorted(sums.items()))
 
     def notes_to_keep(self, notes: tuple[InputNote, ...]) -> tuple[InputNote, ...]:
-        """Return the notes of a new run without the names that are over the job's limit."""
+        """Return the notes of a new run file as they should be journaled. Documents beyond the
+        job's limit of names are only counted."""
         return limit_names(notes, dict(self._named))
 
     def notes(self) -> tuple[InputNote, ...]:

@@ -8,12 +8,18 @@ from engine.sansio import Job, Nanos, Ready, Send, Write
 
 
 class Outbox:
-    """Collects one `Ready`. `ticket` is the number that the current group of writes will get."""
+    """Collects the messages, journal records and I/O requests of one scheduler step, until
+    `take_ready` returns them.
+
+    `ticket` is the sequence number of the journal records being collected, by which their sync is
+    reported later.
+    """
 
     def __init__(self) -> None:
         self.ticket = 1
         self.failure: tuple[str, str, str] | None = None
-        """(sentence, traceback, reason) of the first failure, which is the job's."""
+        """(message, traceback, reason) of the first failure, with which the job will end; None
+        while there is none."""
         self._writes: list[Write] = []
         self._sends: list[Send] = []
         self._jobs: list[Job] = []

@@ -79,14 +79,16 @@ SAMPLES_MAX = 10
 
 
 class OutputComparison:
-    """Size and digest of the first output of each partition, and the partitions that differed."""
+    """Detects a job that is not deterministic, by comparing the size and digest of outputs when a
+    partition is reduced more than once."""
 
     def __init__(self) -> None:
         self._first: dict[tuple[int, int, frozenset[str]], tuple[int, int]] = {}
         self._differing: set[int] = set()
 
     def add(self, partition: int, report: Reduced) -> None:
-        """Compare an output, accepted or not, with earlier ones of the same skips and layout."""
+        """Compare a reduce task's output, accepted or not, with earlier outputs of its partition.
+        Only those with as many skipped keys and the same column layout are expected to be equal."""
         content = (report.size, report.digest)
         notes = frozenset(name for name, _ in report.job_counters if name.startswith(NOTE_PREFIX))
         if self._first.setdefault((partition, report.skipped, notes), content) != content:
@@ -174,7 +176,8 @@ class Scheduler:
         return self._outbox.take_ready(None if self.outcome else wake_at)
 
     def urgency(self) -> Urgency:
-        """Return which events need no step at once; a step for several costs little more."""
+        """Return how long the environment may let messages accumulate, and whether a journal sync
+        is awaited. Handling several events in one step costs little more than handling one."""
         run_ticket = self._run_ticket if self.job_state.map_done else 0
         awaited = max(self._resume_ticket, run_ticket, self._publish_ticket)
         return Urgency(self._dispatcher.slack, not self._is_synced(awaited))
@@ -277,7 +280,8 @@ class Scheduler:
             self._check_skip_limit(0, message.samples)
 
     def _can_accept_run(self, worker: WorkerState, message: messages.Committed) -> bool:
-        """Return whether the run is the first report of its splits, by their current worker."""
+        """Return whether a run file can be accepted: all its attempts belong to this worker and can
+        still win, and none of its splits is done already."""
         numbers, accepted_paths = message.attempts, self.job_state.accepted_paths
         if not numbers or len(set(numbers)) < len(numbers) or message.path in accepted_paths:
             return False
@@ -285,7 +289,8 @@ class Scheduler:
         return all(one is not None and not self.job_state.run_of[one.item] for one in attempts)
 
     def _check_skip_limit(self, keys: int, samples: tuple[str, ...]) -> bool:
-        """Return whether the skipped records, with `keys` new keys, are within `skip_bad`."""
+        """Return whether the job stays within `--skip-bad` if `keys` more keys are skipped. If not,
+        fail the job. Either way, keep `samples` as examples."""
         self._samples += samples[: SAMPLES_MAX - len(self._samples)]
         skipped, allowed = self.job_state.skipped_count + keys, self.config.skip_bad
         if skipped <= allowed:
@@ -336,7 +341,8 @@ class Scheduler:
             self._outbox.delete_file(path)
 
     def _on_failed(self, worker: WorkerState, message: messages.Failed) -> None:
-        """Handle a failed attempt. Attempt 0 is an error of the worker, such as a failed import."""
+        """Handle a worker's report that an attempt has failed. The attempt number 0 means an error
+        outside any task, such as a failed import."""
         if message.reason == messages.TEARDOWN:
             self.pool.on_teardown_failed(worker, message.text, message.detail)
             return
@@ -378,7 +384,8 @@ class Scheduler:
         return ticket <= self._synced_ticket
 
     def _check_inputs(self) -> None:
-        """Fail before the first reduce task if the notes show that the result has no meaning."""
+        """Before the first reduce task, fail the job if the workers' notes show that its result
+        would be meaningless, as when no record has the field of `--field`."""
         self._inputs_checked = True
         try:
             self.config.check_inputs(self.job_state.notes())
@@ -388,7 +395,8 @@ class Scheduler:
             self._outbox.fail(str(error), reason="usage")
 
     def _tear_down(self) -> bool:
-        """Return whether `teardown` has ended well in all workers; fail the job if it has not."""
+        """Ask the workers to run the job's `teardown`, and return whether all have finished it
+        without error. If one has failed in it, fail the job."""
         has_ended = self.pool.tear_down(self._now)
         if has_ended and self.pool.teardown_failure is not None:
             self._fail(*self.pool.teardown_failure)
@@ -458,7 +466,8 @@ class Scheduler:
                 self._outbox.send(worker, messages.Stop("done" if result.ok else "failed"))
 
     def _write_journal(self, record: messages.JournalRecord) -> int:
-        """Apply a record and write it to the journal; return the ticket of its group."""
+        """Apply a record to the job's state and queue it for the journal. Return the ticket with
+        which `_is_synced` can later check that it is on disk."""
         self.job_state.apply(record)
         self._outbox.write(record)
         return self._outbox.ticket

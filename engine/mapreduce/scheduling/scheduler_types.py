@@ -27,13 +27,16 @@ class SchedulerConfig(Record):
     skip_bad: int = 0
     """Bad records and keys that may be skipped before the job fails."""
     streams: Sequence[tuple[int, int]] = ()
-    """The tasks [first, end) of each stream, in their order."""
+    """The range of task numbers [first, end) of each input that must be decoded from its beginning,
+    such as a compressed file, in ascending order."""
     probe_interval: Nanos = SECOND // 50
     """Time between two probes for stragglers; see `engine.mapreduce.scheduling.stragglers`."""
     check_inputs: Callable[[Sequence[InputNote]], None] = lambda notes: None
-    """Gets the notes of all runs before the first reduce task; raises an error to end the job."""
+    """Callback that gets the workers' notes about the inputs before the first reduce task. It
+    raises JobFailed or UsageError to end the job."""
     has_teardown: bool = False
-    """The job does not end before the workers have answered a `TearDown`."""
+    """True if the job has a `teardown` hook. It then does not end before the workers have answered
+    a `TearDown`."""
 
     def describe_split(self, task: int, record: int | None = None) -> str:
         """Return a split, or a record of it, for messages to the user."""
@@ -45,8 +48,8 @@ class RecoveredJob(Record):
 
     records: tuple[object, ...] = ()
     resumed: bool = False
-    """The journal existed already, so another coordinator may have started tasks, even if there are
-    no records of them."""
+    """True if the journal existed already. An earlier coordinator may then have started tasks, even
+    if there are no records of them."""
 
 
 class JobResult(Record):
@@ -68,7 +71,8 @@ class JobResult(Record):
     """Sentences about the job that the user should read, even if it has succeeded."""
     notes: tuple[InputNote, ...] = ()
     reason: str = ""
-    """Reason in the worker's `Failed` message with which the job has ended."""
+    """If a worker's `Failed` message has ended the job: its `reason`, which selects the class of
+    the exception."""
 
 
 class JobProgress(Record):
@@ -77,7 +81,8 @@ class JobProgress(Record):
     phase: str
     """"map", "reduce", "publish", "done" or "failed"."""
     tasks: int
-    """Splits, of streams only those that were begun."""
+    """Number of splits. Of a stream, whose length is not known in advance, only the splits that
+    were begun are counted."""
     tasks_done: int
     partitions: int
     partitions_done: int
@@ -89,7 +94,8 @@ class JobProgress(Record):
 
 
 class Urgency(Record):
-    """Which events the scheduler needs at once. It is correct whenever they arrive."""
+    """The scheduler's hint to its environment about how soon it needs events. It only affects
+    speed: the scheduler is correct whenever they arrive."""
 
     slack: Nanos = 0
     """Time for which messages can stay unread without leaving a worker idle."""

@@ -1,9 +1,9 @@
 """Queue of free splits: chooses the next split for each worker, with locality.
 
-A worker that reads neighboring splits in ascending order writes few sections (one per range) and
-reads files sequentially. So a worker gets the split after its last one while that is free.
-Otherwise it starts a range of its own: at the beginning of the largest free interval if no other
-worker is about to read there, else in its middle.
+A worker that reads neighboring splits in ascending order reads files sequentially, and writes fewer
+sorted sections (one for each consecutive range). So a worker gets the split after its last one if
+that is free. Otherwise it starts a range of its own in the largest free interval: at its beginning
+if no other worker is about to read there, and otherwise in its middle.
 
 Free splits are stored as disjoint intervals. Their number is about that of workers plus losses,
 whatever the size of the input.

@@ -29,15 +29,21 @@ STOPPED_PROBES, STOPPED_WINDOW = 3, 4
 """A worker counts as stopped if `STOPPED_PROBES` of its last `STOPPED_WINDOW` probes found it
 stopped."""
 STARVED_WINDOW = 25
-"""Probes over which a worker's share of a core is averaged: many time slices of the kernel."""
+"""Number of probes over which a worker's CPU share is averaged, enough to cover many time slices of
+the operating system."""
 STARVED_FACTOR = 3
 """A worker is starved if its share is this many times smaller than the usual one. Uneven placement
 of equal processes on cores makes a difference of at most two."""
 WORKERS_PER_INTERVAL = 20
-"""With more workers, probes are less frequent, so that they take about 3 % of one core at most."""
+"""For each this many workers, the time between probes grows by one `probe_interval`. So probing
+takes about 3 % of one core at most."""
 PROBES_PER_SPLIT, STRETCH_MAX = 4, 5
-"""A copy takes as long as a split, so more probes in that time gain little. For long splits the
-interval is stretched by at most this factor, and `STARVED_WINDOW` covers the same time."""
+"""The number of probes to aim for in the time of one split, and the largest factor by which the
+interval between probes is stretched for that.
+
+More probes would gain little, since a backup copy takes as long as a split anyway. The window for
+starved workers then has fewer probes, so that it covers the same time.
+"""
 
 _STOPPED_STATES, _READY_STATE = ("T", "t"), "R"
 
@@ -49,7 +55,8 @@ class _History:
         self.at, self.last = now, activity
         self.stopped = deque([activity.state in _STOPPED_STATES], STOPPED_WINDOW)
         self.speeds: deque[float] = deque(maxlen=STARVED_WINDOW)
-        """Part of each interval in which the worker ran, or slept of its own accord."""
+        """For each interval between probes: the fraction of it in which the worker had a core. A
+        worker that sleeps by its own choice counts as 1."""
 
     def add(self, now: Nanos, activity: Activity) -> None:
         stopped = activity.state in _STOPPED_STATES
@@ -62,7 +69,8 @@ class _History:
 
 
 class StragglerDetector:
-    """Probes the workers while that is requested, and sets their `slow_since`.
+    """Finds workers that are stopped, starved of CPU time or silent, and sets their `slow_since`.
+    It probes them only while `observe` is told that this is wanted.
 
     Time in which a worker is found stopped does not count towards `record_timeout`.
     """
@@ -113,7 +121,8 @@ class StragglerDetector:
                 worker.slow_since = now
 
     def _needs_detail(self) -> bool:
-        """Return whether it matters, or soon may, for how long exactly a worker is stopped."""
+        """Return whether to probe at the full rate: if the job has a record timeout, if probing has
+        just begun, or if a worker was recently found stopped."""
         if self._config.record_timeout is not None or not self._histories:
             return True
         return any(any(history.stopped) for history in self._histories.values())

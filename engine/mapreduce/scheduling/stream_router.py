@@ -1,11 +1,14 @@
 """Chooses the next split for a worker, and lets several workers share the chunks of one stream.
 
-A chunk is cheap only for a worker that has decoded its stream up to there. So a free chunk belongs
-to the *reader* that is closest before it, and other workers look for *unread* splits, which no
-reader is about to reach. If there are none, the readers decode chunks into a buffer, from which the
-other workers take them. While the buffer is full, a reader maps chunks itself. An unread chunk, as
-after a death or behind a straggler, makes the next worker a reader, which decodes the stream again
-from its beginning. A reader may also decode with threads, one for each worker that depends on it.
+A *stream* is an input that can only be decoded from its beginning, such as a compressed file. Its
+splits are called *chunks*. A chunk is cheap only for a worker that has decoded the stream up to
+there: a *reader*. So a free chunk belongs to the reader that is closest before it, and other
+workers look for *unread* splits, which no reader is about to reach.
+
+If there are none, the readers decode chunks into files, the *buffer*, from which the other workers
+take them. While the buffer is full, a reader maps chunks itself. If a chunk has no reader, as after
+a death or behind a straggler, the next free worker decodes the stream again from its beginning, and
+becomes a reader. A reader may also decode with threads, one for each worker that depends on it.
 
 All this only saves time: a worker can read any split by itself, and a chunk in the buffer is a free
 split like any other, of which one attempt is accepted.
@@ -22,7 +25,8 @@ from engine.mapreduce.scheduling.attempts import AttemptTable, WorkerState
 from engine.mapreduce.scheduling.scheduler_types import SchedulerConfig
 
 CHUNKS_PER_WORKER = 2
-"""Size of the buffer for each worker. Readers count too, since their tasks reserve room."""
+"""Number of decoded chunks per worker that may wait in files to be mapped. Workers that decode are
+included in the count, since the chunks being decoded take up room too."""
 THREADS_MAX = 32
 """More threads would decode faster than a reader can pass on their data."""
 
@@ -32,26 +36,31 @@ class StreamRouter:
 
     def __init__(self, config: SchedulerConfig, attempts: AttemptTable) -> None:
         self.buffered: dict[int, str] = {}
-        """Files of the free chunks that are in the buffer, by task."""
+        """For each chunk that is decoded and waits to be mapped: the file that holds it, by its
+        task number."""
         self._streams, self._workers, self._tasks = config.streams, config.workers, config.tasks
         self._attempts, self._free = attempts, attempts.free_splits
         self._firsts = [first for first, _ in self._streams]
         self._before = [0, *accumulate(end - first for first, end in self._streams)]
         self._usable: list[WorkerState] = []
         self._readers: int | None = None
-        """Number of streams that are being read; None until this step has found no unread split."""
+        """Number of streams that workers are decoding. It is only set once this step has found that
+        every free split is a chunk which is decoded or about to be; until then it is None."""
 
     def begin_step(self, usable: list[WorkerState]) -> None:
-        """Set the workers for the following calls, between which no split may become free."""
+        """Begin a round of assignments to these workers. No split may become free until the round
+        ends, since results are cached."""
         self._usable, self._readers = usable, None
 
     def stream_of(self, task: int) -> tuple[int, int] | None:
-        """Return the range of the stream to which a split belongs."""
+        """Return the range of task numbers [first, end) of the stream to which a split belongs, or
+        None if it is not a chunk of a stream."""
         at = bisect_right(self._firsts, task) - 1
         return self._streams[at] if at >= 0 and task < self._streams[at][1] else None
 
     def next_split(self, worker: WorkerState) -> int | None:
-        """Remove and return the next split for a worker; None if it must wait for a reader."""
+        """Take the best free split for a worker out of the queue. Return None if it must wait until
+        another worker has decoded a chunk."""
         task = self._own_chunk(worker)
         if task is None and self.buffered and self._may_use_buffer(worker):
             task = min(self.buffered)
@@ -62,7 +71,8 @@ class StreamRouter:
         return task
 
     def route(self, worker: WorkerState, task: Map) -> Map | Decode:
-        """Return the message for a split that has been assigned to a worker."""
+        """Return the message to send for a split that was assigned to a worker: `Map`, or `Decode`
+        if the worker should only decode the chunk for other workers."""
         if path := self.buffered.pop(task.task, ""):
             return task._replace(buffer_path=path)
         if (stream := self.stream_of(task.task)) is None:
@@ -78,7 +88,8 @@ class StreamRouter:
         return Decode(task.attempt, task)
 
     def _threads_per_reader(self) -> int:
-        """Return a reader's share of the workers, or 1 while those have other splits to read."""
+        """Return how many threads a worker may use to decode a stream: all workers divided by those
+        that decode. It is 1 while the other workers have splits of their own to read."""
         if self._first_unread() is not None:
             return 1
         current = self._attempts.current
@@ -90,7 +101,11 @@ class StreamRouter:
         return min(THREADS_MAX, ceil(workers / max(self._readers or 1, decoding)))
 
     def _needs_chunks(self) -> bool:
-        """Return whether workers depend on the buffer, also starting ones, and it has room."""
+        """Return whether a decoding worker should save its chunk for others instead of mapping it.
+
+        That is so if other workers, including those still starting, have nothing else to read, and
+        not too many decoded chunks are waiting.
+        """
         if self._first_unread() is not None:
             return False
         workers = max(len(self._usable), self._workers)
@@ -98,11 +113,16 @@ class StreamRouter:
         return workers > (self._readers or 1) and taken < CHUNKS_PER_WORKER * workers
 
     def _may_use_buffer(self, worker: WorkerState) -> bool:
-        """Return False for a straggler, since a copy of its chunk would be decoded again."""
+        """Return whether a worker may take a chunk that another one has decoded.
+
+        A straggler may not, unless all workers are stragglers, since a backup copy of its task
+        would have to decode the stream again.
+        """
         return worker.slow_since is None or all(w.slow_since is not None for w in self._usable)
 
     def _own_chunk(self, worker: WorkerState) -> int | None:
-        """Return the next chunk of which this worker is the reader."""
+        """Return the next free chunk of the stream that this worker is decoding, or None if there
+        is none or another worker is closer to it."""
         last = worker.last_chunk
         if (stream := self.stream_of(last)) is None:
             return None
@@ -118,7 +138,8 @@ class StreamRouter:
         return None if task > last + 1 and any(closer) else task
 
     def _unread_split(self, worker: WorkerState) -> int | None:
-        """Return an unread split, if possible the one after the worker's last."""
+        """Return a free split that no other worker is about to reach by decoding, if possible the
+        one after this worker's last. Return None if there is none."""
         if self._readers is not None:
             return None
         if not self._streams and worker.preferred_split in self._free:
@@ -135,9 +156,11 @@ class StreamRouter:
         return (task + end) // 2 if task in others else task
 
     def _file_start_near(self, task: int) -> int:
-        """Return a free split near one that divides an interval, if possible the first of a file.
+        """Return a free split close to `task` that is the beginning of a file, or else `task`
+        itself.
 
-        A document that two workers share makes a count of documents write a further section.
+        It is used when a worker starts in the middle of a free interval. If two workers share a
+        document, counting documents per word needs an extra section in the run file.
         """
         if task - 1 not in self._free:
             return task
@@ -148,7 +171,9 @@ class StreamRouter:
         return task
 
     def _first_unread(self) -> tuple[int, int] | None:
-        """Return the first unread splits [first, end): one chunk, or splits of other inputs."""
+        """Return the first range [first, end) of free splits that no worker is about to reach by
+        decoding, or None. The range is one chunk of a stream, or consecutive splits of ordinary
+        files."""
         if self._readers is not None:
             return None
         positions = sorted(one.last_chunk for one in self._usable if one.slow_since is None)

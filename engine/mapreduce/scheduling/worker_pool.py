@@ -34,7 +34,11 @@ The end of a `Spawn` job causes the next step."""
 
 
 class WorkerPool:
-    """Workers by node number, also dead ones. Those below `_next_node` are supervised."""
+    """The scheduler's view of all workers by node number, including dead ones.
+
+    Those with numbers below `_next_node` are *supervised*: the coordinator has started them. The
+    others have joined by themselves.
+    """
 
     def __init__(self, config: SchedulerConfig, attempts: AttemptTable, outbox: Outbox) -> None:
         self.workers: dict[int, WorkerState] = {}
@@ -51,7 +55,8 @@ class WorkerPool:
         self._next_node = 0
         self._failed_starts = 0
         self._quiet_until: Nanos | None = None
-        """Time before which no timeout ends, whatever happens; None if that depends on events."""
+        """Cached time before which no timeout can expire, so that the workers need not be checked
+        until then. None if an event could bring a timeout forward."""
 
     def usable(self) -> list[WorkerState]:
         return [worker for worker in self.workers.values() if worker.usable]
@@ -126,7 +131,8 @@ class WorkerPool:
             self._spawn_jobs[self._outbox.start(Spawn(worker.node))] = worker.node
 
     def kill_losers(self) -> None:
-        """Kill supervised workers that would not read `Stop` soon, at the end of the job."""
+        """At the end of the job, kill the coordinator's own workers that are still busy or are
+        stragglers, since they would not read `Stop` soon."""
         for worker in self.usable():
             if worker.supervised and (worker.busy or worker.slow_since is not None):
                 self._outbox.start(Kill(worker.node))
@@ -181,7 +187,8 @@ class WorkerPool:
     # --- teardown --------------------------------------------------------------------------------
 
     def tear_down(self, now: Nanos) -> bool:
-        """Send `TearDown` to the workers that have had tasks; return whether no answer is due."""
+        """Send `TearDown` to each worker that has had tasks since it last got one. Return whether
+        all reachable workers have answered."""
         if not self._config.has_teardown:
             return True
         for worker in self.usable():
@@ -213,7 +220,8 @@ class WorkerPool:
     # --- timeouts ---------------------------------------------------------------------------------
 
     def drop_timed_out(self, now: Nanos) -> None:
-        """Drop workers whose timeout has expired; retry unreachable ones if none is healthy."""
+        """Drop the workers whose timeout has expired. If no healthy worker is left, give
+        unreachable ones another chance."""
         if self._quiet_until is not None and now < self._quiet_until:
             return
         none_healthy = self._none_healthy()
@@ -236,7 +244,8 @@ class WorkerPool:
             self._quiet_until = earliest(self.deadline(), now + shortest)
 
     def deadline(self) -> Nanos | None:
-        """Return a time that is not after the end of the next timeout."""
+        """Return when `drop_timed_out` must next be called: at or before the expiry of the next
+        timeout."""
         if self._quiet_until is not None:
             return self._quiet_until
         none_healthy = self._none_healthy()
@@ -244,10 +253,12 @@ class WorkerPool:
         return earliest(*limits)
 
     def needs_probes(self, now: Nanos) -> bool:
-        """Return whether a timeout depends on probes for stragglers.
+        """Return whether the workers' process states must be probed because a timeout depends on
+        them.
 
-        That is so if a record has used a quarter of `record_timeout`, since time in which its
-        worker is stopped does not count, and if an unreachable worker could be retried.
+        One case is a record that has used a quarter of `record_timeout`, since time in which its
+        worker is stopped does not count. The other is an unreachable worker, which is tried again
+        if all others are stragglers.
         """
         if self._quiet_until is not None:
             return False
@@ -312,16 +323,19 @@ class WorkerPool:
     # --- causes of deaths ------------------------------------------------------------------------
 
     def _names_attempt(self, worker: WorkerState, attempt: Attempt | None) -> bool:
-        """Return whether the worker's page shows user code, at a record of this live attempt.
+        """Return whether the worker's progress page shows it in the job's code at a record of this
+        attempt, so that the record can be blamed for a failure.
 
-        A superseded attempt says nothing about its records: another attempt may have passed them.
+        An attempt that has lost to another copy blames no record, since that copy may have
+        processed it.
         """
         if attempt is None or attempt.number in self._attempts.superseded:
             return False
         return worker.in_user_code and worker.position[ATTEMPT] == attempt.number
 
     def _count_death(self, attempt: Attempt | None, reason: str) -> None:
-        """Count a death against the current task, or against idle workers."""
+        """Count a worker's death against the task of `attempt`, or against a common limit for idle
+        workers if it had none. Fail the job if the limit is exceeded."""
         task = (
             TrackedTask("idle", 0, lambda _: "no task") if attempt is None else self._task(attempt)
         )

@@ -1,8 +1,8 @@
 """`--out s3://BUCKET/DIR` and other URLs of fsspec: uploads the files of a job, the manifest last.
 
-An object store cannot rename, so the upload is announced by `_uploading.json`: the new manifest,
-with the names of the files that it replaces. While that exists, the output is incomplete, and a
-later job knows which files it may delete.
+An object store cannot rename atomically. So an upload begins by writing `_uploading.json`, which
+has the new manifest and the names of the files that it replaces. While that file exists, the output
+is incomplete, and a later job knows which files it may delete.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ from engine.mapreduce.sinks.sink import SinkState
 
 
 class RemoteSink:
-    """Implements `engine.mapreduce.sinks.sink.Sink` for a folder of a file system of fsspec."""
+    """Uploads a job's output to a folder at a URL, such as `s3://bucket/out`, and reads it back. It
+    implements `engine.mapreduce.sinks.sink.Sink` with fsspec."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -45,9 +46,11 @@ class RemoteSink:
         self._names: set[str] = set()
         """Entries of the folder at the last `inspect`."""
         self.work_folders: set[str] = set()
-        """The `.job` and `.steps` that a job on Spark has there; `_names` omits them."""
+        """Which of the folders `.job` and `.steps` the last `inspect` has found at the URL. A job
+        on Spark creates them there."""
         self._manifests: dict[str, dict[str, Any]] = {}
-        """Manifests among them by name, and the one `BESIDE` the folder."""
+        """The manifests that the last `inspect` has found, by file name. One that lies beside the
+        folder has the key `BESIDE`."""
         with self._explain_errors():
             self._system, path = self._open()
         self._folder = path.rstrip("/")
@@ -61,7 +64,8 @@ class RemoteSink:
         return open_system(self._url, "written")
 
     def prepare(self, request: Request) -> Request:
-        """Return the request unchanged, since files of any format can be uploaded."""
+        """Check that `--manifest` suits the URL and that no input lies inside it, and return the
+        request unchanged. Raises UsageError."""
         if request.manifest == BESIDE and "/" not in self._folder:
             raise UsageError(
                 f"--manifest {BESIDE}: {self.name} has no parent; name a folder in it."
@@ -85,7 +89,8 @@ class RemoteSink:
                 raise inside_output(entry.path, self.name)
 
     def inspect(self) -> SinkState:
-        """Return the state. Raises RefusedError for a folder with files of another origin only."""
+        """List the folder, and return its manifest and whether it has data. Raises RefusedError if
+        it has files but no manifest of engine."""
         with self._explain_errors():
             names, self._manifests = self._list(), {}
             self.work_folders, self._names = names & {JOB, STEPS}, names - {JOB, STEPS}
@@ -130,7 +135,11 @@ class RemoteSink:
         self._replace_files(paths, manifest, self._system.put_file)
 
     def adopt(self, urls: dict[str, str], manifest: dict[str, Any]) -> None:
-        """Like `load`, for files that are on the server already, by their new names."""
+        """Publish files that are on the server already, by moving or copying them into the folder.
+
+        `urls` maps the final name of each file to its current URL. The files of an earlier job are
+        replaced.
+        """
         # S3 has no rename, and its server makes the copy.
         self._replace_files(
             urls, manifest, self._system.cp_file if is_s3(self._url) else self._system.mv
@@ -162,13 +171,15 @@ class RemoteSink:
             self._system.pipe_file(self._path(name), manifest_bytes(manifest))
 
     def make_folder(self, name: str) -> None:
-        """Create a folder in this one, or this one for "", where the server needs that."""
+        """Create the subfolder `name`, or with "" the output folder itself. On S3, which has no
+        real folders, do nothing."""
         with self._explain_errors():
             if not is_s3(self._url):  # there it would create a bucket
                 self._system.makedirs(self._path(name).rstrip("/"), exist_ok=True)
 
     def remove(self, name: str) -> None:
-        """Delete a file or a folder in this one, or all of it for "", if it exists."""
+        """Delete the file or subfolder `name` if it exists. With "", delete the whole output
+        folder."""
         with self._explain_errors(), suppress(FileNotFoundError):
             self._system.rm(self._path(name).rstrip("/"), recursive=True)
 

@@ -13,7 +13,7 @@ class SinkState(Record):
     """State of a sink: its manifest, and whether it has data."""
 
     manifest: dict[str, Any] | None = None
-    """Manifest of the job that has written it last, or has begun to."""
+    """Manifest of the last job that has written to the destination, or has begun to."""
     complete: bool = False
     has_data: bool = False
 
@@ -24,7 +24,7 @@ class Sink(Protocol):
     name: str
     """URL for messages, without credentials."""
     identity: str
-    """Text that is equal for all URLs of this destination."""
+    """Canonical form of the URL, which is equal for all spellings of this destination."""
 
     def prepare(self, request: Request) -> Request:
         """Return the request with the format that the sink takes. Raises UsageError."""
@@ -35,7 +35,8 @@ class Sink(Protocol):
     def load(self, folder: str, manifest: dict[str, Any]) -> None:
         """Replace what `inspect` has found by the output in `folder`, and then mark it complete.
 
-        It can be repeated after an error or a kill. JobFailed means that it cannot ever succeed.
+        It can be repeated after an error or a kill. If it raises JobFailed, repeating it would
+        never succeed.
         """
 
     def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:

@@ -1,4 +1,5 @@
-"""Runs a job whose output goes to a sink: first into a local directory, which is then loaded.
+"""Runs a job whose output goes to a store or a URL (a *sink*). The job writes to a local staging
+directory first, whose files are then loaded into the sink.
 
 The staging directory is named after the sink, so `--resume` finds it again::
 
@@ -44,7 +45,8 @@ def open_sink(url: str) -> Sink:
 
 
 def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summary:
-    """Run a job with `run_job` in the staging directory of its sink, and load the output."""
+    """Run a job whose `--out` is a store or a URL: call `run_job` with a local directory as its
+    output, and then load that output into the destination."""
     started_at = monotonic()
     sink = open_sink(request.out)
     request = sink.prepare(request)
@@ -76,7 +78,11 @@ def run_staged(request: Request, run_job: Callable[[Request], Summary]) -> Summa
 
 
 def check_sink(request: Request, sink: Sink, may_replace: bool) -> dict[str, Any] | None:
-    """Refuse a sink that must not be written. Return its manifest if the job is finished there."""
+    """Check that the job may write to its destination, and raise RefusedError if not.
+
+    If the job is resumed and its output there is complete already, return that output's manifest.
+    Otherwise return None.
+    """
     state = sink.inspect()
     if may_replace or not (state.manifest or state.has_data):
         return None
@@ -104,7 +110,8 @@ def _load(sink: Sink, out: str) -> None:
 
 
 def _verify_files(out: str, manifest: dict[str, Any]) -> None:
-    """Raise JobFailed if a file has changed, as it may while a load waits to be resumed."""
+    """Raise JobFailed if a local output file no longer matches the manifest. That can happen
+    between a failed upload and its `--resume`."""
     for entry in manifest["files"]:
         path = os.path.join(out, entry["name"])
         expected = (entry["bytes"], int(entry["crc32c"], 16))
@@ -160,7 +167,11 @@ def try_lock_staging(folder: str, name: str) -> DirectoryLock | None:
 
 
 def _discard_finished(out: str) -> None:
-    """Delete a finished output, or a job that fails or is killed would leave it to be resumed."""
+    """Delete a complete output that is left in the staging directory, before a job with `--force`
+    starts.
+
+    Otherwise, if the new job failed or was killed, `--resume` would load the old output.
+    """
     if read_manifest(out) is not None:
         _discard(out)
 

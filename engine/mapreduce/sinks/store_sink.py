@@ -33,15 +33,18 @@ from engine.storage.files import unlink_if_exists
 
 MANIFEST_PREFIX = b"_manifest/"
 TIMEOUT_SECONDS = 30.0
-"""Time limit of a request of the load, which outlasts several elections."""
+"""Timeout for each request to the store while the output is loaded. It is long enough to outlast
+several leader elections."""
 BATCH_WRITES = 2048
 BATCH_BYTES = 1 << 20
-"""Writes are sent together, in several frames, until they reach one of these two limits."""
+"""Writes to the store are sent in batches, each of which ends at this many bytes or at
+`BATCH_WRITES` writes."""
 _REQUEST_OVERHEAD_BYTES = 64
 
 
 class StoreSink:
-    """Implements `engine.mapreduce.sinks.sink.Sink` for a prefix of a plain or sharded store."""
+    """Writes a job's pairs to the keys with one prefix in a plain or sharded store. It implements
+    `engine.mapreduce.sinks.sink.Sink`."""
 
     def __init__(self, url: str) -> None:
         self._url = parse_store_url(url)
@@ -60,7 +63,8 @@ class StoreSink:
         """Value of the manifest key when this job last read or wrote it."""
 
     def prepare(self, request: Request) -> Request:
-        """Return the request with the format of pairs. Raises UsageError for another one."""
+        """Return the request with the output format "pairs", which the load into the store reads.
+        Raises UsageError for flags that only apply to files."""
         if request.spreadsheet or request.manifest:
             raise UsageError(f"--spreadsheet and --manifest are for files, not for {self.name}.")
         if request.output_format not in ("", "pairs") or request.compress:
@@ -82,7 +86,8 @@ class StoreSink:
         return SinkState(manifest, complete, has_keys)
 
     def load(self, folder: str, manifest: dict[str, Any]) -> None:
-        """Check all pairs, then make them the only keys with the prefix."""
+        """Write the pairs in `folder` to the store, and delete all other keys with the prefix.
+        Before anything is changed, all pairs are checked against the store's limits."""
         url = self._url
         with (
             Store(url.cluster, timeout=TIMEOUT_SECONDS, token=url.keys) as store,
@@ -102,7 +107,8 @@ class StoreSink:
             self._write_manifest(store, manifest | {"complete": True})
 
     def read_files(self) -> Iterator[tuple[str, Iterator[Any]]]:
-        """Yield the URL with all pairs, as bytes and without the prefix."""
+        """Yield one item: the store's URL, and an iterator over all its pairs. Keys and values are
+        bytes, and the keys lack the prefix."""
         if not self.inspect().complete:
             raise NotFoundError(f"{self.name} holds no complete output of a job.")
         with self._url.connect() as store:
@@ -117,7 +123,8 @@ class StoreSink:
                 raise self._cannot_load(f"the key {key!r:.200} has no text: {error}") from error
 
     def _check_pairs(self, folder: str, limits: Limits, keys: sqlite3.Connection) -> int:
-        """Add all keys to `keys` and return their number. Raises JobFailed."""
+        """Check that no key occurs twice and that each pair fits the store's limits; raise
+        JobFailed if not. Insert all keys into the database `keys`, and return their number."""
         key, count = b"", 0
 
         def checked_keys() -> Iterator[tuple[bytes]]:
@@ -149,7 +156,8 @@ class StoreSink:
         return JobFailed(f"{self.name} was not changed: {reason}.")
 
     def _stale_keys(self, store: Store, keys: sqlite3.Connection) -> Iterator[bytes]:
-        """Yield the manifests of outputs inside this one, then the keys that the job lacks."""
+        """Yield the keys to delete before the load: first the manifests of outputs whose prefixes
+        begin with this one, then the keys under the prefix that the new output lacks."""
         yield from (key for key in _scan(store, self._manifest_key) if key != self._manifest_key)
         for key in _scan(store, self._prefix):
             if keys.execute("SELECT 1 FROM keys WHERE key = ?", (key,)).fetchone() is None:

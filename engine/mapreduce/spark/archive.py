@@ -44,7 +44,12 @@ _LIBRARIES = ("engine", "msgpack", "isal", "backports.zstd")
 
 
 class JobArchive:
-    """The contents of a job's archive. Raises UsageError or NotFoundError for shipped files."""
+    """Collects the files that executors need for a job: engine, the job's modules and its
+    `shipped_files`.
+
+    The constructor raises UsageError or NotFoundError if a shipped file has an absolute path or is
+    missing.
+    """
 
     def __init__(self, cls: type[Job], state: ProgramState | None) -> None:
         modules, roots = _job_modules(cls, state or ProgramState("", {}))
@@ -127,7 +132,8 @@ class UnpackedArchive:
         self._files = os.path.join(self._root, "files")
 
     def enter(self, config: JobConfig) -> JobConfig:
-        """Let this process import the job from the archive; return its configuration there."""
+        """Set this process's working directory and import path to those inside the archive. Return
+        the job's configuration with its paths pointing into the archive."""
         with open(os.path.join(self._root, "paths"), "rb") as file:
             directory, roots = unpack(file.read())
         os.makedirs(self._files + directory, exist_ok=True)

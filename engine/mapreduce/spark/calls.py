@@ -1,4 +1,4 @@
-"""Calls one of the engine's own functions on Spark's executors, with one task for each call."""
+"""Calls one of engine's own functions on Spark's executors, with one task for each call."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ def call_on_executors(
 ) -> list[Any]:
     """Return the result of a function for each tuple of arguments. Raises JobFailed.
 
-    `request` is that of a built-in job, and selects the session. `folder` is shared with the
-    executors, `title` names the work in the progress line, and `function` is `MODULE:NAME`.
-    Arguments and results are plain values, whose lists arrive as tuples. Spark repeats a call whose
-    executor is lost, or that fails to reach a disk or a server.
+    `function` is `MODULE:NAME`. `request` must be for a built-in job, and only selects the Spark
+    session. `folder` is shared with the executors, and `title` names the work in the progress line.
+
+    Arguments and results must be plain values, and lists in them arrive as tuples. Spark repeats a
+    call if its executor is lost, or if it fails to reach a disk or a server.
     """
     if not calls:
         return []

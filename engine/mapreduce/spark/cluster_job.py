@@ -52,13 +52,18 @@ if TYPE_CHECKING:
     from engine.mapreduce.spark.session import Session
 
 TASK_BYTES = 128 << 20
-"""Input of a map task if there is enough for all cores; Spark's own tasks read as much."""
+"""Target size of a map task's input, if the job has enough input to keep all cores busy. Spark's
+own tasks read as much."""
 TASKS_PER_CORE = 2
 ASSUMED_CORES, ASSUMED_STREAM_CORES = 64, 8
-"""Cores of a session whose settings name none. Too many parts of a stream would cost more than too
-many other tasks, since each decodes the stream again."""
+"""Numbers of cores that are assumed if the session's settings name none: one for ordinary splits,
+and a lower one for dividing a stream such as a compressed file.
+
+Too many tasks for a stream are costly, since each decodes it again from its beginning.
+"""
 KERNEL_TASK_BYTES_MIN = 1 << 20
-"""Input below which a further task of a kernel is not worth its start, if the cores are assumed."""
+"""Minimum input of a map task of a compiled job if the number of cores is unknown. A smaller task
+would not be worth the time that Spark needs to start it."""
 EXPANSION = 3
 """Assumed ratio between the decoded and the stored size of a stream."""
 
@@ -70,7 +75,8 @@ class Destination(Record):
 
     shared: SharedFolder
     publish: Callable[[list[Part], dict[str, Any]], object]
-    """Gets the final parts, and the manifest without its list of files."""
+    """Function that publishes the output. It gets the final output files, and the manifest without
+    its list of files."""
 
 
 def in_shared_folder(output: OutputDirectory) -> Destination:
@@ -88,7 +94,11 @@ def in_shared_folder(output: OutputDirectory) -> Destination:
 
 
 class SparkJob(PlanReader):
-    """Runs a job or a step of a pipeline in a session, and lets executors read for its planner."""
+    """Runs a job, or one step of a pipeline, in a Spark session.
+
+    It is also the planner's `PlanReader`, so that executors, and not this process, read the inputs
+    to cut CSV files and to sample keys.
+    """
 
     def __init__(
         self,
@@ -148,7 +158,8 @@ class SparkJob(PlanReader):
         return self._run_round(plan, is_first=True)
 
     def _run_round(self, plan: Plan, *, is_first: bool) -> JobResult:
-        """Run the job, and once more if its rows disagree about the layout of the columns."""
+        """Run all tasks and publish the output. If the tasks of the first round disagree about how
+        pairs fill the columns, run them once more with the right layout."""
         self._sender.check_executors()
         if is_map_only(plan.job):
             kind, tasks = WRITE, _splits_of_files(plan)
@@ -223,10 +234,11 @@ class SparkJob(PlanReader):
 
 
 def hash_slots(partitions: int) -> tuple[int, ...]:
-    """Return for each partition a number that `repartition` sends to the task of that partition.
+    """For each partition, find an int key that Spark's `repartition` sends to the task with that
+    partition's number.
 
-    Spark's hash of an int is MurmurHash3 with the seed 42. With another hash, only the balance of
-    the tasks would suffer.
+    Spark hashes an int by MurmurHash3 with the seed 42. If it used another hash, the output would
+    still be right, but the tasks would be unevenly loaded.
     """
 
     def mix(value: int, rotation: int, factor: int) -> int:
@@ -247,7 +259,8 @@ def hash_slots(partitions: int) -> tuple[int, ...]:
 
 
 def _splits_of_files(plan: Plan) -> list[list[messages.Map]]:
-    """Return the splits of each output file of a job without `reduce`; a stream is one split."""
+    """For a job without `reduce`: return the splits that make up each output file. A stream, such
+    as a compressed file, becomes a single split."""
     files: list[list[messages.Map]] = [[] for _ in range(plan.planned.partitions)]
     task, stream_ends, first_tasks = 0, dict(plan.streams), plan.first_tasks
     while task < len(plan.splits):
@@ -259,7 +272,8 @@ def _splits_of_files(plan: Plan) -> list[list[messages.Map]]:
 
 
 def map_tasks(plan: Plan, cores: int) -> list[list[messages.Map]]:
-    """Return the splits of each map task for a number of cores, which is 0 if it is not known."""
+    """Group the job's splits into Spark's map tasks, and return the splits of each task. `cores` is
+    0 if their number is not known."""
     splits = _map_messages(plan, cores or ASSUMED_STREAM_CORES)
     if not cores and plan.job.native:
         worthwhile = sum(map(_weight, splits)) // (TASKS_PER_CORE * KERNEL_TASK_BYTES_MIN)
@@ -278,10 +292,11 @@ def _map_messages(plan: Plan, cores: int) -> list[messages.Map]:
 
 
 def _stream_parts(plan: Plan, first: messages.Split, cores: int) -> Iterator[messages.Split]:
-    """Yield the parts of a stream, whose tasks each decode it from its beginning.
+    """Divide a stream, such as a compressed file, into ranges of chunks for separate tasks.
 
-    Spark's tasks share no buffer. So a stream gets as many parts as its share of the cores, unless
-    a kernel is about as fast as the decoder, which that of n-grams is not.
+    Spark's tasks cannot pass decoded chunks to each other, so each decodes the stream from its
+    beginning. A stream gets as many tasks as its share of the cores. For a compiled job it gets
+    only one, since decoding is then the bottleneck; counting n-grams is the exception.
     """
     size, limit = first.identity[0], split_bytes_of(plan.job)
     is_fast = plan.job.native and text_option(plan.job, "ngram") == 1
@@ -293,7 +308,8 @@ def _stream_parts(plan: Plan, first: messages.Split, cores: int) -> Iterator[mes
 
 
 def _weight(split: messages.Map) -> int:
-    """Return about how many bytes a split has; more than 0."""
+    """Estimate the bytes of a split after decoding, to balance the map tasks. The result is always
+    above 0."""
     if not split.chunk_bytes:
         return split.end - split.start + 1
     if split.start or split.end < REST:
@@ -302,7 +318,8 @@ def _weight(split: messages.Map) -> int:
 
 
 def group_splits(splits: Sequence[messages.Map], cores: int) -> list[list[messages.Map]]:
-    """Return the consecutive splits of each map task, with about equal sizes; at least one task."""
+    """Group consecutive splits into map tasks of about equal size. There is always at least one
+    task."""
     starts = list(accumulate(map(_weight, splits), initial=0))
     total = starts[-1]
     wanted = max(cores * TASKS_PER_CORE, -(-total // TASK_BYTES))
@@ -313,7 +330,8 @@ def group_splits(splits: Sequence[messages.Map], cores: int) -> list[list[messag
 def _accept_reports(
     reports: list[TaskReport], tasks: list[list[messages.Map]], partitions: int
 ) -> tuple[JobState, tuple[str, ...]]:
-    """Return the state of the job with the files of all reports, and samples of skipped records."""
+    """Build the `JobState` that a local coordinator would have after accepting all these task
+    reports. Return it with samples of the skipped records."""
     state = JobState(sum(map(len, tasks)), partitions)
     samples: list[str] = []
     starts = list(accumulate(map(len, tasks), initial=0))

@@ -27,7 +27,8 @@ STOP_SECONDS = 20.0
 """Time for the session to end by itself, before its processes are killed."""
 
 _connected: list[Any] = []
-"""The session, if a Spark Connect server has answered: no process here runs its jobs."""
+"""Holds the Spark Connect session once its server has answered. Its jobs run on that server, so
+they must be interrupted explicitly when this process ends."""
 
 
 def main(descriptor: int, folder: str) -> None:
@@ -76,7 +77,8 @@ def _describe(error: Exception, log: str) -> tuple[str, str]:
 
 
 def _receive_until_closed(connection: socket.socket, inbox: SimpleQueue[Any], folder: str) -> None:
-    """Queue the parent's messages; then stop the JVM, whatever the main thread does, and exit."""
+    """Put the parent's messages into `inbox` until the connection closes. Then stop Spark and kill
+    this process, whatever the main thread is doing."""
     import psutil
 
     try:

@@ -33,13 +33,15 @@ SHARED_STORAGE = (
 
 
 class ArchiveFile(Record):
-    """A job's archive."""
+    """Location and digests of the archive that brings engine and the job's code to the
+    executors."""
 
     path: str
     digest: str
     """SHA-256 of the file."""
     library: str
-    """Digest of the engine in it."""
+    """Digest of the copy of engine in the archive. An executor that has imported the same copy
+    already does not import it again."""
 
 
 class TaskSettings(Record):
@@ -47,22 +49,28 @@ class TaskSettings(Record):
 
     shared_folder: str
     failure_path: str
-    """File with the first `Failure`. Once it exists, tasks skip their work."""
+    """Path of a shared file to which the first failing task writes its `Failure`. Once it exists,
+    the other tasks skip their work."""
     arguments_path: str = ""
-    """File with the packed argument of each task, so that no task gets those of all."""
+    """Path of a shared file with the packed arguments of all tasks. Each task reads only its own,
+    so that Spark need not send all of them to every task."""
     offsets: tuple[int, ...] = ()
-    """Start of each argument, and the end of the last."""
+    """Offset of each task's argument in the file at `arguments_path`, followed by the size of that
+    file."""
     job_config: tuple[Any, ...] = ()
     """Fields of a `JobConfig`; none for `PROBE` and `CALL`."""
     record_timeout: float | None = None
     slots: tuple[int, ...] = ()
-    """The shuffle key of each partition, chosen so that Spark gives each a task of its own."""
+    """For each partition, the number by which Spark shuffles its rows. The numbers are chosen so
+    that each partition goes to a reduce task of its own."""
     layout: bytes = b""
-    """The column layout that the job's first round has found; see `outputs.output_notes`."""
+    """If the job's tasks run a second time: what the first round has found out about how pairs fill
+    the columns. See `outputs.output_notes`."""
 
 
 class TaskCall(Record):
-    """The work of a task for its process."""
+    """Message from a Spark task to the child process that runs the job's code, which says what work
+    to do."""
 
     root: str
     """Folder of the unpacked archive."""
@@ -73,7 +81,8 @@ class TaskCall(Record):
     folder: str
     """The task's folder on the executor's disk."""
     skipped: tuple[tuple[int, tuple[int, ...]], ...] = ()
-    """Each split or partition, with the records or keys to skip."""
+    """For each split or partition of the task: its number, and the numbers of the records or keys
+    to skip in it."""
 
 
 class Submission(Record):
@@ -83,14 +92,18 @@ class Submission(Record):
     archive: tuple[str, ...]
     """Fields of an `ArchiveFile` in the shared folder."""
     kind: str
-    """Kind of the tasks. Those of `MAP` are followed by the shuffle and the reduce tasks."""
+    """Kind of the tasks. With `MAP`, the same Spark job goes on to shuffle their rows and to run
+    the reduce tasks."""
     settings: bytes
     """Packed `TaskSettings`."""
     tasks: int
     partitions: int
     fsspec_settings: dict[str, str]
-    """They may hold credentials, so they travel only inside the tasks' function: never in a file,
-    in a row or in a setting of Spark, which its logs and pages show."""
+    """The driver's settings of fsspec, for reading URLs.
+
+    They may hold credentials, so they reach executors only inside the task function. They are never
+    put into a file, a row or a setting of Spark, which its logs and pages would show.
+    """
 
 
 class ClusterStatus(Record):
@@ -105,16 +118,18 @@ class ClusterStatus(Record):
     """Number of tasks in the current stage."""
     tasks_done: int = 0
     is_known: bool = True
-    """False with Spark Connect, whose clients see none of this, or if Spark hides it."""
+    """False if the other fields are meaningless, because the session uses Spark Connect or the
+    platform hides its status."""
 
 
 class Failure(Record):
-    """An error that another attempt would have as well."""
+    """An error of a task that would recur on a retry, such as an exception in `map`. It ends the
+    job."""
 
     text: str
     detail: str = ""
     reason: str = ""
-    """As in `messages.Failed`."""
+    """Category of the error, such as "user" or "input"; see `engine.mapreduce.messages.Failed`."""
 
 
 class TaskReport(Record):
@@ -124,7 +139,8 @@ class TaskReport(Record):
     number: int
     """Number of the task, or its partition."""
     fields: tuple[Any, ...] = ()
-    """Fields of a `Committed`, `Reduced` or `Failure`, or the result of another kind."""
+    """The task's result: the fields of a `Committed` for map, of a `Reduced` for reduce, of a
+    `Failure` after an error, or the return value of any other kind of task."""
     deaths: int = 0
     peak_memory: int = 0
     layout: tuple[Any, ...] = ()

@@ -1,13 +1,13 @@
 """The cores and the memory of a Spark session, as its settings describe them.
 
-The executors that are up say little: they register one by one, and dynamic allocation starts them
-only when tasks wait.
+Counting the running executors would say little: they register one by one, and dynamic allocation
+starts them only when tasks wait.
 
-Tasks run outside the JVM. YARN and Kubernetes kill an executor whose processes together exceed its
-heap, its overhead and `spark.executor.pyspark.memory`; a standalone cluster counts only the heap.
-PySpark also divides the last among the executor's cores, and limits the address space of each
-Python worker to its share. Arrow reserves far more addresses than it uses, so engine requests
-overhead instead.
+Tasks run outside the JVM. YARN and Kubernetes kill an executor whose processes together exceed the
+sum of its heap, its overhead and `spark.executor.pyspark.memory`. A standalone cluster counts only
+the heap. PySpark also divides `spark.executor.pyspark.memory` among the executor's cores, and
+limits the address space of each Python worker to its share. Arrow reserves far more addresses than
+it uses, so engine requests its memory as overhead instead.
 """
 
 from __future__ import annotations
@@ -44,12 +44,14 @@ _JVM_OVERHEAD_MIN, _JVM_OVERHEAD_FACTOR = 384 * MIB, 0.1
 
 
 def read_settings(get: Callable[[str], str | None]) -> dict[str, str]:
-    """Return the settings that `Resources` needs, as far as they are set."""
+    """Return the Spark settings about cores and memory that `Resources` needs. `get` looks up one
+    setting, and those that are not set are left out."""
     return {name: value for name in _NAMES if (value := get(name))}
 
 
 class Resources:
-    """The resources of a session with these settings."""
+    """Computes from a Spark session's settings how many tasks can run at once, and how much memory
+    they have."""
 
     def __init__(self, settings: dict[str, str]) -> None:
         self._settings = settings
@@ -75,8 +77,9 @@ class Resources:
         return 0 if is_standalone else self._count("spark.executor.instances") * self._tasks
 
     def overhead_setting(self, memory: int) -> dict[str, str]:
-        """Return the setting that a new session needs for tasks with this `--memory`, or nothing if
-        the user has chosen the memory outside the JVM."""
+        """Return the `spark.executor.memoryOverhead` that a new session needs for tasks with this
+        `--memory`, as a dict. The dict is empty if the user has set the memory outside the JVM
+        already."""
         if self._settings.keys() & _CHOSEN_BY_USER:
             return {}
         return {OVERHEAD: _in_mebibytes(max(self._needed(memory), self._overhead()))}
@@ -113,7 +116,8 @@ class Resources:
         return int(text) if text.isdecimal() else 0
 
     def _bytes(self, name: str) -> int:
-        """Return a size, which is in MiB unless it has a unit. Spark reports an invalid one."""
+        """Return the Spark setting `name` in bytes; a number without a unit means MiB. Return 0 if
+        it is not set or invalid; Spark itself reports an invalid one."""
         text = self._settings.get(name, "").strip().lower()
         found = re.fullmatch(r"(\d+)([bkmgtp]?)b?", text)
         return int(found[1]) << 10 * "bkmgtp".index(found[2] or "m") if found else 0

@@ -38,7 +38,8 @@ __all__ = ["shared_session"]
 CONNECT_SECONDS = 10.0
 CONNECT_PORT = 15002
 _GATEWAY = "PYSPARK_GATEWAY_PORT"
-"""Variable by which spark-submit gives its JVM, with the master and the settings, to Python."""
+"""Environment variable through which spark-submit tells Python the port of its JVM. That JVM
+already has the master and the settings."""
 
 Settings = dict[str, str]
 
@@ -58,14 +59,18 @@ OnStatus = Callable[[ClusterStatus], None]
 
 
 class Session:
-    """Base class of sessions. `key` is equal for requests that can share one."""
+    """Base class of the two kinds of Spark session: the caller's own, and one in a driver process.
+
+    A later request can reuse the session if its `key` is equal.
+    """
 
     def __init__(self, key: object) -> None:
         self.key = key
         self.cores = 0
-        """Cores of the executors, once a probe has run."""
+        """Number of cores of all executors. It is 0 until the session's first test task has run."""
         self.resources = Resources({})
-        """Cores and memory in the session's settings, once a probe has run."""
+        """Cores and memory according to the session's settings. They are known at the latest once
+        its first test task has run."""
         self.warnings: set[str] = set()
         """Warnings that were printed, so that further jobs do not repeat them."""
         self.usable = True
@@ -86,7 +91,7 @@ class Session:
         raise NotImplementedError
 
     def close(self) -> None:
-        """Free what the job has needed."""
+        """Delete the session's temporary folder."""
         remove_tree(self.folder)
 
 
@@ -120,7 +125,11 @@ def _explain_errors() -> Iterator[None]:
 
 
 class DriverSession(Session):
-    """A driver process with its JVM. Raises UsageError or ConnectionFailed if it cannot start."""
+    """A Spark session in a separate driver process with its own JVM, which this object starts and
+    ends.
+
+    The constructor raises UsageError or ConnectionFailed if it cannot start.
+    """
 
     def __init__(self, settings: Settings, memory: int) -> None:
         import subprocess
@@ -237,7 +246,8 @@ def _check_installation() -> None:
 
 
 def _is_on_this_computer(master: str) -> bool:
-    """Return whether the master, or a standby, answers at 127.0.0.1. Raises ConnectionFailed."""
+    """Return whether the Spark master, or the first standby that answers, is reached through
+    127.0.0.1. Raises ConnectionFailed if none answers."""
     reason = ""
     for address in _master_addresses(master):
         try:
@@ -291,7 +301,8 @@ def _active_session() -> Any:
 
 
 def _callers_session(request: Request, settings: Settings) -> Any:
-    """Return the session of this program that runs a request, or None if it needs a driver."""
+    """Return this program's own Spark session if the request should run in it. Return None if a
+    separate driver process must be started."""
     spark = _active_session() if request.spark_session is None else request.spark_session
     if request.on != "spark":
         if spark is None or is_connect(spark) or spark.sparkContext.master != request.on:
@@ -314,7 +325,8 @@ _submitted: list[Any] = []
 
 
 def _start_submitted_session(settings: Settings, memory: int) -> Any:
-    """Start the session that spark-submit has described. It lasts until the program ends."""
+    """Start the Spark session that spark-submit or `SPARK_REMOTE` has configured for this program.
+    It lasts until the program ends."""
     if _GATEWAY not in os.environ and "SPARK_REMOTE" not in os.environ:
         raise UsageError(
             "--on spark takes the session of spark-submit, of SPARK_REMOTE or of this program, and "
@@ -338,7 +350,8 @@ def _start_submitted_session(settings: Settings, memory: int) -> Any:
 
 
 def _submitted_settings() -> Settings:
-    """Return the resources from the flags of spark-submit and from `spark-defaults.conf`."""
+    """Return the settings about cores and memory that come from the flags of spark-submit and from
+    `spark-defaults.conf`."""
     from pyspark import SparkConf, SparkContext
 
     SparkContext._ensure_initialized()  # connects to the JVM, without which `SparkConf` is empty

@@ -40,15 +40,18 @@ class SharedFolder:
         shutil.copyfile(local, path)
 
     def parts_folder(self, scratch: str) -> str:
-        """Return the local folder in which a task writes the files for `keep`."""
+        """Return the local folder in which a task should write output files before it passes them
+        to `keep`."""
         return self.path
 
     def keep(self, local: str) -> str:
-        """Make a file of `parts_folder` available to other computers, and return its path there."""
+        """Make a file that a task has written in `parts_folder` available to other computers, and
+        return its shared path."""
         return local
 
     def fetch(self, path: str, scratch: str) -> str:
-        """Return the local path of a shared file, which is valid until the next call."""
+        """Return a local path from which a shared file can be read. It may be a download into
+        `scratch`, which the next call overwrites."""
         return path
 
 
@@ -90,7 +93,8 @@ def _request(url: str, action: Callable[[Any, str], Any]) -> Any:
 
 
 def check_file_system(out: str) -> None:
-    """Raise UsageError if an output folder lacks what jobs need, as mounted object stores do."""
+    """Raise UsageError if the file system of an output folder cannot lock, sync, change or rename
+    files. Mounted object stores often cannot."""
     parent = os.path.abspath(out)
     while not os.path.isdir(parent):
         parent = os.path.dirname(parent)

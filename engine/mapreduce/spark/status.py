@@ -17,7 +17,8 @@ NOTICE_SECONDS = 30.0
 
 
 class StatusLine:
-    """Shows a submission on stderr: in place on a terminal, now and then in a log."""
+    """Shows the progress of one Spark job on stderr: redrawn in place on a terminal, and appended
+    now and then to a log."""
 
     def __init__(self, kind: str, request: Request, now: float) -> None:
         self._kind, self._request = kind, request
@@ -60,7 +61,8 @@ class StatusLine:
             show_line("")
 
     def _seconds_left(self, phase: str, status: ClusterStatus, now: float) -> float:
-        """Estimate the rest of the phase from its finished tasks; not positive if it is unknown."""
+        """Estimate the seconds until the phase ends from its finished tasks. A result of 0 or less
+        means that there is no estimate."""
         if phase != self._timed_phase:
             self._timed_phase, self._phase_began, self._tasks_timed = phase, now, 0
         if not 0 < status.tasks_done < status.tasks:
@@ -93,9 +95,11 @@ class StatusLine:
 
 @contextmanager
 def awaiting_connect(is_connect: bool) -> Iterator[Callable[[], None]]:
-    """Print a notice if a Spark Connect server stays silent; yield a function that cancels it.
+    """Context that prints a notice if a Spark Connect server has not answered after
+    `NOTICE_SECONDS`. It yields a function to call when the server answers.
 
-    Its client retries for ten minutes without a word. That is no error: a cluster may be starting.
+    Spark's client retries silently for ten minutes. That is not treated as an error, since a
+    cluster may be starting.
     """
     sentence = (
         "the Spark Connect server has not answered yet, and the job waits; check that it runs, and "
@@ -111,7 +115,7 @@ def awaiting_connect(is_connect: bool) -> Iterator[Callable[[], None]]:
 
 
 def notice(sentence: str) -> None:
-    """Tell the user something that cannot wait for the end of the job."""
+    """Print a notice on stderr at once, instead of as a warning at the end of the job."""
     try:
         print_notice(sentence)
     except OSError:

@@ -1,7 +1,8 @@
 """Reads the progress and the statistics of a submission from a classic Spark session.
 
-PySpark's status tracker has no cores and no lost executors, so they come from the store behind it.
-That is no public interface, and it follows Spark's events with a delay. No job depends on it.
+PySpark's status tracker reports neither cores nor lost executors, so these come from Spark's
+internal status store. That is no public interface, and it follows Spark's events with a delay. The
+result of a job never depends on it.
 """
 
 from __future__ import annotations
@@ -12,18 +13,20 @@ from engine.mapreduce.spark.messages import ClusterStatus
 from engine.waiting import Deadline
 
 LAG_SECONDS = 3.0
-"""Longest wait for the store to show the end of a submission."""
+"""Longest time to wait until Spark's status store shows that a finished Spark job has ended."""
 _UNKNOWN = ClusterStatus(is_known=False)
 
 
 class StatusReader:
-    """Status of one submission at a time. With Spark Connect, `context` is None."""
+    """Reads the progress of one submitted Spark job at a time. With Spark Connect, `context` is
+    None, and the status is unknown."""
 
     def __init__(self, context: Any) -> None:
         self._context = context
         self._tag, self._has_shuffle, self._before = "", False, _UNKNOWN
         self._lags = False
-        """A wait for the store has timed out, so later submissions do not wait."""
+        """True once a wait for Spark's status store has timed out. Later jobs then do not wait for
+        it."""
 
     def begin(self, tag: str, *, has_shuffle: bool) -> None:
         """Follow the Spark jobs with a tag, and count attempts and losses from now on."""
@@ -46,7 +49,8 @@ class StatusReader:
         return status._replace(cores=self._context.defaultParallelism)
 
     def _read(self) -> tuple[ClusterStatus, bool]:
-        """Return the status, and whether waiting would add nothing to it."""
+        """Return the status, and whether it is final, so that waiting for Spark's status store
+        would not change it."""
         if self._context is None or not self._before.is_known:
             return _UNKNOWN, True
         try:

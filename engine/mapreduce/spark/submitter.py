@@ -36,9 +36,11 @@ from engine.mapreduce.spark.status_reader import StatusReader
 VERSION_MIN = (3, 5)
 STATUS_SECONDS = 1.0
 CANCEL_SECONDS = 2.0
-"""Time after a task's failure in which a job may end by itself, which keeps its Python workers."""
+"""Time to wait after a task has failed before the Spark job is cancelled. If the job ends by itself
+before that, Spark keeps its Python workers for the next one."""
 BATCH_BYTES, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN = 64 << 20, 256 << 10, 1 << 10
-"""Size of an Arrow batch from Spark, and the limits of the data in a row of the shuffle."""
+"""Target size of an Arrow batch that Spark passes to a reduce task, and the upper and lower limits
+for the size of the chunks into which shuffle data is cut, one per row."""
 PROBES_MAX = 1 << 16
 _BATCH_ROWS = "spark.sql.execution.arrow.maxRecordsPerBatch"
 _COMPARES_ATTEMPTS = "spark.sql.shuffle.orderIndependentChecksum.enableFullRetryOnMismatch"
@@ -130,7 +132,11 @@ class Submitter:
     def run(
         self, submission: Submission, report: Callable[[ClusterStatus], None]
     ) -> tuple[list[bytes], ClusterStatus]:
-        """Return the packed reports, none if a task's failure cancels the job, and the status."""
+        """Run a submission as a Spark job, and call `report` with its status every second.
+
+        Returns the packed reports of its tasks, and the final status. If a task has failed and the
+        job was cancelled for that, there are no reports.
+        """
         tag = f"engine-{os.urandom(6).hex()}"
         settings = TaskSettings(*unpack(submission.settings))
         folder = open_folder(settings.shared_folder)
@@ -178,9 +184,11 @@ class Submitter:
         return stage(frame, kind, REPORT_COLUMNS)
 
     def _collector(self, frame: Any, tag: str, name: str) -> Callable[[], Any]:
-        """Return a function with which another thread collects a frame on behalf of this one.
+        """Return a function that runs `frame.collect()` in another thread as if this thread had
+        called it.
 
-        Spark keeps the scheduler pool, the job group and the tags for each thread.
+        Spark keeps the scheduler pool, the job group and the tags for each thread, so the function
+        copies them from this one.
         """
         spark, context = self._spark, self._context
         if context is None:

@@ -1,8 +1,10 @@
-"""Runs the job's code of a Spark task in a supervised process, the `task_process`.
+"""Runs the job's code for a Spark task in a child process (`task_process`), and watches that
+process.
 
-Spark reuses its Python workers, and Arrow has threads in them, so the job runs neither there nor
-in a fork. As with local workers, a progress page identifies a record that crashes or hangs, and
-`FailureTracker` decides whether to run the task again, skip the record, or fail.
+The job runs neither in Spark's Python worker nor in a fork of it, because Spark reuses those
+workers, and Arrow has threads in them. As with local workers, a progress page identifies a record
+that crashes or hangs, and `FailureTracker` decides whether to run the task again, skip the record,
+or fail.
 """
 
 from __future__ import annotations
@@ -36,15 +38,18 @@ from engine.sansio import SECOND
 
 PAGE_SAMPLE_MS = 50
 IDLE_SECONDS = 5.0
-"""Time for which a process waits for another task of its job, since imports may take seconds."""
+"""Time for which a child process is kept for another task of the same job, since starting a new one
+may take seconds for imports."""
 _MODULE = "engine.mapreduce.spark.task_process"
 
 Describe = Callable[[int, int | None], str]
-"""(split or partition, one of its records or None) -> text for messages"""
+"""A function that describes a record for messages. It gets the number of a split or partition, and
+the number of a record in it, or None for the whole task."""
 
 
 class TaskSupervisor:
-    """Runs one task until it has a result."""
+    """Runs one Spark task in a child process, and retries it or skips bad records if that process
+    crashes or hangs."""
 
     def __init__(self, describe: Describe, skip_bad: int, timeout: float | None) -> None:
         self.deaths = self.peak_memory = 0
@@ -52,7 +57,8 @@ class TaskSupervisor:
         self._failures = FailureTracker(skip_bad)
 
     def run(self, call: TaskCall, items: Collection[int]) -> tuple[Any, ...]:
-        """Return the result of a call for some splits or a partition. Raises AttemptFailed."""
+        """Run `call` until it succeeds, and return the fields of its report. `items` are the
+        numbers of its splits, or of its partition. Raises AttemptFailed."""
         failures = self._failures
         while True:
             skipped = tuple((item, failures.skipped_records(call.kind, item)) for item in items)
@@ -97,7 +103,8 @@ class TaskSupervisor:
 
 
 class _TaskProcess:
-    """A `task_process`, which answers each call with one packet."""
+    """Handle for a child process that runs the job's code (`task_process`). The process answers
+    each `TaskCall` with one packet."""
 
     def __init__(self, job: object) -> None:
         self.job = job
@@ -148,7 +155,8 @@ class _TaskProcess:
 
 
 _idle: dict[_TaskProcess, threading.Timer] = {}
-"""The process of the last task. The thread that removes it from here owns it."""
+"""The child process of the last task, with the timer that will end it unless another task reuses
+it. The thread that removes a process from this dict owns it."""
 
 
 def _keep_idle(process: _TaskProcess) -> None:
@@ -173,14 +181,20 @@ def _process_for(call: TaskCall) -> _TaskProcess:
 
 
 def prepare_processes() -> None:
-    """Let the zygote of the tasks' processes start while Spark delivers the first rows."""
+    """Start the zygote from which the child processes of tasks are forked, so that it gets ready
+    while Spark delivers the first rows."""
     with _engine_on_path():
         start_zygote((_MODULE,))
 
 
 @contextmanager
 def _engine_on_path() -> Iterator[None]:
-    """Let new processes import an engine from the archive, which other tasks of Spark must not."""
+    """Context that puts engine's folder on `sys.path`, so that new child processes can import it
+    from the unpacked archive.
+
+    The path is restored afterwards, since other Spark tasks in this Python worker must not import
+    that copy.
+    """
     before = sys.path[:]
     if (folder := os.path.dirname(engine.__path__[0])) not in before:
         sys.path.insert(0, folder)

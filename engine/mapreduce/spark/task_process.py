@@ -2,8 +2,8 @@
 
 A zygote imports this module, so it must import no library that starts threads, such as Arrow.
 
-The process has the hash seed of local workers. It creates the job once, takes further tasks of it,
-and ends after five idle seconds.
+The process has the same hash seed as local workers. It creates the job once, runs further tasks of
+the same job, and is ended after five idle seconds.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ from engine.storage.sorted_runs import SegmentRange
 
 
 def main(page_file: int, channel: int) -> None:
-    """Run calls of one job until the channel ends; see `supervisor._TaskProcess`."""
+    """Main function of the child process: run each `TaskCall` that arrives on the socket `channel`,
+    and send back its result. All calls are for the same job."""
     page, job = memoryview(mmap.mmap(page_file, 0)).cast("Q"), None
     connection = socket.socket(fileno=channel)
     connection.setblocking(True)  # also after `socket.setdefaulttimeout`
@@ -69,7 +70,8 @@ def main(page_file: int, channel: int) -> None:
 
 
 class _Work:
-    """The work of a task. Each kind has a method of its name, which gets the task's argument."""
+    """Carries out one `TaskCall`. Each kind of task has a method of the same name, such as `map`,
+    which gets the call's argument."""
 
     def __init__(self, call: TaskCall, page: memoryview, job: Job | None) -> None:
         self.job = job
@@ -209,7 +211,8 @@ class _ReceivedSegments(ShuffleReader):
 
 
 def _identity_here(path: str, identity: Identity) -> Identity:
-    """Return an input's identity with its inode on this computer, since mounts may differ in it."""
+    """Return an input file's (size, time of change, inode) with the inode that it has on this
+    computer. A shared file can have a different inode on each mount."""
     if not is_local(path):
         return identity
     try:

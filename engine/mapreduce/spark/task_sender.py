@@ -30,7 +30,8 @@ from engine.mapreduce.spark.status import StatusLine, notice
 
 
 class TaskSender:
-    """Submits the tasks of one request."""
+    """Submits the tasks of one request to a Spark session. It passes their arguments through the
+    shared folder, and raises their failures."""
 
     def __init__(
         self, session: Session, request: Request, archive: ArchiveFile, shared: SharedFolder
@@ -39,7 +40,8 @@ class TaskSender:
         self._archive, self._shared = archive, shared
 
     def check_executors(self) -> None:
-        """Run a first task in a new session, and warn if the executors have too little memory."""
+        """In a new session, run a test task to see that executors can start and write to the shared
+        folder. Print a warning if they have too little memory."""
         session = self._session
         if not session.cores:
             reports, status = self.submit(PROBE, [()])
@@ -52,9 +54,11 @@ class TaskSender:
     def submit(
         self, kind: str, tasks: Sequence[Any], *, title: str = "", **fields: Any
     ) -> tuple[list[TaskReport], ClusterStatus]:
-        """Return the sorted reports of tasks, whose `TaskSettings` have further `fields`.
+        """Run one Spark task for each argument in `tasks`. Return their reports, sorted by kind and
+        number, and the cluster's final status.
 
-        A `title` replaces the kind in the progress line. Raises JobFailed with the first failure.
+        `fields` are further fields of the `TaskSettings`. A `title` replaces `kind` in the progress
+        line. Raises JobFailed with the first failure.
         """
         request, shared = self._request, self._shared
         archive = self._archive._replace(path=f"{shared.path}/archive-{self._archive.digest[:16]}")

@@ -1,4 +1,4 @@
-"""Tasks on Spark's executors: the engine's own map and reduce, with Arrow rows between them.
+"""Tasks on Spark's executors: engine's own map and reduce, with Arrow rows between them.
 
 A map task commits its splits as one run on the executor's disk, and emits the run's segments as
 rows `(slot, part, task, section, chunk, data)`. Spark moves each row to the task of its slot and
@@ -8,9 +8,10 @@ to its own disk and merges them as a local worker does. So Spark never interpret
 The report of a map task is a row too. Spark passes on the rows of exactly one attempt of each task,
 so counters are exact however often a task runs, which accumulators do not guarantee.
 
-The other kinds have no shuffle. `WRITE` maps and writes one file of a job without `reduce`. `CUT`
-and `SAMPLE` read for the planner, and `COLUMNS` and `ALIGN` give all files the same columns, so
-that no data passes through the driver. `CALL` runs a function for `calls`.
+The other kinds of task have no shuffle. `WRITE` maps and writes one file of a job without `reduce`.
+`CUT` and `SAMPLE` read inputs for the planner, and `COLUMNS` and `ALIGN` give all output files the
+same columns, so that no data passes through the driver. `CALL` runs a function of engine (see
+`calls`).
 """
 
 from __future__ import annotations
@@ -56,21 +57,25 @@ from engine.storage.sorted_runs import open_run
 BATCH_BYTES = 16 << 20
 """Maximum size of an Arrow batch for Spark."""
 NO_SECTION = -1
-"""Section of a row whose data are a report, or empty."""
+"""Value of the column `section` in a shuffled row that holds no map output. Such a row carries a
+task's report, or is empty and only makes sure that its partition gets a task."""
 
 Row = tuple[Any, ...]
 
 _LOCAL_FAULTS = ("run", "space", "memory")
-"""Reasons of failures that another executor may not have, so that Spark retries the task."""
+"""Reasons of failure that may be particular to one executor, such as a full disk. They are raised
+as exceptions, so that Spark retries the task."""
 
 
 def run_tasks(
     root: str, batches: Iterable[Any], kind: str, settings: bytes, chunk: int, is_compared: bool
 ) -> Iterator[Any]:
-    """Yield the Arrow batches of a Spark task; `root` is the folder of the unpacked archive.
+    """Run one Spark task of the given `kind`: read its input `batches`, and yield its output as
+    Arrow batches.
 
-    `chunk` is the size of the data of a row. `is_compared`: Spark fails the job if two attempts of
-    a map task have different rows.
+    `root` is the folder of the unpacked archive, and `chunk` is the number of bytes of map output
+    per row. `is_compared` is true if Spark fails the job when two attempts of a map task give
+    different rows; reports then leave out what varies.
     """
     if kind != PROBE:
         prepare_processes()
@@ -123,7 +128,8 @@ class _Tasks:
         return TaskReport(PROBE, number)
 
     def run(self, kind: str, number: int) -> Iterator[TaskReport]:
-        """Yield the reports of a task without a shuffle."""
+        """Run a task that needs no shuffle, such as cutting a file or writing one file of a job
+        without `reduce`, and yield its reports."""
         with _scratch_folder() as folder:
             if kind != WRITE:
                 yield self._guarded(number, partial(self._assist, kind, number, folder))
@@ -136,7 +142,8 @@ class _Tasks:
     # --- map ---
 
     def map(self, number: int, chunk_bytes: int, is_compared: bool) -> Iterator[Row]:
-        """Yield the rows of the run of consecutive splits, and the task's report."""
+        """Run map task `number`, and yield rows for Spark to shuffle: the task's run file, cut into
+        chunks by partition, and its report."""
         config, slots = self._config, self._settings.slots
         with _scratch_folder() as folder:
             report = self._guarded(number, partial(self._map, number, folder))
@@ -164,7 +171,11 @@ class _Tasks:
     # --- reduce ---
 
     def reduce(self, partition: int, rows: Iterable[Row]) -> Iterator[bytes]:
-        """Yield the packed reports among the rows of a partition, then that of its output."""
+        """Reduce the shuffled rows of a partition to one output file.
+
+        Yields packed reports: first those of map tasks that came with the rows, and then that of
+        the output file.
+        """
         with _scratch_folder() as folder, open(f"{folder}/received", "wb") as file:
             segments: list[tuple[int, int]] = []
             for (_, section), chunks in groupby(rows, itemgetter(1, 2)):
@@ -179,7 +190,11 @@ class _Tasks:
             yield pack(self._guarded(partition, work))
 
     def _reduce(self, partition: int, folder: str, runs: Any, received: Any = ()) -> TaskReport:
-        """Write an output file from local runs, or the (file, segments) that Spark has sent."""
+        """Reduce one partition to an output file, and return the report.
+
+        The input is either `runs`, run files on this executor, or `received`, the path and the
+        segments of a file with the data that Spark has shuffled here.
+        """
 
         def describe(_: int, record: int | None) -> str:
             return describe_partition(partition, record)
@@ -212,7 +227,11 @@ class _Tasks:
         return TaskReport(kind, number, fields, supervisor.deaths, supervisor.peak_memory)
 
     def _guarded(self, number: int, work: Callable[[], TaskReport]) -> TaskReport:
-        """Return the report of `work`, or of its failure, which Spark then does not retry."""
+        """Call `work`, and return its report, unless another task has failed already.
+
+        An error that would recur is returned as a report too, so that Spark does not retry the
+        task. An error that may be particular to this executor is raised.
+        """
         shared, path = self._shared, self._settings.failure_path
         if is_local(path) and not os.access(shared.path, os.W_OK):
             return self.probe(number)
