@@ -127,14 +127,18 @@ def coordinator(argv: list[str]) -> int:
     """run a job, and print an address at which workers can join it"""
     from engine_cmd.flags import keys_flag
 
-    description = "Coordinate a job and print the address that workers join."
+    description = "Coordinate a job, and print the address at which workers can join it."
     parser = _parser("coordinator", description)
     job_arguments(parser)
-    help_text = "ipc:///PATH or tcp://127.0.0.1:*; any other tcp with --keys"
+    help_text = (
+        "address at which workers can join: ipc:///PATH or tcp://127.0.0.1:*; "
+        "any other tcp address needs --keys"
+    )
     parser.option("--listen", "ENDPOINT", help_text, required=True)
-    parser.option("--advertise", "ENDPOINT", "address that workers connect to", default="")
+    help_text = "address that workers connect to, if it differs from --listen"
+    parser.option("--advertise", "ENDPOINT", help_text, default="")
     keys_flag(parser, "keys")
-    help_text = "own worker processes (default: 0)"
+    help_text = "number of workers that the coordinator starts itself (default: 0)"
     parser.option("--workers", "N", help_text, type=non_negative_int, default=0)
     parser.set_defaults(on="local")
     flags = parser.parse_args(argv)
@@ -153,7 +157,7 @@ def worker(argv: list[str]) -> int:
     parser.option("--join", "ENDPOINT", "address that the coordinator printed", required=True)
     keys_flag(parser, "token")
     parser.option("--token", "FILE", "the coordinator's token file (tcp only)", default=SUPPRESS)
-    parser.flag("--json", "errors as one JSON object")
+    parser.flag("--json", "print an error as one JSON object")
     flags = parser.parse_args(argv)
     from engine.runtime.interpreter import HASH_SEED, with_hash_seed
 
@@ -174,7 +178,7 @@ def chaos(argv: list[str]) -> int:
 def apps(argv: list[str]) -> int:
     """list the built-in jobs"""
     parser = _parser("apps", "List the built-in jobs.")
-    parser.flag("--json", "one JSON object")
+    parser.flag("--json", "print the list as one JSON object")
     flags = parser.parse_args(argv)
     from engine.mapreduce.apps import SUMMARIES
     from engine_cmd.flags import print_result

@@ -31,7 +31,10 @@ if TYPE_CHECKING:
         def repeatable(self, name: str, metavar: str, /, *text: Any, **details: Any) -> None: ...
 
 
-APP_HELP = "a built-in (engine mr apps), module:Class, or FILE.py with one Job (FILE.py:Class)"
+APP_HELP = (
+    "the job: a built-in one (see `engine mr apps`), module:Class, or FILE.py; "
+    "write FILE.py:Class if the file has several jobs"
+)
 MEGABYTE = 1 << 20
 UNITS = {"": MEGABYTE, "K": 1 << 10, "M": MEGABYTE, "G": 1 << 30, "T": 1 << 40}
 OPTION_FLAGS = (
@@ -41,11 +44,11 @@ OPTION_FLAGS = (
 )  # fmt: skip
 """Flags that are short for `--set NAME=VALUE`."""
 CSV_FLAGS = {
-    "csv-delimiter": ("CHAR", "separator of CSV fields, or tab (default: as the file shows)"),
-    "csv-quote": ("CHAR", 'quote around CSV fields, or none (default: ")'),
+    "csv-delimiter": ("CHAR", "separator of CSV fields, or tab (default: detected in each file)"),
+    "csv-quote": ("CHAR", 'quote character of CSV fields, or none (default: ")'),
     "csv-escape": ("CHAR", "escape character in CSV fields (default: quotes are doubled)"),
-    "csv-skip-lines": ("N", "lines above the table of each CSV file"),
-    "csv-comment": ("TEXT", "beginning of the lines of a CSV file that are comments"),
+    "csv-skip-lines": ("N", "number of lines to skip at the top of each CSV file"),
+    "csv-comment": ("TEXT", "skip the lines of CSV files that begin with this text"),
     "csv-columns": ("A,B,…", "names of the columns of CSV files without a header"),
 }
 """The `--csv-…` flags, each with its metavar and its help text. They override the job's `csv_…`
@@ -62,17 +65,16 @@ def run_arguments(parser: Declarations, *, app: bool = True) -> None:
 def place_arguments(parser: Declarations) -> None:
     """Add the flags that say where a job runs."""
     help_text = (
-        "inline (one process), local (worker processes), spark (the cluster of spark-submit), "
-        "spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark Connect); "
-        "by default, less than 16 MB of input gets one process"
+        "where the job runs: inline (this process), local (worker processes), spark (the cluster "
+        "of spark-submit), spark://HOST:PORT (a standalone master) or sc://HOST:PORT (Spark "
+        "Connect); by default local, but with one process for less than 16 MB of input"
     )
     places = _Places(("inline", "local", "spark", "spark://HOST:PORT", "sc://HOST:PORT"))
     parser.option("--on", "WHERE", help_text, choices=places, default="")
-    help_text = "setting of the Spark session"
+    help_text = "set a property of the Spark session; repeatable"
     parser.repeatable("--conf", "NAME=VALUE", help_text, type=_name_and_value)
-    parser.option(
-        "--workers", "N", "worker processes (default: number of cores)", type=positive_int
-    )
+    help_text = "number of worker processes (default: number of cores)"
+    parser.option("--workers", "N", help_text, type=positive_int)
 
 
 def job_arguments(
@@ -103,20 +105,24 @@ def job_arguments(
     else:
         _output_arguments(parser)
     if parallel:
-        help_text = "output files (default 10)"
+        help_text = "number of reduce tasks, each of which writes one output file (default: 10)"
         parser.option("--reducers", "R", help_text, type=positive_int, default=10)
-    help_text = "of the output: text (default), csv, jsonl, parquet or pairs"
+    help_text = "format of the output: text (default), csv, jsonl, parquet or pairs"
     parser.option("--format", "NAME", help_text, dest="output_format", default="")
     parser.option("--compress", "NAME", "compress the output: gzip, bz2, xz or zstd", default="")
-    parser.flag("--spreadsheet", "write CSV for Excel and LibreOffice, in which text stays text")
-    help_text = "hidden (Spark and pyarrow skip it), or beside OUT (also for Polars)"
+    help_text = "write CSV in which Excel and LibreOffice will not turn text into numbers or dates"
+    parser.flag("--spreadsheet", help_text)
+    help_text = (
+        "keep the job's manifest out of the way of programs that read OUT: hidden (enough for "
+        "Spark and pyarrow), or beside, which puts it next to OUT (needed for Polars)"
+    )
     parser.option("--manifest", "WHERE", help_text, default="")
     reading_arguments(parser)
     if parallel:
         parser.option(
             "--record-timeout",
             "S",
-            "a record or key that takes longer is bad (default: no limit)",
+            "treat a record or key as bad if it takes more than S seconds (default: no limit)",
             type=_positive_seconds,
         )
     if not repeated:
@@ -130,28 +136,29 @@ def reading_arguments(parser: Declarations) -> None:
         "(default: 512, or less to fit 60 percent of the available memory)"
     )
     parser.option("--memory", "MB", help_text, type=_memory_bytes)
-    help_text = "bad records and keys to skip (default: 0)"
+    help_text = "skip up to N records or keys that cannot be processed (default: 0)"
     parser.option("--skip-bad", "N", help_text, type=non_negative_int, default=0)
     selection_arguments(parser)
     text_arguments(parser)
-    parser.repeatable("--set", "NAME=VALUE", "option of the job", type=_name_and_value)
+    help_text = "set an option of the job; repeatable"
+    parser.repeatable("--set", "NAME=VALUE", help_text, type=_name_and_value)
     help_text = "encoding of inputs without a byte-order mark (default: UTF-8)"
     parser.option("--encoding", "NAME", help_text, default="")
     for name, (metavar, help_text) in CSV_FLAGS.items():
         parser.option(f"--{name}", metavar, help_text)
-    parser.flag("--json", "the result, or the error, as one JSON object")
+    parser.flag("--json", "print the result, or the error, as one JSON object")
     parser.hidden_option("--isa")
 
 
 def _output_arguments(parser: Declarations) -> None:
     """Add the flags that say where the files of a job go."""
     help_text = (
-        "folder or URL for mr-out-0 … and the manifest, or kv://… for a store; "
+        "folder or URL for the output files (mr-out-0, …), or kv://… to write into a store; "
         "may be left out with --top"
     )
     parser.option("--out", "OUT", help_text)
-    parser.option("--top", "K", "print the K largest values", type=positive_int)
-    parser.option("--scratch", "DIR", "folder for temporary run files (default: OUT/.job)")
+    parser.option("--top", "K", "print the K keys with the largest values", type=positive_int)
+    parser.option("--scratch", "DIR", "folder for intermediate files (default: OUT/.job)")
     parser.exclusive_flags(
         {"--resume": "resume a killed job", "--force": "replace an earlier job's output"}
     )
@@ -159,54 +166,69 @@ def _output_arguments(parser: Declarations) -> None:
 
 def selection_arguments(parser: Declarations) -> None:
     """Add the flags that choose among the files of the inputs."""
-    help_text = "read only the files, and members of archives, that match, such as '*.txt'"
+    help_text = "read only files and archive members that match this pattern, such as '*.txt'"
     parser.repeatable("--include", "PATTERN", help_text)
-    parser.repeatable("--exclude", "PATTERN", "leave out the files and members that match")
-    parser.flag("--skip-unreadable", "leave out and count the files that cannot be read")
+    help_text = "leave out files and archive members that match this pattern"
+    parser.repeatable("--exclude", "PATTERN", help_text)
+    parser.flag("--skip-unreadable", "skip files that cannot be read, and report how many")
 
 
 def text_arguments(parser: Declarations) -> None:
     """Add the flags for words and fields, such as `--lower`, which set options of the built-in jobs
     `wordcount`, `index` and `grep`."""
-    help_text = "read this field of JSON (nested: a.b), or column of CSV or Parquet; repeatable"
+    help_text = "read only this JSON field (a.b if nested), or CSV or Parquet column; repeatable"
     parser.repeatable("--field", "NAME", help_text)
     parser.switch("--extract", "read the text of HTML, PDF and other documents, without markup")
     parser.flag("--strip-gutenberg", "leave out Project Gutenberg's licence around each book")
     help_text = (
-        "unicode (word boundaries of UAX #29), prose (the same with one apostrophe and without "
-        "_italics_), marks (letters and their marks) or letters"
+        "what counts as a word: unicode (Unicode's word boundaries, UAX #29), prose (the same, but "
+        "all apostrophes become ' and the underscores of _italics_ are removed), marks (a run of "
+        "letters and their combining marks) or letters (a run of letters)"
     )
     parser.option("--words", "RULE", help_text, choices=("unicode", "prose", "marks", "letters"))
-    help_text = "a word is what this regular expression, or its group, matches in a line"
+    help_text = "take each match of this regular expression (or of its group) in a line as a word"
     parser.option("--word-pattern", "REGEX", help_text)
-    parser.flag("--lower", "count words in lower case")
-    help_text = "fr, it and ca split elisions such as l'eau; tr and az give --lower a dotless i"
+    parser.flag("--lower", "convert words to lower case")
+    help_text = (
+        "language of the text: with fr, it or ca, elisions such as l'eau become two words; "
+        "with tr or az, --lower turns I into a dotless i"
+    )
     parser.option("--language", "CODE", help_text)
-    parser.flag("--fold-case", "ignore case by Unicode's simple folding")
-    parser.flag("--no-numbers", "leave out numbers, and n-grams with one")
-    parser.flag("--no-dictionary", "count Chinese, Japanese and Thai by characters")
-    help_text = "leave out these words, and n-grams with one: a file, or a language such as english"
+    parser.flag("--fold-case", "ignore case, using Unicode's simple case folding")
+    parser.flag("--no-numbers", "leave out numbers, and n-grams that contain a number")
+    help_text = "count each character of Chinese, Japanese and Thai text as a word"
+    parser.flag("--no-dictionary", help_text)
+    help_text = (
+        "leave out the words in this file, and n-grams that contain them; "
+        "a language such as english selects a standard list"
+    )
     parser.repeatable("--stop-words", "FILE", help_text)
-    parser.option("--stem", "LANGUAGE", "count Snowball's stems, for a language such as english")
-    help_text = "count lemmas by this list, in which each line has a lemma and then its forms"
+    help_text = "reduce words to their stems (Snowball), for a language such as english"
+    parser.option("--stem", "LANGUAGE", help_text)
+    help_text = "replace words by their lemmas; each line of FILE has a lemma and then its forms"
     parser.option("--lemmas", "FILE", help_text)
-    help_text = "count sequences of N words up to a blank line: 1 to 8, or a range such as 1-3"
+    help_text = (
+        "count sequences of N words, which do not cross blank lines; "
+        "N is 1 to 8, or a range such as 1-3"
+    )
     parser.option("--ngram", "N", help_text, type=_ngram_sizes)
     parser.flag("--ngram-per-line", "end n-grams at every line end")
     parser.flag("--ngram-per-sentence", "end n-grams at the end of every sentence")
-    help_text = "leave out what occurs less than K times"
+    help_text = "leave out words and n-grams that occur fewer than K times"
     parser.option("--min-count", "K", help_text, type=positive_int)
-    parser.option("--by", "GROUP", "count for each document, folder, or value of this field")
+    help_text = "count each group separately; GROUP is document, folder, or the name of a field"
+    parser.option("--by", "GROUP", help_text)
 
 
 def _watch_arguments(parser: Declarations) -> None:
     """Add the flags for the progress line, the status page and the report."""
-    help_text = "progress and time left on stderr (default: if it is a terminal)"
+    help_text = "show progress and time left on stderr (default: if stderr is a terminal)"
     parser.switch("--progress", help_text)
-    parser.flag("--status", "serve a status page to this machine, and write OUT-report.html")
-    help_text = "like --status, at this port (default: a free one)"
+    parser.flag("--status", "serve a status page on localhost, and write OUT-report.html")
+    help_text = "like --status, but serve the page at this port instead of any free one"
     parser.option("--status-port", "PORT", help_text, type=_port)
-    parser.option("--report", "FILE", "write a report when the job ends: HTML, or FILE.json")
+    help_text = "write a report when the job ends: HTML, or JSON if FILE ends in .json"
+    parser.option("--report", "FILE", help_text)
 
 
 class _Places(tuple[str, ...]):
