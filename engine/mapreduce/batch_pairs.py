@@ -26,7 +26,8 @@ change."""
 
 
 def pairs_of_columns(yielded: Any, job: Job) -> Iterator[Pair]:
-    """Return the pairs of all (keys, values) that a call of `map_batch` yields."""
+    """Convert the (keys, values) columns that one call of `map_batch` yields to (key, value)
+    pairs."""
     if not isinstance(yielded, Iterator | list):
         what = type(yielded).__name__ if yielded is not None else "None"
         raise TypeError(f"it returned {what}; write `yield keys, values` instead")

@@ -115,7 +115,7 @@ def to_arrow(data: Any) -> Any:
         return _from_frame(data)
     if any(is_instance(data, "polars", name) for name in ("Series", "DataFrame")):
         for name, kind in (data if hasattr(data, "columns") else data.to_frame()).schema.items():
-            if str(kind) == "Object":  # of which Arrow would get the addresses
+            if str(kind) == "Object":  # Arrow would get only their memory addresses
                 raise TypeError(
                     f"the column {name!r:.80} has the type Object of Polars; "
                     "convert its values first, for example with str()"

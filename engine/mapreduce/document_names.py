@@ -13,7 +13,8 @@ DOUBTFUL = "doubtful"
 """Kind of the notes that name a document whose text may be wrong; `detail` is the reason."""
 NAMING_KINDS = (UNREADABLE, PARTLY_READ, NO_TEXT, DOUBTFUL)
 NAMES_MAX = 10_000
-"""Documents that a job names for each of `NAMING_KINDS`; further ones are only counted."""
+"""Number of documents that a job's summary names for each kind of problem, such as "unreadable".
+Further ones are only counted."""
 
 
 def limit_names(notes: Iterable[InputNote], named: dict[str, int]) -> tuple[InputNote, ...]:

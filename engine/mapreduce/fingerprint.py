@@ -290,7 +290,7 @@ def doubts_about(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[
             f"the resumed work is kept, although a change of {_listed(unreadable)} cannot be "
             "detected; start over if there was one."
         )
-    # Those of the environment often hold what is meant to change, such as a token.
+    # Environment variables often hold values that are meant to change, such as a token.
     if of_environment := [name for name in _differing(before, now) if name.startswith("$")]:
         yield (
             f"the resumed work was done with another value of {_listed(of_environment)}; start "

@@ -54,7 +54,8 @@ def check_same_job(request: Request, out: str, manifest: dict[str, Any]) -> None
 
 def _has_same_inputs(request: Request, manifest: dict[str, Any]) -> bool:
     found, recorded = find_inputs(request.inputs, selection_for(request)), manifest["inputs"]
-    if manifest.get("engine") == "0.1.0":  # also 0.2, which has no queries and URLs with escapes
+    # Release 0.2 wrote this version too. It recorded no queries, and left escapes in URLs.
+    if manifest.get("engine") == "0.1.0":
         today, found = found, InputList()
         found.extend(entry._replace(path=released_path(entry)) for entry in today)
     entries = input_entries(found)

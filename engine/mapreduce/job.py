@@ -43,7 +43,8 @@ KEYWORD_SETTINGS = ("csv_delimiter", *TABLE_SETTINGS)
 """Settings that can be keywords of a class statement, as in `class Rows(Job, csv_quote="none")`. A
 new setting is added only here: as an attribute, it could clash with a name in an existing job."""
 COUNTERS_MAX = 1000
-"""Maximum number of counters of one task; they are sent with each report and journaled."""
+"""Maximum number of different counters in one task. It is limited because they are sent with each
+report and written to the journal."""
 BATCH_TYPES = {
     "str": "string", "bytes": "binary", "int": "int64", "float": "double", "bool": "bool",
     "date": "date32", "datetime": "timestamp[us]",
@@ -424,7 +425,8 @@ class Pipeline(Job):
     steps: ClassVar[Sequence[type[Job]]] = ()
     """The classes of the jobs and loops, in order. The built-in `sort` can only be the first."""
     own_options: ClassVar[dict[str, Any]] = {}  # noqa: RUF012
-    """The `options` that the pipeline itself declares, whose defaults hold for all steps."""
+    """The `options` that the pipeline's own class declares, without those of its steps. Their
+    defaults apply to all steps."""
 
     def __init_subclass__(cls, **keywords: Any) -> None:
         """Make the options of all steps options of the pipeline."""
@@ -478,12 +480,12 @@ def hook(method: Method) -> Method:
     `start_split` runs before, and `end_split` after, one or more consecutive records of one
     document:
 
-    * With these hooks, the splits do not depend on the number of workers, and are the same on Spark.
+    * With these hooks, the splits are the same for any number of workers, and also on Spark.
     * `end_split` may yield the same things as `map` or `map_batch`. In a join, its pairs belong to
-      the side of the current document. It is also called after a split has failed, and its pairs are
-      then dropped.
-    * `--skip-bad` does not undo what a failed `map` has stored in `self`. So let `map` change `self`
-      only after everything that can fail.
+      the side of the current document. It is also called after a split has failed, and its pairs
+      are then dropped.
+    * `--skip-bad` does not undo what a failed `map` has stored in `self`. So let `map` change
+      `self` only after everything that can fail.
     """
     vars(getattr(method, "__func__", method))["_engine_hook"] = True
     return method
@@ -581,7 +583,7 @@ def is_own_attribute(job: Job, name: str) -> bool:
 
     That is assumed if the job sets the attribute and its own methods use it.
     """
-    value = vars(job).get(name, getattr(type(job), name))  # which calls no property
+    value = vars(job).get(name, getattr(type(job), name))  # this does not evaluate a property
     if (
         name not in TABLE_SETTINGS
         or value is getattr(Job, name)
@@ -628,7 +630,7 @@ def bind_input(job: Job, path: str, name: str, display_name: str) -> tuple[MapFu
     vars(job)["_engine_input_path"] = path_to_text(path)
     vars(job)["_engine_input_name"] = path_to_text(display_name) or document
     if takes_batches(job):
-        return job.map_batch, document  # whose columns need `pairs_of_columns`
+        return job.map_batch, document  # the caller converts its columns to pairs
     if job.records != "pairs":
         return job.map, document
     if not has_method(job, "map"):

@@ -45,7 +45,8 @@ class JoinJob(Job):
     step.
     """
     how: ClassVar[str] = "inner"
-    """Type of the join: "inner", or "left", "right" or "outer" to keep unmatched values."""
+    """Type of the join, as in SQL: "inner", "left", "right" or "outer". The last three also keep
+    values that have no partner."""
     match_none: ClassVar[bool | None] = None
     """Whether keys that are or contain None match each other.
 

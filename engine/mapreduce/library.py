@@ -35,7 +35,7 @@ _TABLES = (
     *(("pyarrow", "Table"), ("pyarrow", "RecordBatch")),
 )
 PREVIEW_RECORDS = 5
-"""Records that the `repr` of a result shows."""
+"""Number of records that the `repr` of a `Result` shows."""
 
 
 class Records:
@@ -49,8 +49,8 @@ class Records:
       parsed, whatever `records` says. With `records = "pairs"`, `map` gets the two items of each
       tuple.
     * For a table, `map` gets each row as a dict, as it would from Parquet, but times keep their
-      nanoseconds. The index of a data frame becomes a column, by default named `index`, unless it is
-      unnamed and has integers. A series is refused unless its index is unnamed and has integers:
+      nanoseconds. The index of a data frame becomes a column, by default named `index`, unless it
+      is unnamed and has integers. A series is refused unless its index is unnamed and has integers:
       pass `series.reset_index()`.
     * `map_batch` gets the typed columns of a table, the fields of a list of dicts, or else the
       columns that `records` would give. In a list, `NaT` and `pandas.NA` are null, and so is NaN
@@ -117,7 +117,8 @@ class Result(Closeable):
 
     def __copy__(self) -> Result:
         copy = object.__new__(type(self))
-        vars(copy).update(vars(self), _original=self)  # whose end would delete the files
+        # The copy keeps the original alive, since the files are deleted with it.
+        vars(copy).update(vars(self), _original=self)
         return copy
 
     def __deepcopy__(self, _: object) -> Result:

@@ -29,7 +29,8 @@ def describe_output(
     form: OutputFormat,
     totals: Iterable[tuple[str, Any]],
 ) -> dict[str, Any]:
-    """Return the manifest without its list of files."""
+    """Build the manifest of a finished job, except for the list of output files, which is added
+    when they are published."""
     return {
         "engine": __version__,
         "app": app,

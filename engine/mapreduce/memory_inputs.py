@@ -117,7 +117,8 @@ class _LocalFolder:
         from filecmp import cmpfiles
 
         path, names = os.path.join(self.path, name), os.listdir(files)
-        if cmpfiles(files, path, names, shallow=False)[0] != names:  # also after a power loss
+        # Files with the right name may still have been damaged by a power loss.
+        if cmpfiles(files, path, names, shallow=False)[0] != names:
             remove_tree(path)
             os.rename(files, path)
         return path

@@ -52,7 +52,7 @@ def parts_of(data: Any, name: str, readers: list[type[Job]]) -> Iterator[tuple[s
         suffix, parts = "jsonl", _list_parts(data, name, json_bytes)
     else:
         suffix, parts = "txt", _list_parts(data, name, _line_of)
-    if is_built_in:  # which may number the lines of a document
+    if is_built_in:  # one file, since the job may number the lines of a document
         yield f"{name}.{suffix}", b"".join(content for _, content in parts)
     else:
         yield from ((f"{name}.{first:012}.{suffix}", content) for first, content in parts)

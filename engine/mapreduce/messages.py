@@ -156,8 +156,8 @@ class Failed(Record):
     * "user": the job's own code raised an exception.
     * "input": an input is missing, unreadable or changed.
     * "word": a word or key is too long.
-    * "run": a run file is missing or damaged, and the task is retried. The field `run` is its number,
-      or `NO_RUN` for a temporary file of the merge.
+    * "run": a run file is missing or damaged, and the task is retried. The field `run` is its
+      number, or `NO_RUN` for a temporary file of the merge.
     * "space": the disk is full.
     * "memory", or a key of `INPUT_ERRORS`.
     """
@@ -202,7 +202,7 @@ class JobConfig(Record):
     partitions: int
     memory: int
     scratch: str
-    """Directory for runs."""
+    """Directory for the run files, which hold the sorted output of `map`."""
     parts_path: str
     """Directory for output files until they are published. It is on the file system of the output,
     so that they can be renamed."""
@@ -211,7 +211,8 @@ class JobConfig(Record):
     skip_bad: int
     isa: str
     state_path: str = ""
-    """Path of the values that the job's program has set (`loading.program_state`), or ""."""
+    """Path of the file with the code and variables that the user's program sends to its workers
+    (`loading.program_state`), or "" if there is none."""
     ranges: tuple[bytes, ...] = ()
     """With `Job.total_order`: the smallest encoded key of each partition, beginning with the second
     partition. For a job without `reduce`, the keys are the numbers of splits."""
@@ -319,7 +320,8 @@ class Map(Record):
     files: tuple[TaskFile, ...] = ()
     """If the split consists of whole small files: all of these."""
     chunk_bytes: int = 0
-    """Size of the first chunk if the file is a stream, else 0."""
+    """If the file is a stream, such as a compressed file: the size of its first chunk. Otherwise
+    0."""
     buffer_path: str = ""
     """File in which another worker has saved this chunk after decoding it, or ""."""
     threads: int = 1
@@ -366,7 +368,8 @@ class Reduce(Record):
     runs: tuple[tuple[int, str, int, int], ...]
     """(number, path, size, digest) of each run file."""
     skip: tuple[int, ...] = ()
-    """Keys of this partition (counted from 0) to skip."""
+    """Positions in this partition, counted from 0, of the keys to skip because they have crashed
+    workers or timed out."""
 
 
 @register_message(36)
@@ -571,7 +574,7 @@ class Activity(Record):
     running: int
     """Nanoseconds of CPU time since the process started; 0 if unknown."""
     waiting: int
-    """Nanoseconds in which it was ready to run, but had no core."""
+    """Nanoseconds in which the process was ready to run, but had no core."""
 
 
 class Probe(Record):

@@ -220,7 +220,8 @@ class _PipelineRun:
         return next((run.output for run in reversed(self._runs) if written[run.step] is step), "")
 
     def _inputs_digest(self, index: int) -> str:
-        """Return the digest of those inputs of the pipeline that a step reads."""
+        """Return a digest of the pipeline's input files that the step at `index` reads directly, or
+        "" if it reads only the outputs of other steps."""
         names = self._further.get(index, ())
         if self._places[index].reads_input:
             names = self._request.inputs + names

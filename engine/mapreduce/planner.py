@@ -432,7 +432,8 @@ def plan_for_this_process(plan: Plan, output: OutputDirectory) -> Plan:
 
 
 def _save_for_workers(draft: Plan, output: OutputDirectory) -> None:
-    """Write the files from which workers create a user's job."""
+    """Write the files that workers need to create a user's job: the program's variables, and the
+    list of files that the program has open for writing."""
     if draft.handover.state is not None:
         draft.handover.state.write(output.state_path)
     if draft.request.app not in BUILT_IN and draft.request.on != "inline":
@@ -515,7 +516,8 @@ def _scratch_path(request: Request, output: OutputDirectory, number: int) -> str
 
 
 def build_manifest(plan: Plan, publish: Publish) -> dict[str, Any]:
-    """Return the manifest without its list of files."""
+    """Build the manifest of a finished job from its plan and totals, except for the list of output
+    files, which is added when they are published."""
     form = plan.output_format
     return describe_output(
         plan.request, plan.planned.app, plan.job, plan.inputs, form, publish.totals

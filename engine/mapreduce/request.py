@@ -30,7 +30,8 @@ WARNINGS_MAX = 10
 
 
 class ClusterFailed(JobFailed):
-    """Spark has failed, and not the job. A pipeline keeps its finished steps for `--resume`."""
+    """Error for a failure of Spark itself, as opposed to one of the job. A pipeline then keeps its
+    finished steps for `--resume`."""
 
 
 class NotForWorkers(UsageError):
@@ -69,7 +70,8 @@ class Request(Record):
     options: tuple[tuple[str, str], ...] = ()
     isa: str = ""
     listen: str | None = None
-    """Address for workers that are started separately; None: they cannot join."""
+    """Address at which the coordinator accepts workers that are started separately. With None, no
+    such workers can join."""
     advertise: str = ""
     """Address that separately started workers connect to, if it differs from `listen`."""
     keys: str | None = None

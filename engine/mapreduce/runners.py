@@ -72,7 +72,8 @@ def choose_runner(request: Request, *, small: bool) -> Runner:
 
 
 def run_inline(request: Request, output: OutputDirectory, resume: bool, start: float) -> Summary:
-    """Run the job in this process. An exception of the job's code is the cause of `JobFailed`."""
+    """Run the job in this process. If the job's code raises an exception, it becomes the
+    `__cause__` of the `JobFailed`."""
     return _run_plan_inline(make_plan(request, output, resume, workers=1), output, start)
 
 

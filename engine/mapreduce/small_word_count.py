@@ -85,7 +85,7 @@ def run_small_word_count(
     attempts = dict.fromkeys(ATTEMPT_OUTCOMES, 0) | {"committed": len(cut) + len(parts)}
     notes = {"native": True, "kernel": job.native, "runs": min(len(cut), 1), "splits": len(cut)}
     empty = sum(not entry.size for entry in inputs)
-    # As `document_counts` gives them, which takes too long to import.
+    # The same figures as from `document_counts`, which takes too long to import.
     files = {"read": len(inputs) - empty, "stripped": 0, "skipped": 0, "empty": empty}
     notes |= {"memory_bytes": memory, "documents": {"text": files}}
     return Summary(

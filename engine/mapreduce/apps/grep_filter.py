@@ -273,7 +273,8 @@ def _case_variants(character: str) -> str:
 
 @cache
 def _cased_characters() -> str:
-    """Return every character that has another case, and some of their neighbours."""
+    """Return a string with every Unicode character that has an upper or lower case variant. It also
+    has some without, since it is built from whole blocks of 128."""
     text = struct.pack(f"<{_CASED_END}I", *range(_CASED_END)).decode("utf-32-le", "surrogatepass")
     blocks = (text[start : start + 128] for start in range(0, _CASED_END, 128))
     return "".join(block for block in blocks if block.lower() != block.upper())

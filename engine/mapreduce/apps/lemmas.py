@@ -104,7 +104,8 @@ def lemmas_memory(packed: bytes) -> int:
 
 
 def _json_pairs(text: str) -> Iterator[Pair]:
-    """Yield the pairs of an object that has {form: lemma} or {lemma: [forms]}."""
+    """Parse a JSON object of the form {form: lemma} or {lemma: [forms]}, and yield (form, lemma)
+    pairs."""
     try:
         listed = parse_json(text.encode())
     except ValueError as error:

@@ -57,16 +57,18 @@ class Stream(Job):
             vars(self).update(_engine_combiner=command, combine=None)
 
     def map(self, document: str, record: str) -> Iterator[Pair]:
-        """Yield the pair of a line that the map command has printed."""
+        """Split a line that the map command has printed at its first tab, and yield it as (key,
+        value)."""
         yield split_line(record)
 
     def reduce(self, key: str, values: Iterable[Any]) -> Iterator[Pair]:
-        """Yield the pairs for the reduce command."""
+        """Yield each value with its key unchanged. These pairs become the input lines of the reduce
+        command."""
         for value in values:
             yield key, value
 
     def line(self, key: Any, value: Any) -> str:
-        """Return the line of a pair."""
+        """Return `key TAB value`, or only the key if the value is None."""
         return f"{key}" if value is None else f"{key}\t{value}"
 
 

@@ -48,7 +48,8 @@ class WordRule(Record):
 
     words: str
     case: str
-    """One of `engine.kernels.tokens.CASES`."""
+    """How the case of words is changed: one of `engine.kernels.tokens.CASES`, such as "keep" or
+    "lower"."""
     pattern: str
     numbers: bool
     dictionary: bool
@@ -74,7 +75,8 @@ def _language_name(language: str) -> str:
 
 
 def word_rule_of(job: Job, fold_case: bool) -> WordRule:
-    """Return the rule that the options of a job give. Raises UsageError."""
+    """Validate a job's options for words and n-grams, and return them as a `WordRule`. Raises
+    UsageError."""
     lower, language = text_option(job, "lower"), text_option(job, "language")
     if lower and fold_case:
         raise UsageError("--lower and --fold-case exclude each other; give --lower for a table.")

@@ -254,7 +254,8 @@ class WordCount(WordJob):
 
 
 def stop_words_of(job: Job) -> frozenset[str]:
-    """Return the stop words of a job, in the case of its words. The first call reads them."""
+    """Return the stop words of a job, lowercased or folded in the same way as the words that it
+    counts. The first call reads their files."""
     if not isinstance(job, WordJob):
         return frozenset()
     if job._engine_left_out is None:

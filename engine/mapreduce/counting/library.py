@@ -65,7 +65,8 @@ def count(
         _check_fits_counter(is_comparison=bool(others), collocations=collocations)
     _check_limits(top=top, min_documents=min_documents)
     check_on(on)
-    if arrow and find_spec("pyarrow") is None:  # it is not imported yet, since workers are forked
+    # Pyarrow is not imported before workers are forked, since it starts threads.
+    if arrow and find_spec("pyarrow") is None:
         raise UsageError(f"arrow=True needs pyarrow; {install_advice('parquet')}")
     request = program_request(
         "wordcount",
@@ -155,7 +156,8 @@ def _saved_list(folder: WorkFolder, name: str, listed: object) -> str:
 
 
 def _job_options(options: Mapping[str, object]) -> Iterable[tuple[str, str]]:
-    """Yield the options as the flags of the same names set them."""
+    """Convert keyword arguments of `count`, such as `lower=True`, to the (name, text) options that
+    the flags of the same names would give."""
     for name, value in options.items():
         dashed = name.replace("_", "-")
         if value is None:

@@ -69,12 +69,12 @@ class _RemotePath:
         return retry(self.url, request)
 
     def _make_folder(self, path: str) -> None:
-        if not is_s3(self.url):  # there it would create a bucket
+        if not is_s3(self.url):  # on S3, this would create a bucket
             self._system.makedirs(path, exist_ok=True)
 
     def _upload(self, local: str, draft_suffix: str) -> None:
-        """Upload a file, which appears only when it is whole."""
-        if is_s3(self.url):  # it guarantees that itself
+        """Upload a local file to this URL, so that it appears there only when it is complete."""
+        if is_s3(self.url):  # an upload to S3 is atomic
             upload_file(self.url, self._system, local, self._path)
             return
         parent, _, name = self._path.rpartition("/")
@@ -124,7 +124,7 @@ class RemoteTaskFile(_RemotePath):
     """An intermediate file at a URL, which one task of a count writes and later tasks read."""
 
     def download(self, target: BinaryIO, start: int = 0, end: int | None = None) -> None:
-        """Write the file, or a range of its bytes, to a local one."""
+        """Download the file, or its bytes from `start` to `end`, into the open file `target`."""
         if end is None:
             end = retry(self.url, partial(self._system.size, self._path))
         for at in range(start, end, _REQUEST_BYTES):

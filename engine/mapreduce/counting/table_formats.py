@@ -57,7 +57,8 @@ class PieceWriter:
                 stream.write(lines.text(batch))
 
     def _line_writer(self) -> tuple[bytes, LineWriter]:
-        """Return the header, and the writer of the rows."""
+        """Return the header line of the table as bytes, and the compiled writer that formats its
+        rows as CSV, TSV or JSON lines."""
         columns = self.format.columns
         if self.format.name == "jsonl":
             first, *rest = (f"{json_text(name, ensure_ascii=False)}:" for name in columns)

@@ -27,7 +27,8 @@ class RowRange(Record):
     rows, and take the next `rows`."""
 
     segments: list[tuple[str, int, int]]
-    """The file, start and end of consecutive blocks, for each run that is needed."""
+    """The byte ranges to merge, each as (path or URL, start, end). There is one for each sorted run
+    that has some of the rows."""
     skipped: int
     rows: int
 

@@ -313,7 +313,8 @@ def _check_collocations(options: dict[str, str], against: tuple[str, ...]) -> No
 
 
 def _check_paths(names: tuple[str, ...]) -> None:
-    """Raise the error for a mistyped input of the second job before the first one runs."""
+    """Raise an error if one of these inputs does not exist. This finds a typo in `--against` before
+    the first corpus is counted."""
     for name in filter(None, names):
         find_small_inputs([name], 0, 0)
 

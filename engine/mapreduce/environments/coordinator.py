@@ -43,7 +43,8 @@ from engine.wire.endpoint import ASSIGNED_NODE_FIRST, Listener
 PROGRESS_PAGES = 1024
 """Maximum number of workers at one time; the page of a dead worker is reused."""
 WAIT_MS_MAX = 200
-"""Longest wait: limits the delay after a lost wake-up, and keeps the progress bar moving."""
+"""Longest time for which the coordinator blocks, in milliseconds. It limits the delay after a lost
+wake-up, and keeps the progress bar moving."""
 STOP_LINGER_MS = 1000
 """Time limit for sending the last messages to joined workers."""
 
@@ -130,7 +131,8 @@ class CoordinatorEnvironment(JobEnvironment):
         return ticket
 
     def _submit_sync(self, *, at_once: bool) -> None:
-        """Start a sync of new records, at once or if the last one was long enough ago."""
+        """Ask the background thread to sync new journal records. Unless `at_once` is set, that
+        happens only if `SYNC_INTERVAL_NS` has passed since the last sync."""
         now = monotonic_ns()
         is_due = at_once or now - self._submitted_at >= SYNC_INTERVAL_NS
         if is_due and self._submitted_ticket < self._ticket:

@@ -74,7 +74,7 @@ class BatchExecutor(PythonExecutor):
             self._report.unreadable(block, index, self._record_texts()[index], reason)
 
         self._check_utf8(block)
-        self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
+        self.page[progress.PHASE] = progress.MAPPING  # a phase with a heartbeat
         skipped = self._report.skipped
         batch, indexes = self._batches.read(reader, block, on_unreadable)
         count = len(indexes) + self._report.skipped - skipped
@@ -85,7 +85,7 @@ class BatchExecutor(PythonExecutor):
         if first + progress.WHOLE_BATCH not in task.skip:
             self._map_batch(task, block, batch, indexes, first + progress.WHOLE_BATCH)
             return
-        for row, index in enumerate(indexes):  # to find the one that ends its workers
+        for row, index in enumerate(indexes):  # one by one, to find the row that kills workers
             if first + row in task.skip:
                 self._report.skip(block, index, self._record_texts()[index], "it killed its worker")
             else:

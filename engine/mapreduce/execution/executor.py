@@ -63,7 +63,8 @@ Segments = list[tuple[int, int, int]]
 """(offset, length, records) of each partition in one sorted section of a run file, as the kernels
 return them."""
 MergedPart = tuple[int, int, int, int]
-"""(keys, total, bytes, digest) of the output of a partition."""
+"""Figures of the output file of one partition: (keys, total, bytes, CRC-32C). `total` is the sum of
+the counts for a word count, and otherwise the number of lines."""
 
 
 class Executor:
@@ -101,7 +102,8 @@ class Executor:
         self.config, self.job, self.page = config, job, page
         self.output_format = OutputFormat(*config.output_format)
         self._job_counters = job_counters(job)
-        self._job_counters.clear()  # of `__init__`, which runs once in each worker
+        # Drop the increments of the job's `__init__`, which runs once in each worker.
+        self._job_counters.clear()
         self.shuffle_reader = ShuffleReader(config)
         self._pid = os.getpid()
         self._writer: RunWriter | None = None
@@ -239,7 +241,8 @@ class Executor:
             writer.add_section(self._first_task, segments)
 
     def _run_writer(self) -> RunWriter:
-        """Return the current run, which is created when it is first needed."""
+        """Return the writer of the current run file, and create that file if this is its first
+        use."""
         if self._writer is None:
             config = self.config
             path = os.path.join(config.scratch, f"run-{self._attempts[0]}-{os.getpid()}")
@@ -291,7 +294,7 @@ class Executor:
         return self.output_format.convert(self.job, path)
 
     def _merge_arguments(self, task: Reduce) -> dict[str, Any]:
-        """Return the arguments that all merges of this reduce have in common."""
+        """Return the keyword arguments that every merge kernel of this reduce task gets."""
         job, memory = self.config.job, self.config.memory
         return {"job": job, "partition": task.partition, "memory": memory, "page": self.page}
 

@@ -21,7 +21,8 @@ INSPECTED_BYTES = 64 << 10
 """Number of bytes from the beginning of a file that `InputReport.inspect` should get. It is enough
 to reach past any licence text before a book."""
 NOTES_MAX = 100
-"""Documents that a report names for one kind of note; further ones are only counted."""
+"""Number of documents that one report of a worker names for each kind of note. Further ones are
+only counted."""
 NAME_CHARACTERS_MAX = 2 << 20
 """Limit for the total length of the names of unreadable or doubtful documents that a report has
 beyond the first `NOTES_MAX`. A report must fit into one message."""
@@ -136,7 +137,8 @@ class InputReport:
         return InputNote(note.kind, "", int(is_new))
 
     def has_note(self, kind: str, path: str | None = None) -> bool:
-        """Return whether there is a note of a kind, about any document or about this one."""
+        """Return whether there is a note of this kind: about the document at `path` if that is
+        given, or else about any."""
         return kind in self._notes and (path is None or path in self._notes[kind])
 
     def inspect(self, job: Job, path: str, head: bytes) -> None:

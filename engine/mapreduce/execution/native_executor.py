@@ -53,7 +53,7 @@ class CountExecutor(Executor):
         self, segments: list[SegmentRange], out: int, task: Reduce, of_words: bool, **layout: bool
     ) -> MergedPart:
         arguments = self._merge_arguments(task) | {"min_count": text_option(self.job, "min_count")}
-        if of_words:  # whose table counts the stop words too, since that is faster
+        if of_words:  # a table of single words counts stop words too, since that is faster
             arguments["stop_words"] = self._stop_words
         if not of_words or layout.get("grouped"):  # a large output, which the disk should begin now
             arguments["writeback"] = self.output_format == OutputFormat()
@@ -116,7 +116,8 @@ class NativeExecutor(CountExecutor):
         return True
 
     def _text_of(self, block: Block) -> bytes:
-        """Return the text of a block, or of its field."""
+        """Return the text to count in a block: all of it, or with `--field` the text of that field
+        in its records."""
         if self.documents.reading.field:
             reader = self.documents.reader(block.document.format)
             return field_text(self.job, reader, block, self._report, b"\n\n")[0]

@@ -96,7 +96,8 @@ class PartitionReducer:
 
 
 def _run_until_failure(loop: ReduceLoop, calls_line: bool) -> MethodFailed | None:
-    """Run the loop; return the failure of the job's code that has interrupted it, if any."""
+    """Run the compiled loop that calls `reduce` for each key. Return None when it is done, or the
+    error if the job's code has raised one."""
     try:
         loop.run()
     except MethodFailed as failed:
@@ -115,7 +116,7 @@ def _failure_of(loop: ReduceLoop, error: BaseException, calls_line: bool) -> Met
         method = "reduce"
         error = TypeError(f"it yielded {pair!r:.80}, not a pair; write `yield key, value` instead")
     if not calls_line:
-        method = "reduce"  # whose pair does not fit the format
+        method = "reduce"  # it has yielded a pair that does not fit the format
     frame = getattr(loop.result, "gi_frame", None)
     failed = MethodFailed(method, frame.f_lineno if frame and method == "reduce" else 0)
     failed.__cause__ = error

@@ -98,7 +98,8 @@ class StageTimer:
         stages |= {name: MAP for name in hooks_of(type(job)) if name.endswith("_split")}
         for name, stage in stages.items():
             method: Any = getattr(job, name)
-            if isinstance(method, Aggregation):  # which executors recognise by its class
+            # It must keep its class, by which executors recognise it.
+            if isinstance(method, Aggregation):
                 aggregation: Any = copy(method)
                 aggregation.reduce = self._timed_call(aggregation.reduce, stage)
                 vars(job)[name] = aggregation

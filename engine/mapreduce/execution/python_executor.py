@@ -82,7 +82,8 @@ class PythonExecutor(Executor):
         has_dicts = reading.records in ("csv", "jsonl", "json") and not reading.batches
         self._block_bytes = DICT_BLOCK_BYTES if has_dicts else reading.split_bytes
         self._first_record = self._next_record = 0
-        """Numbers in their split of the first record of this block, and of the next one."""
+        """Numbers, within the split, of the first record of the current block and of the first
+        record of the next block."""
         self._hooks = HookRunner(job, page)
         self._split_document: tuple[int, int, str] | None = None
         """(file number, chunk number, path) of the document for which the hook `start_split` was
@@ -106,7 +107,8 @@ class PythonExecutor(Executor):
             self._hooks.tear_down()
 
     def abandon(self) -> None:
-        """Drop all uncommitted splits, and what the job has collected of the current one."""
+        """Drop all uncommitted splits. If a split is in progress, its `end_split` hook is called,
+        and the pairs from that are dropped too."""
         self._split_document = None
         self._hooks.abandon_split()
         super().abandon()
@@ -154,7 +156,7 @@ class PythonExecutor(Executor):
             with self._hooks.running("end_split"):
                 done = self._loop.feed(lambda *_: self._final_pairs(), "", once)
             if self._loop.full:
-                self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
+                self.page[progress.PHASE] = progress.MAPPING  # a phase with a heartbeat
                 self._make_room()
 
     def _final_pairs(self) -> Iterable[Pair]:
@@ -191,7 +193,8 @@ class PythonExecutor(Executor):
     def _map_block(
         self, task: Map, block: Block, records: list[Any], unreadable: dict[int, str]
     ) -> None:
-        """Map the records of a block, except for those to skip and those without the field."""
+        """Call `map` for the records of a block. Records are left out if they cannot be parsed,
+        have crashed workers before, or lack the field of `--field`."""
         self._begin_block(task, block, len(records), _estimate_memory(records, len(block.data)))
         first = self._first_record
         left_out = {*unreadable, *(n - first for n in task.skip if first <= n < self._next_record)}
@@ -301,7 +304,8 @@ class PythonExecutor(Executor):
     # --- reduce ---
 
     def reduce(self, task: Reduce) -> Reduced:
-        """Merge a partition of all runs into a private file; see `Executor.reduce`."""
+        """Reduce one partition of all runs to a new file, and report the keys that were skipped.
+        Raises AttemptFailed."""
         self.output.skipped_keys = []
         report = super().reduce(task)
         skipped = self.output.skipped_keys

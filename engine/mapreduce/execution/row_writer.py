@@ -63,7 +63,8 @@ class RowWriter:
 
 
 def join_rows(rows: list[Any]) -> bytes:
-    """Return rows, all str or all bytes, with their line ends. Raises AttemptFailed."""
+    """Join rows, which are all str or all bytes, into UTF-8 with a newline after each. Raises
+    AttemptFailed for a lone surrogate."""
     if isinstance(rows[0], bytes):
         return b"\n".join(rows) + b"\n"
     try:

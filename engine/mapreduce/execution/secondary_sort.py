@@ -60,7 +60,8 @@ class ValueSorter:
                 self._reader.check()
 
     def close(self) -> None:
-        """Delete the temporary files of the last large group."""
+        """Delete the temporary files that hold the last key's values, if those were sorted on
+        disk."""
         self._reader = None
         self._files.close()
 

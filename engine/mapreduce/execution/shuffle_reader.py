@@ -31,10 +31,10 @@ RUNS_OPEN_MAX = 4096
 """Maximum number of run files that are open at once. With more, an extra merge pass costs less than
 opening all of them."""
 INDEX_CACHE_BYTES = 16 << 20
-"""Maximum size of all cached indexes: 2 million segments."""
+"""Memory for the cached indexes of run files in one worker. It is enough for 2 million segments."""
 
 RunFile = tuple[int, str, int, int]
-"""(number, path, size, digest), as in `Reduce`."""
+"""A run file as a `Reduce` message names it: (number, path, size, digest)."""
 
 
 class DamagedRun(Exception):
@@ -59,7 +59,7 @@ class _RunSegment(Record):
 
 
 _Group = list[_RunSegment]
-"""Segments whose runs are open at the same time."""
+"""Segments that are merged together, from few enough run files that all can be open at once."""
 
 
 class _RunIndex(Record):

@@ -83,7 +83,7 @@ class GroupedOutput(TaskOutput):
     def new_table(self, form: OutputFormat) -> tuple[GroupTable, GroupTable | MapLoop]:
         config = self.config
         table = GroupTable(config.partitions, config.memory, self.job.keys, self.aggregation)
-        return table, table  # it has a loop of its own
+        return table, table  # the table is also the loop that calls `map`
 
     def write_partition(self, partition: Partition, out: int, form: OutputFormat) -> MergedPart:
         reader = GroupReader(partition.segments, codec=self.job.keys, **partition.reader_arguments)

@@ -39,7 +39,8 @@ class _TextExecutor(PythonExecutor):
         self._block_bytes = BLOCK_BYTES
 
     def _text_of(self, block: Block, separator: bytes = b"\n") -> bytes:
-        """Return the lines of a block or of its field, and count its records."""
+        """Return the text of a block, or with `--field` the text of that field in its records. Add
+        the block's records to the count."""
         self._check_utf8(block)
         reader = self.documents.reader(block.document.format)
         if reader.reading.field:
@@ -138,7 +139,7 @@ class IndexExecutor(_TextExecutor):
             return zip(words, repeat(name))
 
         if self._words.keys:
-            self.page[progress.PHASE] = progress.MAPPING  # which has a heartbeat
+            self.page[progress.PHASE] = progress.MAPPING  # a phase with a heartbeat
             words = self._words.take_words()
             if self._finder is not None:
                 if left_out := self._finder.stop_words:

@@ -59,7 +59,7 @@ KEYS_PER_PLACE = 2000
 """Maximum number of keys in the sample from one position. If `map` yields more, every Nth is kept,
 with the weight N."""
 KEY_BYTES_MAX = 256
-"""Longer keys are cut in the sample."""
+"""Length in bytes to which longer keys are cut in the sample."""
 RETRIES = 20
 """Number of times that the sampling process is started again if it is killed from outside."""
 

@@ -80,7 +80,8 @@ def _serve(dialer: Dialer, timeout: float | None, node: int = 0, threads: int = 
             raise
     finally:
         try:
-            executor.tear_down()  # of a joined worker that its coordinator has given up or left
+            # A joined worker gets no `TearDown` if its coordinator has dropped it or has exited.
+            executor.tear_down()
         except AttemptFailed as error:
             raise JobFailed(error.text) from error
 

@@ -48,7 +48,8 @@ class ProgressMeter:
         self.partition_bytes = [0] * plan.planned.partitions
         """Output of map so far, by partition."""
         self._counted = bytearray(len(plan.splits))
-        """1 for each split that is included in `partition_bytes`."""
+        """One byte for each split, which is 1 once that split's output is included in
+        `partition_bytes`."""
         self._resumed_bytes = self._committed_bytes()
         self._spans: dict[int, tuple[int, int]] = {}
         """(start offset, input bytes) of the split of each running map attempt, by the attempt's
@@ -59,7 +60,8 @@ class ProgressMeter:
         self._reduce_started_at: dict[int, float] = {}
         """Start of each current reduce attempt, by number."""
         self._reduce_seconds, self._reduced_weight = 0.0, 0
-        """Time and weight of the partitions that were reduced, whose ratio predicts the others."""
+        """Total seconds and total size of the partitions that are reduced already. Their ratio
+        predicts the time for the remaining ones."""
         for run in scheduler.job_state.runs.values():
             self._add_run(run.tasks, self._read_partition_bytes(run))
 

@@ -31,7 +31,8 @@ class Span(Record):
     """One of "running", "uncommitted", "done", "failed", "lost" (its worker died) and "discarded"
     (nothing failed, but another copy has won or the job has ended)."""
     backup: bool = False
-    """The attempt began while its task had another one: it is a speculative copy."""
+    """True if the attempt is a speculative copy: it began while another worker was running the same
+    task."""
     tasks: int = 1
 
 

@@ -16,7 +16,8 @@ from engine.runtime.system import read_usage
 
 SAMPLE_SECONDS = 0.5
 SAMPLE_SHARE = 0.01
-"""Largest part of a core that is spent on samples; many workers are sampled less often."""
+"""Largest fraction of a core that is spent on sampling. To stay below it, a job with many workers
+is sampled less often."""
 _NOT_RUNNING = {"cpu": None, "resident_bytes": None}
 
 
@@ -27,7 +28,8 @@ class WorkerUsage:
         self._step = 0
         self._is_local: Callable[[int, int], bool] = lambda node, pid: False
         self._rows: dict[tuple[int, int], dict[str, Any]] = {}
-        """Figures by step and node."""
+        """The CPU and memory figures of each worker, by (step of the pipeline, number of the
+        worker)."""
         self._earlier: dict[int, tuple[float, float]] = {}
         """For each worker: the time and its CPU seconds at an earlier sample, from which its
         current CPU load is computed."""
@@ -84,7 +86,7 @@ class WorkerUsage:
     def _sample_one(self, now: float, node: int) -> None:
         row = self._rows[self._step, node]
         pid = row["pid"]
-        # Of two workers with the same pid, one is on another host, and either may be.
+        # If two workers report the same pid, one is on another host, but it is unknown which.
         is_local = self._pids[pid] == 1 and self._is_local(node, pid)
         if not is_local or (usage := read_usage(pid)) is None:
             row |= _NOT_RUNNING

@@ -96,7 +96,8 @@ def _common_fields(first: Sequence[Any], second: Sequence[Any]) -> list[Any]:
 def _common_field(first: Any, second: Any) -> Any:
     if first is None or second is None:
         return (first or second).with_nullable(True)
-    if first == second and first.metadata == second.metadata:  # which has the enums of Polars
+    # Polars keeps the values of an enum in the metadata.
+    if first == second and first.metadata == second.metadata:
         return first
     kind = _common_type(first.type, second.type)
     return pa.field(first.name, kind, first.nullable or second.nullable)

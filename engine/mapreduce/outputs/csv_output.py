@@ -75,7 +75,7 @@ class CsvTable:
         to text already."""
         from engine.mapreduce.outputs.arrow_text import csv_lines
 
-        def rows_of(batch: Any) -> Iterator[Row]:  # which are rarely needed
+        def rows_of(batch: Any) -> Iterator[Row]:  # lazy, since rows are rarely needed
             yield from batch.to_pylist()
 
         batches = (batch for table in tables for batch in table.to_batches())

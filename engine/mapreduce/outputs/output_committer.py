@@ -69,7 +69,8 @@ The format is a manifest's first entry."""
 
 
 class Part(Record):
-    """A complete output file that is not published yet; the fields of `messages.OutputAccepted`."""
+    """A complete output file that is not published yet. It has the same fields as
+    `messages.OutputAccepted`."""
 
     partition: int
     path: str
@@ -101,10 +102,12 @@ class OutputDirectory:
     # --- acquire and release ---
 
     def acquire(self, *, force: bool, resume: bool) -> str:
-        """Lock the directory; return "fresh", "resume" (there is a journal) or "complete".
+        """Lock the directory, and return its state: "fresh" for a new job, "resume" if a killed job
+        is to be continued, or "complete" if the job to resume has finished.
 
-        Raises RefusedError, without changes, if the directory has files of another origin, or has a
-        job or its output and neither `force` (replace) nor `resume` (finish) is set.
+        Raises RefusedError, without changes, if the directory has foreign files. It does so too if
+        it has an earlier job or its output, unless `force` (replace it) or `resume` (finish it) is
+        set.
         """
         if os.path.lexists(self.path) and not os.path.isdir(self.path):
             raise RefusedError(f"{self.path} exists and is not a directory; name another --out.")

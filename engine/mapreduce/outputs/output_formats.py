@@ -266,7 +266,8 @@ def format_of_manifest(manifest: dict[str, Any]) -> OutputFormat:
 
 
 def require_parquet() -> None:
-    """Raise UsageError if pyarrow is missing. It is not imported, since workers may be forked."""
+    """Raise UsageError if pyarrow is not installed. It is not imported here, since its threads
+    would be in the way if workers are forked afterwards."""
     from importlib.util import find_spec
 
     if find_spec("pyarrow") is None:

@@ -58,7 +58,8 @@ def declared_columns(job: JobOrClass) -> tuple[str, ...]:
 
 
 def row_builder(job: JobOrClass) -> Callable[[Any, Any], Row]:
-    """Return the function that distributes a pair over the columns."""
+    """Return a function that converts a job's (key, value) pair to an output row: a dict with the
+    cell of each column."""
     columns = declared_columns(job)
     return _Layout(job, columns).build_row if columns else _default_row
 
@@ -281,7 +282,8 @@ def cell_text(value: Any) -> str:
 
 
 def to_json(value: Any) -> Any:
-    """Return a value in the types of JSON; the result is the same in every process."""
+    """Convert a value to the types that JSON has, for example a date to text and a set to a sorted
+    list. The result is the same in every process."""
     if type(value) in _JSON_TYPES:
         return value
     if type(value) in _PLAIN_TYPES:

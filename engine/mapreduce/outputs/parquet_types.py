@@ -169,7 +169,8 @@ def _listed(cell: Any) -> Any:
 
 
 def _to_decimal(cell: int | float | Decimal) -> Decimal:
-    """Return the number with the scale of the column, since pyarrow refuses surplus zeros."""
+    """Convert a number to a `Decimal` with exactly `DECIMAL_SCALE` digits after the point. pyarrow
+    refuses more digits, even if they are zeros."""
     return Decimal(f"{Decimal(str(cell)):.{DECIMAL_SCALE}f}")
 
 

@@ -51,7 +51,8 @@ def spreadsheet_cell(value: Any) -> str:
 
 
 def protect_text(text: str) -> str:
-    """Return a cell that a spreadsheet shows as this text."""
+    """Return a CSV cell that a spreadsheet shows as exactly this text. Text that it might convert
+    or evaluate is wrapped, so `007` becomes `="007"`."""
     if not text or (text[0].isalpha() and not _may_be_value(text)):
         return text
     if len(text) > FORMULA_TEXT_MAX or "\n" in text or "\r" in text:

@@ -105,12 +105,14 @@ class WorkerState:
 
     @property
     def in_user_code(self) -> bool:
-        """Return whether its progress page shows a record in the job's own code."""
+        """Return whether the worker's progress page shows it inside `map` for a record or inside
+        `reduce` for a key."""
         return progress.shows_record(self.position)
 
     @property
     def is_timed(self) -> bool:
-        """Return whether `record_timeout` applies to what its progress page shows."""
+        """Return whether the worker's progress page shows it in a call to which `record_timeout`
+        applies."""
         return progress.is_timed(self.position)
 
     def on_progress(self, now: Nanos, position: tuple[int, ...]) -> None:
@@ -143,8 +145,8 @@ class AttemptTable:
         self.current: dict[int, Attempt] = {}
         self.superseded: set[int] = set()
         self.outcome_counts = {"committed": 0, "failed": 0, "lost": 0, "stale": 0, "superseded": 0}
-        """Number of attempts by outcome; "stale" counts reports of attempts that were not current.
-        """
+        """Number of past attempts by outcome. "stale" counts the reports that arrived for attempts
+        which had ended already."""
         self.copies = 0
         """Number of backup copies started so far: attempts for a task that another worker was
         already running."""

@@ -26,8 +26,9 @@ from engine.mapreduce.scheduling.worker_pool import WorkerPool
 from engine.sansio import Nanos, earliest
 
 IN_FLIGHT_MAX = 2
-"""Splits in flight per worker, so that the next one is there when one is done. With more, more work
-would be lost when a worker dies, and the last workers would finish later."""
+"""Number of splits that a worker is sent before it has reported any, so that the next one is there
+when one is done. With a higher number, more work would be lost when a worker dies, and the last
+workers would finish later."""
 TAIL_SPLITS = 2
 """Marks the end of the map phase: with this many free splits per worker or fewer, each worker gets
 only one at a time. So no split waits at a busy worker while another worker is idle."""
@@ -65,7 +66,8 @@ class Dispatcher:
         """Times at which the latest splits were reported, one more than there are workers. So the
         first and the last are about as far apart as one worker needs for a split."""
         self.slack: Nanos = 0
-        """Time for which reports may stay unread, because every worker has its next split."""
+        """Time for which the coordinator may leave reports unread without idling a worker, because
+        every worker has its next split already."""
         self._slack_share = 1.0
 
     def dispatch(self, now: Nanos, can_reduce: bool) -> None:
@@ -92,7 +94,8 @@ class Dispatcher:
                 self._send_task(worker, attempt.kind, attempt.item)
 
     def deadline(self) -> Nanos | None:
-        """Return the time at which `dispatch` has something to do without an event."""
+        """Return the time at which `dispatch` must be called again even if no event arrives, or
+        None."""
         paused_until = self._pool.failures.paused_until
         resume_at = paused_until if paused_until > self._now else None
         return earliest(self.stragglers.probe_at, self._commit_at, resume_at)

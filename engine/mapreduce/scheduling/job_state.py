@@ -19,7 +19,8 @@ from engine.mapreduce.messages import (
 from engine.static_typing import Any
 
 NOTE_PREFIX = "\0"
-"""Begins the names of the counters that are notes about the output; see `outputs.output_notes`."""
+"""Prefix that marks a job's counter as an internal note about its output, which users do not see;
+see `outputs.output_notes`."""
 
 
 class JobState:
@@ -34,7 +35,8 @@ class JobState:
         self.partitions = partitions
         self.runs: dict[int, RunAccepted] = {}
         self.run_of: list[int] = [0] * tasks
-        """Number of the run that contains each task, or 0."""
+        """For each map task: the number of the accepted run file that holds its output, or 0 if it
+        is not done."""
         self.tasks_done = 0
         self.empty_tasks = 0
         """Number of finished tasks that had no input, because their splits lay past the end of a

@@ -327,9 +327,10 @@ class Scheduler:
     def _reject_report(
         self, worker: WorkerState | None, numbers: tuple[int, ...], kind: str, path: str
     ) -> None:
-        """Delete the file of a report that is not accepted, unless the report is a duplicate.
+        """Reject a worker's report and delete its file, unless the file was accepted through an
+        earlier copy of the same report.
 
-        A worker's table is empty after a commit, so its attempts in this report are lost.
+        The attempts in the report count as lost, since the worker's table is empty after a commit.
         """
         for number in numbers:
             if worker is not None and self.attempts.find_owned(worker, number, kind):

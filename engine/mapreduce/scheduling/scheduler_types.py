@@ -17,9 +17,11 @@ class SchedulerConfig(Record):
     """The fields of each `Split`; the index of a split is its task number."""
     partitions: int
     job_config: JobConfig
-    """Sent to each worker when it joins; the environment fills in its page and slot."""
+    """The configuration that is sent to each worker when it joins. The environment fills in where
+    that worker's progress page is."""
     workers: int = 0
-    """Processes to keep running; 0: only workers that join by themselves."""
+    """Number of worker processes that the coordinator keeps running. With 0, there are only workers
+    that join by themselves."""
     lease: Nanos = 10 * SECOND
     """Timeout of a worker that has attempts and whose progress page does not change."""
     record_timeout: Nanos | None = None

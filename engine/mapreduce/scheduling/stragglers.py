@@ -32,8 +32,8 @@ STARVED_WINDOW = 25
 """Number of probes over which a worker's CPU share is averaged, enough to cover many time slices of
 the operating system."""
 STARVED_FACTOR = 3
-"""A worker is starved if its share is this many times smaller than the usual one. Uneven placement
-of equal processes on cores makes a difference of at most two."""
+"""A worker counts as starved if its share of a core is this many times smaller than that of the
+other workers. Uneven placement of equal processes on cores makes a difference of at most two."""
 WORKERS_PER_INTERVAL = 20
 """For each this many workers, the time between probes grows by one `probe_interval`. So probing
 takes about 3 % of one core at most."""
@@ -81,7 +81,8 @@ class StragglerDetector:
         self._config, self._workers, self._outbox = config, workers, outbox
         self._histories: dict[int, _History] = {}
         self._asleep: set[int] = set()
-        """Idle workers that the last probe has left out, since it would find nothing new."""
+        """Idle, sleeping workers that the last probe has skipped, since it would have found nothing
+        new about them."""
         self._slow: set[int] = set()
         """Workers that are stopped or starved according to the probes so far."""
         self._probe_job = 0

@@ -28,7 +28,8 @@ CHUNKS_PER_WORKER = 2
 """Number of decoded chunks per worker that may wait in files to be mapped. Workers that decode are
 included in the count, since the chunks being decoded take up room too."""
 THREADS_MAX = 32
-"""More threads would decode faster than a reader can pass on their data."""
+"""Maximum number of threads with which one worker decodes a stream. More would decode faster than
+that worker can pass on their data."""
 
 
 class StreamRouter:
@@ -194,7 +195,8 @@ class StreamRouter:
         return None
 
     def free_chunks(self) -> int:
-        """Return the number of free splits of streams, most of which will turn out to be empty."""
+        """Return the number of unassigned splits that belong to streams. Most will turn out to be
+        empty, since a stream gets more splits than it is likely to need."""
 
         def chunks_before(task: int) -> int:
             at = bisect_right(self._firsts, task)

@@ -29,8 +29,11 @@ from engine.sansio import SECOND, Link, Nanos, earliest
 JOIN_TIMEOUT: Nanos = 30 * SECOND
 """Time for a new process to join. Usually it takes 0.1 s, on an overloaded computer 5 s."""
 SPAWNS_PER_STEP = 8
-"""Starting a process blocks the coordinator, so the first workers get tasks before more start.
-The end of a `Spawn` job causes the next step."""
+"""Maximum number of worker processes that one step of the scheduler starts.
+
+Starting a process blocks the coordinator, so the limit lets the first workers get tasks before more
+are started. The end of each `Spawn` request triggers the next step.
+"""
 
 
 class WorkerPool:

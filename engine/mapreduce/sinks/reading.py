@@ -10,7 +10,8 @@ from engine.mapreduce.outputs.output_reader import read_output
 
 
 def read_anywhere(output: str) -> Iterator[Any]:
-    """Yield the records in the order of the manifest; see `read_output`."""
+    """Yield the records of a finished job's output, which is a local folder or a URL. They have the
+    same form as from `read_output`."""
     if not is_url(output):
         yield from read_output(output)
         return

@@ -174,7 +174,7 @@ class RemoteSink:
         """Create the subfolder `name`, or with "" the output folder itself. On S3, which has no
         real folders, do nothing."""
         with self._explain_errors():
-            if not is_s3(self._url):  # there it would create a bucket
+            if not is_s3(self._url):  # on S3, this would create a bucket
                 self._system.makedirs(self._path(name).rstrip("/"), exist_ok=True)
 
     def remove(self, name: str) -> None:
@@ -207,7 +207,7 @@ class RemoteSink:
             raise
         except Exception as error:
             kind = type(error).__name__
-            has_secret = public_name(self._url) != self._url  # which the text may repeat
+            has_secret = public_name(self._url) != self._url  # the error may repeat the secret
             has_secret |= shows_credentials(str(error))
             reason = "" if has_secret else " ".join(str(error).split()).rstrip(".")[:200]
             text = f"{self.name} cannot be accessed ({reason or kind})"

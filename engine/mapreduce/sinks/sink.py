@@ -30,7 +30,8 @@ class Sink(Protocol):
         """Return the request with the format that the sink takes. Raises UsageError."""
 
     def inspect(self) -> SinkState:
-        """Return the current state. Raises RefusedError if not even `--force` may write here."""
+        """Read the destination's manifest, and see whether it has data. Raises RefusedError if the
+        job must not write there even with `--force`."""
 
     def load(self, folder: str, manifest: dict[str, Any]) -> None:
         """Replace what `inspect` has found by the output in `folder`, and then mark it complete.

@@ -161,7 +161,7 @@ def _make_import_engine(library: str) -> Callable[[str], None]:
             if processes := sys.modules.get("engine.runtime.workers.fresh_process"):
                 processes.stop_zygote()
             for name in [name for name in sys.modules if name.partition(".")[0] == "engine"]:
-                del sys.modules[name]  # of another version
+                del sys.modules[name]  # it belongs to another version of engine
             sys.path.insert(0, folder)
         try:
             vars(__import__("engine.mapreduce.spark.tasks"))["_archive_library"] = library

@@ -32,7 +32,8 @@ they must be interrupted explicitly when this process ends."""
 
 
 def main(descriptor: int, folder: str) -> None:
-    """Serve the parent at the other end of a socket. Its first message has Spark's settings."""
+    """Main function of the driver process: start a Spark session, and run each submission that the
+    parent sends on the socket `descriptor`. The first message has the session's settings."""
     connection = socket.socket(fileno=descriptor)
     connection.set_inheritable(False)
     inbox: SimpleQueue[Any] = SimpleQueue()

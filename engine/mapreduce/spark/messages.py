@@ -17,15 +17,17 @@ PROBE, CUT, SAMPLE, MAP, REDUCE, WRITE, COLUMNS, ALIGN, CALL, FAILED = (
 )  # fmt: skip
 """Kinds of tasks and of their reports; `tasks` describes them."""
 STATUS, DONE = "status", "done"
-"""Kinds of the driver's messages, besides `FAILED`."""
+"""Kinds of the messages from the driver process to its parent: the progress of a Spark job, and its
+result. An error has the kind `FAILED`."""
 
 SHUFFLE_COLUMNS = dict.fromkeys(("slot", "part", "task", "section", "chunk"), "int")
 SHUFFLE_COLUMNS["data"] = "binary"
 REPORT_COLUMNS = {"report": "binary"}
-"""Columns of the rows of tasks, with their types in Spark."""
+"""Schema of the rows in which tasks return their reports to Spark: one binary column."""
 
 SENTENCE_MARK = "engine: "
-"""Begins an exception on an executor whose text is for the user."""
+"""Prefix that marks the message of an exception on an executor as written for the user, so that the
+driver can pick it out of Spark's stack trace."""
 SHARED_STORAGE = (
     "on Spark, the inputs and --out (or --scratch) must be in object storage such as s3://, or "
     "where all executors reach them under the same path, as the same user"
@@ -58,7 +60,8 @@ class TaskSettings(Record):
     """Offset of each task's argument in the file at `arguments_path`, followed by the size of that
     file."""
     job_config: tuple[Any, ...] = ()
-    """Fields of a `JobConfig`; none for `PROBE` and `CALL`."""
+    """The fields of the job's `JobConfig`. It is empty for the kinds `PROBE` and `CALL`, which run
+    no job."""
     record_timeout: float | None = None
     slots: tuple[int, ...] = ()
     """For each partition, the number by which Spark shuffles its rows. The numbers are chosen so

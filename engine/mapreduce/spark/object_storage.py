@@ -44,7 +44,8 @@ def _is_taken(sink: RemoteSink) -> RefusedError:
 
 
 def run_job(request: Request) -> Summary:
-    """Run a job, or a step of a pipeline."""
+    """Run a job, or a step of a pipeline, on Spark with its output and its intermediate files at
+    the URL `request.out`."""
     started_at, sink = monotonic(), RemoteSink(request.out)
     sink.inspect()
     has_begun = JOB in sink.work_folders  # so it was allowed to replace the output

@@ -19,7 +19,8 @@ from engine.runtime.system import usable_cores
 
 MIB = 1 << 20
 PROCESS_BYTES = 256 * MIB
-"""Memory of a task besides `--memory`: PySpark's worker with Arrow, and the task's interpreter."""
+"""Memory that each task needs in addition to `--memory`: for PySpark's worker with Arrow, and for
+the interpreter that runs the job's code."""
 OVERHEAD = "spark.executor.memoryOverhead"
 _OVERHEAD_FACTOR = "spark.executor.memoryOverheadFactor"
 _OVERHEAD_MIN = "spark.executor.minMemoryOverhead"

@@ -218,7 +218,8 @@ def _check_packages(place: str, *modules: str) -> None:
 
 
 def _check_connect(address: str) -> None:
-    """Check that a server answers, since the client of Spark Connect retries for ten minutes."""
+    """Raise an error unless the packages for Spark Connect are installed and its server answers.
+    Spark's own client would retry for ten minutes."""
     _check_packages("--on sc://", "pyspark", "pyarrow", "pandas", "grpc")
     place = address.removeprefix("sc://").partition("/")[0].partition(";")[0]  # without a token
     host, _, port = place.rpartition(":") if place[-1:].isdigit() else ("", "", "")

@@ -29,7 +29,8 @@ class StatusReader:
         it."""
 
     def begin(self, tag: str, *, has_shuffle: bool) -> None:
-        """Follow the Spark jobs with a tag, and count attempts and losses from now on."""
+        """Start to follow the Spark jobs that have this tag. Attempts and lost executors are
+        counted from this call on."""
         self._tag, self._has_shuffle, self._before = tag, has_shuffle, ClusterStatus()
         self._before = self.current()
 

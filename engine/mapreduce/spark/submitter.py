@@ -74,7 +74,8 @@ _KNOWN_FAILURES = (
 
 
 def explain_failure(text: str) -> str:
-    """Return one sentence for the text of an exception of Spark, which may have stack traces."""
+    """Turn the text of an exception from Spark, which may have long stack traces, into one sentence
+    for the user."""
     for pattern, sentence in _KNOWN_FAILURES:
         if found := re.search(pattern, text):
             python = sysconfig.get_python_version()
@@ -123,7 +124,8 @@ class Submitter:
             return ""
 
     def _chosen_setting(self, name: str) -> str:
-        """Return a setting without Spark's default, or ""."""
+        """Return the value of a Spark setting if it was set explicitly, or "" if it only has
+        Spark's default."""
         try:
             return str(self._spark.conf.get(name, None) or "")
         except Exception:  # the platform hides it

@@ -55,7 +55,8 @@ def main(page_file: int, channel: int) -> None:
     while packet := receive_packet(connection):
         work = _Work(TaskCall(*unpack(packet)), page, job)
         (fields, failure), job = work.outcome(), work.job
-        # No task is known to be the last, so these hooks surround each, in a process of its own.
+        # It is never known which task is the last. So a job with `setup` or `teardown` gets a new
+        # process for each task, and these hooks run around that task.
         is_last = bool(
             failure or (job is not None and {"setup", "teardown"} & {*hooks_of(type(job))})
         )

@@ -267,7 +267,8 @@ def _rows_of_run(task: int, run: Committed, config: JobConfig, chunk_bytes: int)
 
 
 def _scratch_folder() -> tempfile.TemporaryDirectory[str]:
-    """Return a folder on one of the executor's disks, which Spark deletes if the task is killed."""
+    """Create a temporary folder on one of the executor's disks. Spark deletes it if the task is
+    killed."""
     disks = os.environ.get("SPARK_LOCAL_DIRS", "").split(",")
     return tempfile.TemporaryDirectory(
         prefix="engine-", dir=disks[os.getpid() % len(disks)] or None
