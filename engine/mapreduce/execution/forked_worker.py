@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 from engine.mapreduce import messages, progress
 from engine.mapreduce.apps import stream  # noqa: F401  # once in the zygote, like the next line
-from engine.mapreduce.execution import ordered_executor  # noqa: F401
+from engine.mapreduce.execution import ordered_output, python_executor  # noqa: F401
 from engine.mapreduce.execution.task_runner import TaskRunner
 from engine.mapreduce.execution.worker_start import start_worker
 from engine.runtime.packets import receive_packet, send_packet
