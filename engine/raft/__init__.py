@@ -1,8 +1,9 @@
 """Raft consensus: a replicated log, kept by a group of members that may fail.
 
-This package is the algorithm and nothing else (Ongaro and Ousterhout, "In search of an
-understandable consensus algorithm", 2014, the paper; Ongaro's thesis, 2014). `engine.replica` runs
-it as a server process. Each paragraph below names the module with the details.
+This package corresponds to the `raft` lab of MIT's 6.824. It contains only the algorithm, as
+described in the paper (Ongaro and Ousterhout, "In search of an understandable consensus algorithm",
+2014) and in Ongaro's thesis (2014). `engine.replica` runs it as a server process. Each paragraph
+below names the module with the details.
 
 **Log and leader.** Each member keeps a log of entries. Time is divided into numbered *terms*; each
 term has at most one *leader*. Only the leader adds entries, and it only appends. An entry is
@@ -35,8 +36,8 @@ network path and more on a long one. A follower acknowledges entries when they a
 answers heartbeats at once, because a slow disk does not mean a dead member.
 
 **Reads** (`read_index`) are served at the commit index after a round of heartbeats that started
-later than the reads has shown that there is no newer leader. A server can run such a round beside
-the node (`read_probes`).
+later than the reads has shown that there is no newer leader. A server can also run such a round
+itself, without involving the Raft node (`read_probes`).
 
 **Snapshots** (`snapshots`) replace the beginning of a log: locally when the state machine has
 written one, and on a follower that is too far behind when its leader sends one.

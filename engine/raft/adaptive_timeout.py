@@ -15,14 +15,15 @@ SAFETY = 3
 """The timeout allows for this multiple of the largest delay."""
 EXTENSION_MAX = 4
 TIMEOUT_MAX: Nanos = SECOND
-"""Limits of the extended timeout: a multiple of the election timeout, and an absolute time. With
-frequent message loss, longer timeouts would only delay the next election."""
+"""Limits of the extension: the shortest election timeout grows to at most `EXTENSION_MAX` times its
+configured value, and not beyond `TIMEOUT_MAX`. On a network that often loses messages, longer
+timeouts would only delay the next election."""
 HALF_LIFE: Nanos = 60 * SECOND
 """Time after which a measured delay counts half as much."""
 
 
 class AdaptiveTimeout:
-    """Extends timeouts by the delays that one member has measured."""
+    """Extension of one member's election timeout by the message delays that it has measured."""
 
     def __init__(self, timeouts: Timeouts) -> None:
         self._timeouts = timeouts
@@ -34,8 +35,8 @@ class AdaptiveTimeout:
         """Time when the largest delay was measured."""
 
     def record_silence(self, silence: Nanos, now: Nanos) -> None:
-        """Record the time without a message from another member, which ended with the current
-        message."""
+        """Record the gap between two messages from another member. The part of the gap that exceeds
+        the heartbeat interval counts as a delay."""
         late = min(silence - self._timeouts.heartbeat, self._delay_cap)
         if late > 0 and late >= self._decayed_max_delay(now):
             self._max_delay, self._max_delay_at = late, now
@@ -47,5 +48,5 @@ class AdaptiveTimeout:
         return timeout * max(least, self._timeouts.heartbeat + SAFETY * late) // least
 
     def _decayed_max_delay(self, now: Nanos) -> Nanos:
-        """Return the largest delay, reduced by its age."""
+        """Return the largest measured delay, halved for each `HALF_LIFE` that has passed since."""
         return self._max_delay >> ((now - self._max_delay_at) // HALF_LIFE)

@@ -71,7 +71,8 @@ class Candidate(Role):
         send(link, request)
 
     def on_link_change(self, link: Link, up: bool) -> None:
-        """Request the vote again: messages sent before the connection existed are lost."""
+        """Repeat the vote request to a member that has just connected, since requests that were
+        sent before the connection existed are lost."""
         member = self.raft.membership.member_at(link)
         may_vote = member in self.raft.membership.all_voters and member not in self.votes
         if up and may_vote and self._is_synced():

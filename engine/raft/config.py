@@ -22,11 +22,13 @@ LAN_TIMEOUTS = Timeouts(40 * MILLISECOND, 150 * MILLISECOND, 300 * MILLISECOND)
 """Timeouts for computers on a local network, where broken connections are detected at once."""
 
 LAB_TIMEOUTS = Timeouts(100 * MILLISECOND, 500 * MILLISECOND, 1000 * MILLISECOND)
-"""Timeouts for the simulated network of MIT's labs, which loses, delays and reorders messages.
-There two elections of three succeed with this range, and one of eight with `LAN_TIMEOUTS`."""
+"""Timeouts for the simulated network of MIT's labs, which loses, delays and reorders messages. On
+that network two of three elections succeed with these timeouts, but only one of eight with
+`LAN_TIMEOUTS`."""
 
 FIXED_TIMEOUTS = Timeouts(LAN_TIMEOUTS.heartbeat, 3600 * SECOND, 3600 * SECOND)
-"""Timeouts for tests that need a leader to stay: see `engine.replica.fixed_leader`."""
+"""Timeouts for tests in which the leader must not change: the election timeout is one hour. See
+`engine.replica.fixed_leader`."""
 
 TIMEOUT_PROFILES = {"lan": LAN_TIMEOUTS, "labs": LAB_TIMEOUTS, "fixed": FIXED_TIMEOUTS}
 
@@ -41,23 +43,25 @@ class RaftConfig(Record):
     timeouts: Timeouts = LAN_TIMEOUTS
     entries_max: int = 1024
     bytes_max: int = 1 << 20
-    """Maximal number of entries and bytes in one message; a single entry always fits."""
+    """Maximal number of entries, and of their bytes, in one message. An entry that is larger than
+    `bytes_max` is still sent, alone."""
     inflight_max: int = 8
     """Maximal number of messages with entries in flight to one follower; see `progress`."""
     replication_delay: Nanos = 0
-    """Delay of entries and of rounds of reads for members that are not needed for a quorum; see
-    `deferred_replication` and `read_index`."""
+    """Time by which the leader delays new entries, and the heartbeats that confirm reads, to
+    followers that it does not need for a quorum; see `deferred_replication` and `read_index`."""
     uncommitted_max: int = 64 << 20
     """Maximal size of the uncommitted entries of a leader."""
     chunk_bytes: int = 1 << 20
     """Size of a snapshot chunk in one message."""
     learner_max_lag: int = 64
-    """Maximal number of missing entries with which a learner is promoted to a voter."""
+    """Maximal number of entries by which a learner may lag behind the leader when it is promoted to
+    a voter."""
     snapshots_kept: int = 2
-    """Number of snapshots to keep. The log is compacted to the oldest of them: with two, a damaged
-    one does no harm; one takes half the space."""
+    """Number of snapshots to keep; the log is compacted up to the oldest of them. With two, a
+    member can recover from a damaged snapshot. Keeping only one takes half the disk space."""
     idle_heartbeat: Nanos = 0
-    """Interval between heartbeats to a follower that finds its group idle, see `follower`; 0 for
-    the same interval as always."""
+    """Interval between heartbeats while the group is idle, which means that it has had no new
+    entries for a while (see `follower`). With 0, an idle group keeps the normal interval."""
     backoff_max: int = 5
     """Maximal number of times that failed campaigns double the election timeout."""

@@ -1,13 +1,17 @@
-"""Deferred replication: sends small entries to a quorum first, and to the others milliseconds
-later.
+"""Deferred replication: the leader sends small entries to a quorum first, and to the other
+followers a few milliseconds later.
 
-A follower that is not needed for the quorum receives all entries since then in one message, and
-syncs its disk once for all of them. With few clients this saves a third of the processor time per
-entry. If a member of the quorum does not reply, the others receive the entries long before an
-election timeout; from then on they receive entries at once, since the messages to the silent member
-remain in flight. With hundreds of clients entries are large and go to all members at once: then the
-fastest followers form the quorum. (Moraru et al., "There is more consensus in egalitarian
-parliaments", SOSP 2013, section 6.2: thrifty.)
+A follower that is not needed for the quorum receives all entries of those milliseconds in one
+message, and syncs its disk once for all of them. With few clients this saves a third of the
+processor time per entry.
+
+If a member of the quorum does not reply, the other followers still receive the entries long before
+an election timeout. From then on they receive entries at once, because the messages to the silent
+member remain in flight. With hundreds of clients, entries are large and go to all members at once,
+so the fastest followers form the quorum.
+
+Moraru et al. call this "thrifty" ("There is more consensus in egalitarian parliaments", SOSP 2013,
+section 6.2).
 """
 
 from __future__ import annotations
@@ -25,17 +29,18 @@ LARGE_BYTES = 128 << 10
 
 
 class DeferredReplication:
-    """Decides which followers receive new entries later."""
+    """Policy of a leader that decides which followers receive new entries after a delay."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self.first_quorum: tuple[int, ...] = ()
-        """Followers that are a quorum together with the leader. They receive entries and rounds of
-        reads at once."""
+        """Followers that form a quorum together with the leader. They receive new entries, and the
+        heartbeats that confirm reads, without delay."""
 
     def choose_quorum(self, is_preferred: Callable[[int], bool] = lambda _: False) -> None:
-        """Choose the first quorum, from preferred followers as far as possible, and move them to
-        the front of the progress table. It has no follower that a quorum does not need."""
+        """Choose `first_quorum`: as few followers as a quorum needs, if possible ones for which
+        `is_preferred` is true. The preferred followers also move to the front of the leader's
+        progress table."""
         leader, raft = self._leader, self._leader.raft
         order = sorted(leader.progress, key=is_preferred, reverse=True)
         chosen = {raft.node_id, *order}
@@ -46,8 +51,9 @@ class DeferredReplication:
         self.first_quorum = tuple([member for member in order if member in chosen])
 
     def defers(self, progress: Progress) -> bool:
-        """Return whether to defer the pending entries of a follower that is ready to receive them,
-        and is not in the first quorum."""
+        """Return whether new entries should be held back from a follower for now, and record until
+        when. Call it only for a follower that is ready to receive entries and is not in
+        `first_quorum`."""
         raft = self._leader.raft
         until = progress.deferred_until or raft.now + raft.config.replication_delay
         defers = (

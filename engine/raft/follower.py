@@ -4,10 +4,11 @@ Implements the receiver of AppendEntries (figure 2). Entries that the log alread
 a conflict truncates the log, since a delayed or duplicated message may contain fewer entries. The
 commit index never moves beyond the entries that the same message has verified.
 
-A group without new entries is *idle*. Its followers say so in their replies and allow for a long
-pause, after which the leader sends the next heartbeat. A client or a candidate that turns to a
-follower may have lost the leader: the follower then withdraws its word, which a live leader answers
-at once. None of this bears on safety, since no read or vote depends on a timeout.
+A group without new entries is *idle*. Its followers mark their replies as idle, which allows the
+leader a long pause before the next heartbeat. If a client or a candidate contacts a follower during
+the pause, the leader may be down. The follower then repeats its last reply without the mark, and a
+live leader answers with a heartbeat at once. None of this affects safety, since no read or vote
+depends on a timeout.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ CAMPAIGN_STAGGER: Nanos = 15 * MILLISECOND
 notice this at the same time; simultaneous candidates would split the vote, which costs an election
 timeout."""
 IDLE_AFTER = 2
-"""Time without entries, clients and candidates after which a group is idle, in its pauses."""
+"""A follower considers its group idle after this many `idle_heartbeat` intervals without new
+entries, client requests or vote requests."""
 
 
 class Follower(Role):
@@ -48,13 +50,15 @@ class Follower(Role):
         self.election_deadline: Nanos = raft.now + raft.random_election_timeout()
         self._timeout: Nanos = 0
         self._redraw_at: Nanos = 0
-        """Election timeout after a message of the leader, and the time until which it is used."""
+        """`_timeout` is the random election timeout that each message from the leader restarts. A
+        new value is drawn for the first message after `_redraw_at`."""
         self.leader_commit: int | None = None
         """Greatest commit index in the leader's messages, which shows how far this member lags."""
         self.leader_busy_at: Nanos = 0
         self._active_at: Nanos = raft.now
         self._idle_reply: Send | None = None
-        """Last reply, as it would have been in a busy group, if it said that the group is idle."""
+        """If the last reply to the leader was marked as idle: the same reply without the mark.
+        Sending it ends the leader's pause between heartbeats."""
 
     def receive(self, link: Link, message: Message) -> None:
         if type(message) is AppendEntries:
@@ -91,7 +95,8 @@ class Follower(Role):
         super().handle_request(request)
 
     def on_leader_missed(self) -> None:
-        """Ask the leader of an idle group for a heartbeat, and wait no longer for it than usual."""
+        """End the long heartbeat pause of an idle group, because the leader may be down. Ask the
+        leader for a heartbeat now, and return to the normal election timeout."""
         raft, withdrawal = self.raft, self._idle_reply
         self._active_at, self._idle_reply = raft.now, None
         if withdrawal is not None:
@@ -182,8 +187,9 @@ class Follower(Role):
         )
 
     def _log_matches(self, request: AppendEntries) -> bool:
-        """Return whether the consistency check succeeds (5.3): same index and term, so equal logs
-        up to it."""
+        """Run the consistency check of AppendEntries (5.3): return whether the log has an entry
+        with the request's previous index and term. If so, it equals the leader's log up to that
+        entry."""
         return self.raft.log.term(request.previous) == request.previous_term
 
     def _matching_count(self, previous: int, entries: tuple[Entry, ...]) -> int:

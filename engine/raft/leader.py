@@ -45,7 +45,8 @@ if TYPE_CHECKING:
     from engine.raft.node import Raft
 
 COMMIT_NOTICE_DIVISOR = 8
-"""A new commit index that no entries carry is sent after this fraction of a heartbeat interval."""
+"""If no new entries carry a new commit index to a follower, the leader sends it in an early
+heartbeat, after the heartbeat interval divided by this number."""
 
 
 class Leader(Role):
@@ -58,8 +59,8 @@ class Leader(Role):
         super().__init__(raft)
         self.progress: dict[int, Progress] = {}
         self.term_start_index = raft.log.last + 1
-        """Index of the first entry of this term. Until it is committed, the leader does not know
-        which earlier entries are."""
+        """Index of the first entry of this term. Until that entry is committed, the leader does not
+        know which earlier entries are committed."""
         self.reads, self.deferred = ReadIndexQueue(self), DeferredReplication(self)
         self.membership_change = MembershipChange(self)
         self._commit_may_advance = True
@@ -74,9 +75,11 @@ class Leader(Role):
         self._saw_full_disk = False
         """True if any follower has reported a full disk in this term."""
         self._handover_at: Nanos = 0
-        """Earliest time at which a blocked leader asks a follower to take over."""
+        """Earliest time at which the leader asks a follower to take over, if full disks keep it
+        from committing the first entry of its term."""
         self._offered_index = 0
-        """End of the log when entries were last offered to the followers."""
+        """Last index of the log at the previous call of `_send_to_followers`. It shows whether the
+        log has grown since."""
         self._wake_at: Nanos = raft.now
         self._elected_at: Nanos = raft.now
         self._quorum_check_at: Nanos = raft.now + raft.config.timeouts.election_max
@@ -149,8 +152,8 @@ class Leader(Role):
         return not is_full and self.is_alive(member)
 
     def _is_stuck(self, member: int) -> bool:
-        """Return whether a follower has no space for its next entry, or for the snapshot that
-        covers it."""
+        """Return whether a follower cannot advance because its disk is full: it has no space for
+        its next entry, or for the snapshot that it needs."""
         progress, log = self.progress.get(member), self.raft.log
         if progress is None or not progress.disk_full or progress.state == PROBE:
             return False
@@ -160,11 +163,12 @@ class Leader(Role):
         return log.base < first <= log.last and log.last_without_body(first) < first
 
     def _check_blocked(self) -> None:
-        """Find out whether full disks keep the last entry from being committed.
+        """Set `is_blocked` if the followers' full disks keep the last entry from being committed.
 
-        If that holds for the first entry of this term, the leader cannot even serve reads. A member
-        with a shorter log can, if a quorum lacks these entries: it starts an election, and replaces
-        them. Otherwise no member can, and reads are refused with that reason.
+        If even the first entry of this term cannot be committed, the leader cannot serve reads
+        either. When the full followers form a quorum, the leader asks one of them to start an
+        election: as leader, that follower replaces the entries that do not fit, and can serve
+        reads. Otherwise no member could do better, so waiting reads are refused with `DISKS_FULL`.
         """
         raft, has_quorum = self.raft, self.raft.membership.has_quorum
         stuck = [one for one in self.progress if self._is_stuck(one) and self.is_alive(one)]
@@ -275,7 +279,8 @@ class Leader(Role):
             self._on_append_rejected(progress, reply)
 
     def _rest(self, progress: Progress) -> None:
-        """Pause the heartbeats to an idle follower; all pauses end together, in one wakeup."""
+        """Pause the heartbeats to an idle follower. The pause ends at a multiple of
+        `idle_heartbeat`, so that the leader wakes up only once for all followers."""
         pause = self.raft.config.idle_heartbeat
         if pause and self.raft.may_rest():
             progress.quiet_until = (self.raft.now // pause + 1) * pause
@@ -351,7 +356,8 @@ class Leader(Role):
         return self.raft.membership.has_quorum(self.is_alive)
 
     def on_loop_stalled(self, delay: Nanos) -> None:
-        """Count the delay for no follower's silence: its replies may still be waiting."""
+        """Subtract a stall of the leader's own event loop from the time that each follower has been
+        silent, since their replies may be waiting unread."""
         now = self.raft.now
         for progress in self.progress.values():
             if (silence := progress.silence(now)) > 0:
@@ -409,15 +415,16 @@ class Leader(Role):
             self._timeout_now_sent = True
 
     def _quiet_until(self) -> Nanos:
-        """Return the time until which no follower can be missed."""
+        """Return the time until which no follower is expected to reply, because heartbeats are
+        paused. The quorum check need not run before then."""
         until = self.raft.now + self.raft.config.idle_heartbeat
         for progress in self.progress.values():
             until = min(until, progress.quiet_until)
         return until
 
     def _send_to_followers(self, wake_at: Nanos) -> Nanos:
-        """Send all messages that are due. Return when the next one is, or `wake_at` if that is
-        earlier."""
+        """Send the entries, snapshot chunks and heartbeats that are due. Return the time at which
+        the next message is due, or `wake_at` if that is earlier."""
         raft = self.raft
         now, last, heartbeat = raft.now, raft.log.last, raft.heartbeat
         has_grown, self._offered_index = last != self._offered_index, last
@@ -440,7 +447,8 @@ class Leader(Role):
         return wake_at
 
     def _catch_up(self, member: int, progress: Progress) -> Nanos:
-        """Send a probe or a snapshot chunk if one is due; return when a chunk is sent again."""
+        """Send a probe or a snapshot chunk to a follower that lags behind, if one is due. Return
+        the time at which to resend an unanswered chunk; `NEVER` while probing."""
         raft = self.raft
         heartbeat = raft.heartbeat
         if progress.state != SNAPSHOT and progress.next <= raft.log.base:
@@ -469,7 +477,8 @@ class Leader(Role):
             self._send_entries(member, progress)
 
     def _send_entries(self, member: int, progress: Progress) -> None:
-        """Send entries from `next` on; the message may be empty when it is a probe."""
+        """Send a follower one message with the entries from `progress.next` on. A probe may contain
+        no entries."""
         raft, previous = self.raft, progress.next - 1
         if progress.disk_full:  # a full disk still accepts entries without data
             last = raft.log.last_without_body(progress.next)

@@ -74,11 +74,12 @@ class LogView:
         self.terms, self.sizes = [], []
 
     def find_conflict_by_term(self, index: int, term: int) -> int:
-        """Return the last index up to `index` whose term is at most `term`; the base if there is
+        """Return the last index up to `index` whose term is at most `term`, or `base` if there is
         none.
 
-        Two logs that differ at `index` cannot agree on any entry in between: this skips a whole
-        term at a time (Raft, end of 5.3).
+        If another log has an entry of `term` at `index`, this is the last index at which the two
+        logs can agree. So the search for the point where they diverge skips a whole term at a time
+        (Raft, end of 5.3).
         """
         upto = max(0, min(index, self.last) - self.base)
         return self.base + bisect_right(self.terms, term, 0, upto)
@@ -97,8 +98,9 @@ class LogView:
         return last
 
     def last_without_body(self, first: int) -> int:
-        """Return the last of the consecutive entries without data that start at `first`; `first` -
-        1 if there is none. New leaders start their term with such an entry."""
+        """Return the index at which the run of empty entries that starts at `first` ends. If entry
+        `first` has data, return the index before it. An empty entry is what a new leader appends at
+        the start of its term."""
         last = first - 1
         while last < self.last and not self.sizes[last - self.base]:
             last += 1

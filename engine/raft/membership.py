@@ -73,7 +73,8 @@ def initial_configuration(addresses: dict[int, str]) -> Configuration:
 def requested_configuration(
     current: Configuration, wanted: Iterable[tuple[int, str, bool]]
 ) -> Configuration:
-    """Return the configuration to append for a change to these (id, address, votes).
+    """Return the configuration that the leader appends to start a membership change. `wanted` lists
+    the requested members as (ID, address, whether it votes).
 
     New voters start as learners.
     """
@@ -102,7 +103,8 @@ def next_configuration(current: Configuration, wanted: Configuration) -> Configu
 
 
 def leave_joint(joint: Configuration) -> Configuration:
-    """Return the new half of a joint configuration, which follows it."""
+    """Return the configuration that follows a joint configuration: its members without the leaving
+    voters."""
     return Configuration(tuple([m for m in joint.members if m.role != LEAVING]))
 
 
@@ -115,8 +117,9 @@ def with_learner_promoted(current: Configuration, number: int) -> Configuration:
 def _remaining_routes(
     routes: dict[int, str], previous: Configuration, current: Configuration
 ) -> dict[int, str]:
-    """Return the routes that still apply: the member's address is the same as before, and is not
-    that of the route."""
+    """Return the address overrides (`Membership.routes`) that still apply after a configuration
+    change. An override is dropped if its member is gone, if the member's configured address has
+    changed, or if that address equals the override."""
     before = {member.id: member.address for member in previous.members}
     return {
         number: routes[number]
@@ -126,9 +129,10 @@ def _remaining_routes(
 
 
 class Membership:
-    """Configurations of a log: the one at its base, and those in its entries.
+    """Membership of a group according to one member's log: the configuration at the start of the
+    log, and those in later entries. The latest one is in force.
 
-    `node_id` is this member, which need not be part of any of them.
+    `node_id` is the ID of the member that owns the log. It need not be part of any configuration.
     """
 
     def __init__(self, node_id: int, base: Configuration) -> None:
@@ -136,12 +140,14 @@ class Membership:
         self._history: list[tuple[int, Configuration]] = [(0, base)]
         self.current = base
         self.routes: dict[int, str] = {}
-        """Addresses of members that have moved, until a configuration changes their address."""
+        """Addresses that override the configured ones, for members that have moved. An override
+        ends when a configuration changes the member's address."""
         self._apply_latest()
 
     @property
     def index(self) -> int:
-        """Return the index of the current configuration's entry; 0 if it came with the base."""
+        """Return the log index of the current configuration; 0 if it precedes the first entry that
+        the log still has."""
         return self._history[-1][0]
 
     def index_before(self, index: int) -> int:
@@ -185,9 +191,9 @@ class Membership:
         self._apply_latest()
 
     def may_campaign(self, commit: int) -> bool:
-        """Return whether this member votes in any configuration that may be committed. A removed
-        leader leads until its removal is committed, since only it may have all entries (thesis,
-        4.2.2)."""
+        """Return whether this member may become a candidate: it must be a voter in the
+        configuration at index `commit`, or in a later one. A voter whose removal is not committed
+        yet still qualifies, since it may be the only member with all entries (thesis, 4.2.2)."""
         return self.is_voter or any(
             self.node_id in (*old.voters, *old.outgoing)
             for old in (self.configuration_at(commit), *(c for i, c in self._history if i > commit))
@@ -201,7 +207,8 @@ class Membership:
         self.voters = current.voters
         self.outgoing = current.outgoing
         self.all_voters = tuple(sorted({*self.voters, *self.outgoing}))
-        """Voters of both halves, without duplicates."""
+        """All voters, without duplicates. In a joint configuration these are both the old and the
+        new ones."""
         self.is_voter = self.node_id in self.all_voters
         self.has_learners = len(current.members) > len(self.all_voters)
         is_joining = any(member.role == JOINING for member in current.members)
@@ -219,7 +226,8 @@ class Membership:
         return 2 * sum(map(agrees, voters)) > len(voters)
 
     def quorum_index(self, value: Callable[[int], int]) -> int:
-        """Return the largest value that a quorum has reached; 0 without voters."""
+        """Return the largest number that a quorum of voters has reached, where `value(member)` is
+        each voter's number, such as its match index. Return 0 if there are no voters."""
         voters, outgoing = self.voters, self.outgoing
         if not voters:
             return 0

@@ -28,7 +28,8 @@ class MembershipChange:
         self._leader = leader
         self._context = self._round = 0
         self.requested: Configuration | None = None
-        """Requested configuration, until enough voters have responded."""
+        """Requested configuration while the leader waits for enough of its voters to respond;
+        otherwise None."""
         self.deadline: Nanos = NEVER
         """Time at which voters without a response count as dead."""
 
@@ -59,10 +60,11 @@ class MembershipChange:
         return self._leader.refusal_reason() or self._pending_change_reason()
 
     def _pending_change_reason(self) -> str:
-        """Return the reason why the change must wait; "" if it can start.
+        """Return the reason why a membership change cannot start yet; "" if it can.
 
-        Changes are made one at a time, and the first one after an entry of this term: a leader that
-        does not know the commit index does not know the current voters (Ongaro, 2015).
+        Only one change may be in progress at a time. A new leader must also commit an entry of its
+        own term first, since until then it does not know which configuration is committed (Ongaro,
+        2015).
         """
         raft = self._leader.raft
         if raft.commit_index < self._leader.term_start_index:

@@ -15,10 +15,12 @@ from engine.wire.codec import register_message
 
 NOT_LEADER = "this member is not the leader"
 DISKS_FULL = "the disks of too many members are full"
-"""Reason for refusing a proposal or a read that no other leader could serve either."""
+"""Reason for refusing a proposal or a read when too many disks are full. Trying another leader
+would not help."""
 IDLE = 1
 NO_QUORUM = "too few for a quorum"
-"""Text in the reason for refusing a membership change whose voters do not respond."""
+"""Phrase in the error message when a membership change is refused because too few of the remaining
+voters respond."""
 
 # --- between members -----------------------------------------------------------------------------
 
@@ -63,7 +65,8 @@ class AppendEntries(Record):
     """Index and term of the entry before `entries`. Index 0 precedes all entries and has term 0."""
     commit: int
     round: int
-    """Number of the latest round of reads; the reply repeats it."""
+    """Number of the leader's latest round of heartbeats that confirms reads (ReadIndex). The reply
+    repeats it."""
     entries: tuple[Entry, ...]
 
 
@@ -71,18 +74,20 @@ class AppendEntries(Record):
 class AppendReply(Record):
     """Reply to `AppendEntries`.
 
-    If accepted, the sender has the leader's log up to `match` on its disk. This may be less than
-    was sent, since replies to heartbeats do not wait for the disk. If rejected, the entry before
-    the first one is missing; `hint` is the last entry that may match the leader's log, with its
-    term `hint_term`. An accepted heartbeat has the `hint` `IDLE` if the next one may come late;
-    releases before 0.3 ignore it.
+    If `accepted`, the sender has the leader's log up to `match` on its disk. This may be less than
+    was sent, since replies to heartbeats do not wait for the disk. In the reply to a heartbeat, a
+    `hint` of `IDLE` allows the leader to send the next heartbeat late; releases before 0.3 ignore
+    it.
+
+    If not `accepted`, the sender lacks the entry that precedes the new ones. `hint` is then the
+    last index at which its log may match the leader's, and `hint_term` the term of that entry.
     """
 
     term: int
     sender: int
     to: int
     previous: int
-    """Index `previous` of the request."""
+    """The `previous` index of the `AppendEntries` that this reply answers."""
     round: int
     accepted: bool
     match: int
@@ -96,7 +101,8 @@ class AppendReply(Record):
 
 @register_message(132)
 class InstallSnapshot(Record):
-    """Chunk of the snapshot whose last entry is `last`, of `last_term` (Raft, 7)."""
+    """InstallSnapshot (Raft, 7): one chunk of a snapshot file. `last` and `last_term` are the index
+    and term of the last entry that the snapshot covers."""
 
     term: int
     sender: int
@@ -111,7 +117,8 @@ class InstallSnapshot(Record):
 
 @register_message(133)
 class SnapshotReply(Record):
-    """Request for the next chunk; `offset` is the file size once all chunks have arrived."""
+    """Reply to `InstallSnapshot`, which requests the chunk at `offset` next. Once all chunks have
+    arrived, `offset` is the size of the file."""
 
     term: int
     sender: int
@@ -145,14 +152,16 @@ MESSAGES = frozenset(get_args(Message))
 
 
 class WithEntries(Record):
-    """`message`, to be sent with all entries after its `previous` up to `last`."""
+    """`AppendEntries` whose entries the server must attach before sending it: those after
+    `message.previous`, up to index `last`. The Raft node does not keep the data of entries."""
 
     message: AppendEntries
     last: int
 
 
 class WithChunk(Record):
-    """`message`, to be sent with `size` bytes of the snapshot from its `offset` on."""
+    """`InstallSnapshot` whose data the server must attach before sending it: `size` bytes of the
+    snapshot file, from `message.offset` on."""
 
     message: InstallSnapshot
     size: int
@@ -162,7 +171,8 @@ class WithChunk(Record):
 
 
 class Propose(Record):
-    """Append these commands, each (CRC32C, bytes). The result is `Appended` or `RequestRefused`."""
+    """Request to append commands to the log, each given as (CRC32C, bytes). The result is
+    `Appended` or `RequestRefused`."""
 
     context: int
     commands: tuple[tuple[int, bytes], ...]
@@ -175,8 +185,8 @@ class RequestReadIndex(Record):
 
 
 class ChangeMembers(Record):
-    """Change the members to these (id, address, votes). The result is `Appended` or
-    `RequestRefused`.
+    """Request to change the group's members to `members`, each given as (ID, address, whether it
+    votes). The result is `Appended` or `RequestRefused`.
 
     A new voter starts as a learner, and is promoted once it has caught up.
     """

@@ -114,7 +114,9 @@ class Raft:
         self.synced_index = self.log.last
         """Index up to which the log is synced to disk."""
         self.missing_until: LogEnd | None = recovered.missing_until
-        """End of the log before a part of it was damaged on disk; None if nothing is missing."""
+        """If disk damage has destroyed entries: the term and index at which the log ended before.
+        The member does not vote until its log reaches that point again. None if nothing is missing.
+        """
         self.disk_full = False
         self.entries_fit = True
         """False if the leader's entries are dropped for lack of space."""
@@ -126,9 +128,10 @@ class Raft:
         self.failed_campaigns = 0
         """Number of failed campaigns since the last contact with a leader."""
         self.write_ticket = self.synced_ticket = 0
-        """Tickets of the last submitted and the last synced group of writes."""
+        """Sequence numbers of the last batch of disk writes that was submitted, and of the last
+        that was synced."""
         self.state_ticket = 0
-        """Ticket of the group of writes with the current term and vote."""
+        """Sequence number of the batch of disk writes that contains the current term and vote."""
         self.sync_time: Nanos = 0
         """Smoothed duration of a disk sync."""
         self.adaptive_timeout = AdaptiveTimeout(config.timeouts)
@@ -250,7 +253,8 @@ class Raft:
         self.quiet_until = LONG_AGO
 
     def leader_silence(self) -> Nanos:
-        """Return for how long the leader has been silent although it should not."""
+        """Return the time since the last message from the leader, not counting the agreed heartbeat
+        pause of an idle group."""
         return self.now - max(self.leader_seen_at, self.quiet_until)
 
     def campaign(self, *, pre_vote: bool, transfer: bool = False) -> None:
@@ -281,7 +285,8 @@ class Raft:
         return self.adaptive_timeout.extend(timeout, self.now, self.sync_time)
 
     def may_rest(self) -> bool:
-        """Return whether this member waits for nothing: its log is committed and on its disk."""
+        """Return whether this member has no work pending, so that heartbeats may pause: its whole
+        log is committed and synced, its term and vote are synced, and its disk is not full."""
         is_complete = self.commit_index == self.synced_index == self.log.last
         return is_complete and self.state_is_synced() and not self.disk_full
 
@@ -340,7 +345,7 @@ class Raft:
             self.commit_index = index
 
     def _on_synced(self, ticket: int) -> None:
-        """Record that all groups of writes up to this ticket are synced."""
+        """Record that all batches of disk writes up to the sequence number `ticket` are synced."""
         if ticket > self.synced_ticket:
             self.synced_ticket = ticket
         unsynced = self._unsynced_writes
@@ -365,8 +370,8 @@ class Raft:
         self._sends_after_sync += (Send(link, message),)
 
     def send_when_state_is_synced(self, link: Link, message: Message) -> None:
-        """Send a message that depends only on the current term and vote: at once if those are
-        synced."""
+        """Send a message as soon as the current term and vote are on disk, without waiting for log
+        entries to be synced."""
         if self.state_is_synced():
             self._sends += (Send(link, message),)
         else:

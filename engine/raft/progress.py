@@ -33,16 +33,19 @@ class Progress:
         self.commit_sent = 0
         """Last commit index sent to the follower."""
         self.read_round_acked = 0
-        """Last round of reads that the follower has acknowledged."""
+        """Number of the last round of heartbeats that confirms reads (ReadIndex) which the follower
+        has acknowledged."""
         self.read_round_sent = 0
-        """Last round of reads sent to the follower."""
+        """Number of the last ReadIndex round that was sent to the follower."""
         self.read_round_due = 0
-        """Round of reads to send to the follower at once; heartbeats repeat it later."""
+        """Number of the ReadIndex round that the follower must be sent without delay. Later
+        heartbeats repeat the round."""
         self.last_response_at = now
         """Time of the last response from the follower."""
         self.quiet_until: Nanos = now
-        """Time until which an idle follower needs no heartbeat, and sends nothing. Silence
-        before it does not count, so it also moves with a stall of the leader."""
+        """Time before which the follower's silence does not count against it. An idle follower gets
+        no heartbeats until then. A stall of the leader's own event loop also moves this time
+        forward."""
         self.connected_at = now
         """Time when the follower was last connected."""
         self.last_sent_at: Nanos = now - (1 << 40)
@@ -60,7 +63,8 @@ class Progress:
         self.round_trip: Nanos = 0
         """Smoothed round-trip time, including the follower's disk sync."""
         self.snapshot = 0
-        """Last index of the snapshot that is being sent, and the offset of the next chunk."""
+        """Last index of the snapshot that is being sent. `offset` is the position of its next
+        chunk."""
         self.offset = 0
         self.disk_full = False
         """True if the follower's disk is full; it is probed from time to time."""
@@ -76,7 +80,8 @@ class Progress:
             self.next = index + 1
 
     def silence(self, now: Nanos) -> Nanos:
-        """Return for how long the follower has been silent although it should not."""
+        """Return the time since the follower's last response, not counting the time before
+        `quiet_until`, in which no response was expected."""
         return now - max(self.last_response_at, self.quiet_until)
 
     def awaits_commit(self) -> bool:
@@ -84,7 +89,8 @@ class Progress:
         return self.commit_sent < self.next - 1 and self.state == STREAM
 
     def probe(self, first: int) -> None:
-        """Return to probing: whether entries from `first` on match is unknown."""
+        """Return to the probe state, in which the leader searches for the point where the logs
+        diverge. The next probe starts at index `first`, or after `match` if that is later."""
         self.state = PROBE
         self.next = max(self.match + 1, first)
         self.paused = False
@@ -92,7 +98,8 @@ class Progress:
         self.in_flight.clear()
 
     def begin_snapshot(self, last: int) -> None:
-        """Start to send the snapshot that ends with entry `last` and covers the next entry."""
+        """Start to send the snapshot that ends at index `last`, because the next entry that the
+        follower needs has been compacted away."""
         self.state, self.snapshot, self.offset = SNAPSHOT, last, 0
         self.paused = False
         self.deferred_until = 0
@@ -110,6 +117,6 @@ class Progress:
         return self.chunk_sent_at + (heartbeat << min(self.chunk_retries, CHUNK_BACKOFF_MAX))
 
     def inflight_limit(self, sync_time: Nanos, limit: int) -> int:
-        """Return the maximal number of messages with entries in flight, for this duration of a disk
-        sync."""
+        """Return how many messages with entries may be in flight to the follower: between 1 and
+        `limit`, and the more the longer the round trip is compared with a disk sync."""
         return max(1, min(limit, self.round_trip // (4 * sync_time + 1_000_000)))

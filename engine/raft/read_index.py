@@ -1,9 +1,9 @@
 """ReadIndex: linearizable reads, confirmed by a round of heartbeats (thesis, 6.4).
 
-With a `replication_delay`, a round first goes only to as many followers as a quorum needs: those
-that also receive entries first. The others receive it after that delay, if it is still unconfirmed.
-The followers that then confirm it are asked first from there on, so a follower that has failed
-delays only one round.
+With a `replication_delay`, the leader first sends a round only to as many followers as a quorum
+needs: the same ones that receive entries first. If the round is still unconfirmed after that delay,
+it goes to the other followers too. The followers that then confirm it are asked first in later
+rounds, so a failed follower delays only one round.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ class ReadIndexQueue:
         self.has_pending = False
         """True if any reads are waiting for confirmation."""
         self.ask_all_at: Nanos = NEVER
-        """Time at which the current round goes to the followers that were not asked first."""
+        """Time at which the current round of heartbeats, if it is still unconfirmed, is sent to all
+        followers instead of only a quorum."""
         self._waiting: list[int] = []
         self._unconfirmed: list[int] = []
         self._index = 0

@@ -1,13 +1,14 @@
-"""Read probes: ReadIndex (thesis, 6.4) for an idle leader, without a step of the Raft node.
+"""Read probes: a fast path for ReadIndex (thesis, 6.4) on an idle leader, which bypasses the Raft
+node.
 
-A read needs one fact from a quorum: after the read arrived, its members were still in the leader's
-term. Asking for it changes no state on either side, so neither the node nor its timers take part.
+Before a leader serves a read, a quorum must confirm that it is still in the leader's term. This
+check changes no state on either side, so the server can run it without the node and its timers.
 
 A *probe* is an `AppendEntries` without entries at index 0, which every log contains, with a round
 number from `FIRST_ROUND` on. A follower that does not know probes treats it as a heartbeat, and
-its reply is the same. Probes go to as few followers as a quorum needs. In any other situation, and
-when a reply is late, the read goes to the node (`engine.raft.read_index`), which retries and
-refuses.
+sends the same reply. Probes go to as few followers as a quorum needs. If probes cannot be used, or
+a reply is late, the read goes to the node (`engine.raft.read_index`), which retries it or refuses
+it.
 """
 
 from __future__ import annotations
@@ -26,11 +27,13 @@ FIRST_ROUND = 1 << 61
 """Lowest round number of a probe; the node's own rounds never reach it."""
 PROBE_TIMEOUT: Nanos = 10 * MILLISECOND
 PROBE_PAUSE: Nanos = SECOND
-"""Time without probes after all followers were too slow, as on a network with long delays."""
+"""Time for which the leader stops using probes after a round that asked all followers has timed
+out, as happens on a network with long delays."""
 
 
 class ReadProbes:
-    """Sends the probes of a leader, one round at a time, and answers them as a follower."""
+    """Fast path that confirms reads without the Raft node. On a leader it sends probes (empty
+    heartbeats), one round at a time; on a follower it answers them."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
@@ -39,7 +42,7 @@ class ReadProbes:
         self._round = FIRST_ROUND
         self._term = 0
         self._read = ReadState(0, 0)
-        """Result of the current round."""
+        """Read and read index that the current round confirms if a quorum replies."""
         self._voters: tuple[int, ...] = ()
         self._unanswered: set[int] = set()
         self._answered: list[int] = []
@@ -48,7 +51,9 @@ class ReadProbes:
         self._paused_until: Nanos = 0
 
     def can_start(self, applied_index: int, now: Nanos) -> bool:
-        """Return whether this member leads, knows the commit index, and has applied it."""
+        """Return whether a round of probes can start now. This member must be the leader, know the
+        commit index and have applied it; no other round, pause or joint configuration may be in
+        progress."""
         raft, role = self._raft, self._raft.role
         return (
             type(role) is Leader
@@ -60,7 +65,8 @@ class ReadProbes:
         )
 
     def start(self, context: int, now: Nanos) -> list[Send]:
-        """Start a round and return its probes. Call `result` next: a single voter needs none."""
+        """Start a round of probes for a read, and return the messages to send. Call `result` right
+        afterwards, since a group with a single voter needs no replies."""
         raft, voters, asked = self._raft, self._raft.membership.voters, self._answered
         term, node_id, links = raft.term, raft.node_id, raft.membership.links
         self._asked_all = voters != self._voters or len(asked) < len(voters) // 2
@@ -76,8 +82,8 @@ class ReadProbes:
         return sends
 
     def on_reply(self, reply: AppendReply) -> None:
-        """Count a reply to a probe. A rejection does not count: it may have the current term and
-        the round of an earlier one."""
+        """Count a follower's reply toward the current round of probes. A rejection does not count:
+        it carries the follower's current term, but may answer a probe of an earlier term."""
         if (
             reply.round == self._round
             and reply.term == self._term
@@ -89,7 +95,8 @@ class ReadProbes:
             self._answered.append(reply.sender)
 
     def result(self) -> ReadState | None:
-        """End the round and return its read, if a quorum has replied."""
+        """If a quorum has replied to the probes, end the round and return the confirmed read;
+        otherwise return None."""
         if self.deadline == NEVER or len(self._answered) < len(self._voters) // 2:
             return None
         del self._answered[len(self._voters) // 2 :]
@@ -98,7 +105,8 @@ class ReadProbes:
         return self._read
 
     def expire(self, now: Nanos) -> RequestReadIndex:
-        """End the round without a result, and return its read as a request for the node."""
+        """End a round of probes that has timed out. Return a request with which the Raft node
+        confirms the read in the normal way."""
         self._answered, self.deadline = [], NEVER
         self._unanswered.clear()
         if self._asked_all:

@@ -15,9 +15,11 @@ class Role:
     """Role of a member during one term: follower, candidate or leader."""
 
     is_blocked = False
-    """True for a leader whose last entry no quorum has disk space for."""
+    """True for a leader that cannot commit its last entry, because too few members have disk space
+    for it."""
     leader_busy_at: Nanos = 0
-    """Time at which a follower has last got one of the leader's `busy_heartbeats`."""
+    """Time at which this follower last received a heartbeat showing that the leader is alive but
+    busy (see `busy_heartbeats`)."""
 
     def __init__(self, raft: Raft) -> None:
         self.raft = raft
@@ -62,9 +64,12 @@ class Role:
         """Handle an iteration of the event loop that started late."""
 
     def busy_heartbeats(self) -> list[Send]:
-        """Return the messages that show this member to be alive while it is too busy for a step.
+        """Return heartbeats, or replies to heartbeats, that show other members that this one is
+        alive while it is too busy to run its Raft node.
+
         They refer to no entry and no read, so they may be sent at any later time, and repeatedly.
-        They change only with the role, the leader, the members and `Raft.disk_full`."""
+        They change only with the role, the leader, the members and `Raft.disk_full`.
+        """
         return []
 
     def on_exit(self) -> None:

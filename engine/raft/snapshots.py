@@ -47,7 +47,7 @@ class SnapshotTracker:
         self.retained = list(retained)
         self._job, self._is_finishing = 0, False
         self._received: tuple[Link, InstallSnapshot] | None = None
-        """Chunk that the current job processes, with the connection to its sender."""
+        """Snapshot chunk that is being stored, with the connection on which it arrived."""
         if self.retained:
             if self.retained[0].term > raft.term:
                 # The snapshot was synced before its term, in which no message was sent.
@@ -74,8 +74,9 @@ class SnapshotTracker:
         self.on_disk_space_changed()
 
     def on_disk_space_changed(self) -> None:
-        """Free disk space: compact the log to the newest snapshot. If that snapshot is damaged,
-        other members have its content."""
+        """If the disk is full, free space by compacting the log up to the newest snapshot and
+        dropping the older ones. Should that snapshot turn out to be damaged, other members have its
+        content."""
         if self.raft.disk_full and self.retained:
             self._compact(self.retained[0])
             del self.retained[1:]  # the log no longer continues them
@@ -118,7 +119,8 @@ class SnapshotTracker:
         return request.last <= self.raft.commit_index
 
     def _match_reply(self, request: InstallSnapshot, match: int, *, lost: bool) -> AppendReply:
-        """Return the reply to a message with all entries up to `match`."""
+        """Return a successful `AppendReply`, which reports to the snapshot's sender that this
+        member has all entries up to `match`."""
         raft, to = self.raft, request.sender
         return AppendReply(
             raft.term, raft.node_id, to, match, 0, True, match, 0, 0, lost, raft.disk_full

@@ -51,10 +51,12 @@ class VoteRequestHandler:
     def may_vote(self) -> bool:
         """Return whether this member may vote at all.
 
-        It may not while entries are missing after disk damage, or before it knows a configuration:
-        an entry that it acknowledged, or a vote, could be forgotten. The last configuration in its
-        log need not include it: that configuration may never be committed, and its vote may be
-        needed to commit it.
+        It may not vote while entries are missing after disk damage, or before it knows any
+        configuration. In both cases it may have forgotten a vote, or an entry that it acknowledged.
+
+        It may vote even if the last configuration in its log does not include it. That
+        configuration may not be committed yet, and the group may need this member's vote to make
+        progress.
         """
         return self.raft.missing_until is None and bool(self.raft.membership.current.members)
 
