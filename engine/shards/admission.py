@@ -1,12 +1,13 @@
-"""Admission of groups by a replica of the shard controller, without I/O.
+"""Admission: the shard controller's check that a group belongs to its store, without I/O.
 
-A group adopts only the configurations that it receives in an `Admission`. The controller refuses a
-group that belongs to another store, or whose number another group has used. It also refuses all
-groups once one has shown a configuration that the controller does not have: then the controller is
-an old copy, and its next configurations would contradict those that the groups have followed.
+A group adopts only the configurations that it receives in an `Admission` message. The controller
+refuses a group that belongs to another store, or whose number another group has used. If a group
+shows a configuration that the controller does not have, the controller must be an old copy. It then
+refuses all groups, since its next configurations would contradict those that they have adopted.
 
-Followers may lag behind, so only the leader concludes anything from what its store lacks. It
-changes the registry by transactions that fail if the store has changed meanwhile.
+The controller's followers may lag behind, so only its leader treats missing data as a reason to
+refuse. The leader changes the registry of identities with transactions that fail if the store has
+changed meanwhile.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ FOREIGN_CONTROLLER = f"the shard controller belongs to another store: {REBUILD}"
 
 
 def configuration_checksum(configuration: ShardConfiguration) -> int:
-    """Return the checksum of a configuration without the endpoints of the controller, which groups
-    receive in their newest form."""
+    """Return a checksum of a configuration. It leaves out the controller's endpoints, because
+    groups always receive the newest endpoints, even in an old configuration."""
     return crc32c(encode_sharding(configuration._replace(controllers=())))
 
 
@@ -65,19 +66,22 @@ def _number_is_taken(request: GetAdmission) -> str:
 
 
 class ControllerStore:
-    """Configurations and registry in the store of a controller's replica. Any other store has
-    neither."""
+    """View of a replica's key/value store as that of the shard controller: it reads the
+    configurations and the registry of group identities, and decides which groups are admitted. In a
+    store that is not a controller it finds neither."""
 
     def __init__(self, machine: KvStateMachine, random_bytes: Callable[[int], bytes]) -> None:
         self._machine, self._random_bytes = machine, random_bytes
         self._inherited = -1
-        """Number of the newest configuration that groups may have followed without admission."""
+        """Number of the newest configuration that groups may have adopted before the controller
+        began to check their identities; -1 if there is none."""
 
     # --- contents ---------------------------------------------------------------------------------
 
     def configuration(self, wanted: int) -> ShardConfiguration | None:
-        """Return a configuration, with -1 the newest. A controller that was rebuilt returns its
-        oldest one in place of earlier ones."""
+        """Return configuration number `wanted`, or the newest one for -1; None if it does not
+        exist. A rebuilt controller lacks the early configurations, and returns its oldest one
+        instead."""
         newest = self._stored(NEWEST_CONFIGURATION)
         if wanted < 0 or newest is None:
             return newest
@@ -104,21 +108,30 @@ class ControllerStore:
 
     @property
     def admits_groups(self) -> bool:
-        """Return whether groups need admission. They do not while replicas of a release without
-        identities may be members of the controller."""
+        """Return whether the controller checks a group's identity before it sends a configuration.
+        It does not while some of its own replicas may still run a release without group identities.
+        """
         return self._machine.format_level > FIRST_LEVEL or self.registry() is not None
 
     def note_inherited_configurations(self) -> None:
-        """Note the configurations that exist now, for the case that there is no registry yet. Call
-        it after a restart, an election and a change of the format level."""
+        """Remember the number of the newest configuration. If the store has no registry of
+        identities yet, the first registry will list the groups of all configurations up to that
+        number.
+
+        Call this after a restart, an election and a change of the format level.
+        """
         newest = self._stored(NEWEST_CONFIGURATION)
         self._inherited = -1 if newest is None else newest.number
 
     # --- admission --------------------------------------------------------------------------------
 
     def admit(self, request: GetAdmission, *, leads: bool) -> Admission | commands.Command | None:
-        """Return the answer to a group, or a transaction that must be applied before there is one,
-        or None. `leads` is set on a leader that has applied all entries of earlier terms."""
+        """Decide on a group's request for admission and for its next configuration.
+
+        Return the `Admission` to send, or a transaction on the registry that must be applied before
+        the request can be answered, or None to send no answer. `leads` is True on a leader that has
+        applied all entries of earlier terms.
+        """
         newest, registry = self._stored(NEWEST_CONFIGURATION), self.registry()
         if newest is not None and registry is not None:
             return self._check(request, newest, registry, leads=leads)
@@ -132,7 +145,8 @@ class ControllerStore:
         return self._write(self._first_registry()) if self.admits_groups else None
 
     def _first_registry(self) -> Registry:
-        """Return the registry for a store that was created by a release without identities."""
+        """Return the initial registry for a store that was created by a release without group
+        identities. It marks the group numbers used so far as `UNKNOWN`."""
         inherited = [self.configuration(number) for number in range(self._inherited + 1)]
         used = sorted({group for one in inherited if one for group in one.groups})
         return Registry(new_identity(self._random_bytes), dict.fromkeys(used, UNKNOWN))
@@ -140,7 +154,8 @@ class ControllerStore:
     def _check(
         self, request: GetAdmission, newest: ShardConfiguration, registry: Registry, *, leads: bool
     ) -> Admission | commands.Command | None:
-        """Check a group against the contents of the store: see `admit`."""
+        """Check a group's request against the newest configuration and the registry of identities.
+        Return the `Admission` to send, a transaction to apply first, or None for no answer."""
         identity, entry = request.identity, registry.groups.get(request.group, RESERVED)
         if request.store not in ("", registry.store) or request.shard_count != len(newest.owners):
             return Admission(identity, FOREIGN_CONTROLLER)
@@ -167,7 +182,9 @@ class ControllerStore:
     def _may_have_number(
         self, request: GetAdmission, newest: ShardConfiguration, entry: str
     ) -> bool:
-        """Return whether a group may have its number, which has this entry in the registry."""
+        """Return whether the requesting group is entitled to the group number that it claims.
+        `entry` is what the registry records for that number: an identity, `RESERVED` or `UNKNOWN`.
+        """
         if entry == UNKNOWN:
             return request.stage == MEMBER
         if entry != RESERVED or request.stage == MEMBER:
@@ -180,15 +197,17 @@ class ControllerStore:
         return had_shards or set(newest.owners) <= {request.group, NO_GROUP}
 
     def _has_configuration_of(self, request: GetAdmission, newest: ShardConfiguration) -> bool:
-        """Return whether the configuration that a group follows is one of this controller, or
-        precedes its oldest."""
+        """Return whether the configuration that the requesting group has adopted fits this
+        controller's history. It must equal the stored one of the same number, or be older than all
+        stored ones."""
         stored = self._stored(configuration_key(max(request.adopted, 0)))
         if request.adopted < 0 or stored is None:
             return request.adopted < newest.number
         return configuration_checksum(stored) == request.checksum
 
     def _write(self, registry: Registry) -> commands.Command:
-        """Return the transaction that writes the registry unless the store has changed."""
+        """Return a transaction that stores `registry`, on condition that the stored registry and
+        the newest configuration have not changed meanwhile."""
         value = self._machine.key_table.value
         unchanged = [
             commands.compare(key, commands.VALUE, commands.EQUAL, value(key))

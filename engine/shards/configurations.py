@@ -53,8 +53,9 @@ def assign_shard(now: ShardConfiguration, shard: int, group: int) -> ShardConfig
 def return_shards(
     now: ShardConfiguration, holders: Mapping[int, int], endpoints: Mapping[int, GroupEndpoints]
 ) -> ShardConfiguration:
-    """Assign shards to the groups that hold them, which join again with their `endpoints` if they
-    have left. No other shard moves."""
+    """Return a configuration that cancels moves: each shard in `holders` is assigned back to the
+    group that still holds it. If that group has left, it joins again with its `endpoints`. No other
+    shard moves."""
     owners = tuple([holders.get(shard, owner) for shard, owner in enumerate(now.owners)])
     return _follow(now, owners, {**{one: endpoints[one] for one in holders.values()}, **now.groups})
 
@@ -62,8 +63,9 @@ def return_shards(
 def renew_group(
     now: ShardConfiguration, group: int, endpoints: GroupEndpoints
 ) -> ShardConfiguration:
-    """Give a group new endpoints, and assign its shards to it anew, so that no earlier move to it
-    goes on. A group that has left joins without shards."""
+    """Return the configuration for a group that replaces a lost one. The group gets new endpoints,
+    and its shards are assigned to it anew, which ends all earlier moves to it. If the group had
+    left, it joins without shards."""
     number = now.number + 1
     since = [
         number if one == group else old for one, old in zip(now.owners, now.since, strict=True)

@@ -1,9 +1,10 @@
-"""Shard controller: decides which group holds which shard.
+"""Shard controller: decides which group holds which shard. It corresponds to the `shardctrler` lab
+of MIT's 6.824 (`shardmaster` in older years).
 
-The configurations are keys of a small replicated store of their own. A change reads the newest one,
-computes the next, and writes it in a transaction that succeeds only if the newest is unchanged; so
-concurrent changes follow each other, and a retried change takes effect once. An existing
-configuration is never changed.
+The configurations are keys in a small replicated store of their own. A change reads the newest
+configuration, computes the next, and writes it in a transaction that succeeds only if the newest is
+unchanged. So concurrent changes apply one after the other, and a retried change takes effect once.
+An existing configuration is never changed.
 
     key                               value
     shards/newest                     the newest configuration
@@ -62,8 +63,11 @@ Change = Callable[[ShardConfiguration], ShardConfiguration]
 
 
 class CalledOff(Record):
-    """Result of `ShardController.call_off`. `shards` has the group at which each shard stays. The
-    moves of `handed_over` go on, since no group that answers still serves these shards."""
+    """Result of `ShardController.call_off`, which cancels shard moves.
+
+    `shards` maps each shard whose move was cancelled to the group at which it stays. `handed_over`
+    lists the shards whose moves continue, because their old group has already stopped serving them.
+    """
 
     configuration: ShardConfiguration
     shards: dict[int, int]
@@ -71,11 +75,15 @@ class CalledOff(Record):
 
 
 class ShardController(Closeable):
-    """Client of the shard controller, for threads and forks like a `Store`. A context manager.
+    """Client of the shard controller. It is a context manager and, like a `Store`, can be used from
+    several threads and after a fork.
 
-    `cluster` and the options are those of `engine.kv.client.Store`. Changes raise OutcomeUnknown if
-    they may have been made; repeating them is safe, since a group joins or leaves only once. They
-    raise RefusedError if a group has shown that this controller is an old copy.
+    `cluster` and the options are those of `engine.kv.client.Store`.
+
+    Methods that change the configuration raise OutcomeUnknown if the change may or may not have
+    been made. Repeating the call is safe, since a group joins or leaves only once. They raise
+    RefusedError if the controller has been found to be an old copy, which lacks a configuration
+    that a group has adopted.
     """
 
     def __init__(self, cluster: str | Sequence[str], **options: Unpack[ClientOptions]) -> None:
@@ -89,11 +97,12 @@ class ShardController(Closeable):
         controllers: Sequence[str] = (),
         existing_store: Mapping[int, GroupEndpoints] | None = None,
     ) -> ShardConfiguration:
-        """Write configuration 0 unless there is one, and return the newest.
+        """Write configuration 0 unless it exists, and return the newest configuration.
 
-        `controllers` are the controller's endpoints for the replicas of groups. An existing store
-        becomes the first group, which has all shards. Raises RefusedError if there is another
-        number of shards already, which cannot be changed.
+        `controllers` are the endpoints at which the replicas of groups reach the controller.
+        `existing_store` gives the number and endpoints of a store that becomes the first group and
+        starts with all shards. Raises RefusedError if the store already has a different number of
+        shards, since that number cannot be changed.
         """
         shard_count = as_integer(shard_count, "shard_count", None)
         controllers = as_endpoints(controllers, "controllers")
@@ -130,13 +139,15 @@ class ShardController(Closeable):
         return dict(sorted(groups.items()))
 
     def registry(self) -> Registry | None:
-        """Return the identities of the store and of its groups. A store of an earlier release has
-        none until its controller and one group are upgraded."""
+        """Return the registry, which records the identities of the store and of its groups. For a
+        store of an earlier release, return None until its controller and one group have been
+        upgraded."""
         return self._registry()[0]
 
     def next_group_number(self, at_least: int = 1) -> int:
-        """Reserve a number that no group has had, and return it. Without a `registry` the number is
-        not reserved before the group joins."""
+        """Reserve a group number that has never been used, and return it. If the store has no
+        `registry` yet, the number is returned but not reserved; it is taken only when the group
+        joins."""
         at_least = as_integer(at_least, "at_least", None)
         self._newest()  # raises NotFoundError for another store
         while True:
@@ -152,9 +163,12 @@ class ShardController(Closeable):
     def join(self, groups: Mapping[int, GroupEndpoints]) -> ShardConfiguration:
         """Add groups, distribute the shards evenly, and return the new configuration.
 
-        A group that is there already only gets its new endpoints. Without any change, the current
-        configuration is returned. Raises RefusedError if another group answers than the one that
-        has used the number; if none answers, the controller refuses it when it starts.
+        A group that has already joined only gets its endpoints updated. If nothing changes, the
+        current configuration is returned.
+
+        Raises RefusedError if a number was used before by a group other than the one that answers
+        at the given endpoints. If no group answers there, the join succeeds, and the controller
+        refuses a wrong group when it starts.
         """
         groups = _as_groups(groups)
         self._check_identities(groups)
@@ -201,11 +215,12 @@ class ShardController(Closeable):
         return self._change(lambda now: change_endpoints(now, groups, endpoints))
 
     def call_off(self, shard: int | None = None) -> CalledOff:
-        """Call off the move of a shard, by default all moves, unless it has been handed over.
+        """Cancel the move of one shard, or by default all moves. A move can be cancelled until the
+        old group has handed the shard over.
 
-        The shard is assigned to the group that serves it, which joins again if it has left. The
-        target need not answer. Raises UsageError, or RefusedError for a `shard` that is not moving
-        or has been handed over.
+        The shard is assigned back to the group that serves it; if that group has left, it joins
+        again. The target group need not be running. Raises UsageError for a `shard` that does not
+        exist, and RefusedError for one that is not moving or has been handed over.
         """
         shard = None if shard is None else as_integer(shard, "shard", None)
         while True:
@@ -230,9 +245,9 @@ class ShardController(Closeable):
     def replace_group(
         self, group: int, identity: str, endpoints: GroupEndpoints
     ) -> ShardConfiguration:
-        """Give the number of a lost group to a restored one, and return the configuration with
-        which that one must begin. The lost group stops serving for good if it ever reaches the
-        controller again. Raises NotFoundError or RefusedError."""
+        """Give the number of a lost group to a restored group, and return the configuration with
+        which the restored group must start. If the lost group ever reaches the controller again, it
+        stops serving permanently. Raises NotFoundError or RefusedError."""
         group, identity = as_integer(group, "group", None), as_text(identity, "identity")
         endpoints = _as_group_endpoints(endpoints)
         if group not in self.all_groups():
@@ -271,7 +286,8 @@ class ShardController(Closeable):
         return (None, 0) if found is None else (decode_registry(found.value), found.modified)
 
     def _change(self, change: Change) -> ShardConfiguration:
-        """Apply a change to the newest configuration, again if another change comes first."""
+        """Apply `change` to the newest configuration, store the result and return it. If another
+        client changes the configuration first, start over from that one."""
         _check_conflict(self.registry())
         while True:
             now, revision = self._newest()
@@ -280,7 +296,8 @@ class ShardController(Closeable):
                 return following
 
     def _write(self, configuration: ShardConfiguration, revision: int) -> bool:
-        """Write a configuration if the newest is still that of `revision`; return whether it is."""
+        """Store a configuration, unless the newest configuration has changed since it was read at
+        `revision`. Return whether it was stored."""
         unchanged = _is_unchanged(NEWEST_CONFIGURATION, revision)
         return self._store.txn([unchanged], configuration_writes(configuration)).succeeded
 
@@ -325,8 +342,8 @@ def _check_conflict(registry: Registry | None) -> None:
 def _holders(
     reports: Mapping[int, GroupReport | None], registry: Registry | None, state: str
 ) -> dict[int, int]:
-    """Return the group that has each shard in a state. Only leaders count, since other replicas may
-    lag behind."""
+    """Return a map from each shard that is in `state`, such as "serving", to the group that reports
+    it so. Only reports of leaders count, since other replicas may lag behind."""
     return {
         one.shard: group
         for group, report in reports.items()
@@ -339,7 +356,8 @@ def _holders(
 def _call_off_refusal(
     shard: int, owner: int, served: Mapping[int, int], frozen: Mapping[int, int]
 ) -> RefusedError:
-    """Return the error for a shard that no other group than its owner serves."""
+    """Return the error that explains why a shard's move cannot be cancelled: the shard is not
+    moving, has been handed over already, or is served by no group that answers."""
     if shard in served:
         return RefusedError(f"Shard {shard} is not moving: group {owner} owns and serves it.")
     if shard in frozen:

@@ -1,5 +1,8 @@
-"""Request handling of a replica whose store may be that of the shard controller: an unsharded store
-that admits groups and serves the configurations among its keys."""
+"""Request handling on the replicas of the shard controller.
+
+The controller is an ordinary unsharded store whose keys hold the configurations. So every replica
+has this handler, which admits groups and sends them configurations if its store contains any.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,8 @@ LOGGED_REFUSALS_MAX = 64
 
 
 class ControllerRequestHandler(KvRequestHandler):
-    """Base class of `ShardRequestHandler`, with the answers of a controller to groups."""
+    """Request handler that adds the shard controller's answers to groups: admission and
+    configurations. It is the base class of `ShardRequestHandler`."""
 
     peer_message_classes = KvRequestHandler.peer_message_classes | {GetAdmission, GetConfiguration}
     log_error = staticmethod(log_error)
@@ -61,8 +65,8 @@ class ControllerRequestHandler(KvRequestHandler):
 
     @property
     def _needs_no_admission(self) -> bool:
-        """Return whether any group may have configurations. A replica that has not applied its log
-        yet cannot know."""
+        """Return whether configurations may be sent to groups without checking their identity. It
+        is False on a replica that has not applied its log yet, which cannot know."""
         may_be_controller = self._is_up_to_date and not self.is_sharded
         return may_be_controller and not self._controller_store.admits_groups
 
@@ -71,8 +75,8 @@ class ControllerRequestHandler(KvRequestHandler):
         self.send(link, Configuration(self.replica.raft.node_id, request.number, found))
 
     def _find_configuration(self, wanted: int) -> ShardConfiguration | None:
-        """Return a configuration that this replica knows: a controller knows all, a group the
-        current one. With -1 it is the newest."""
+        """Return configuration number `wanted`, or the newest for -1; None if this replica does not
+        have it. A controller has all configurations, a group only its current one."""
         return self._controller_store.configuration(wanted)
 
     def _admit(self, link: Link, request: GetAdmission) -> None:
@@ -88,7 +92,8 @@ class ControllerRequestHandler(KvRequestHandler):
             self._registry_proposals.append(self.make_proposal(body, lambda *_: None, None))
 
     def _log_refusal(self, group: int, reason: str) -> None:
-        """Log the refusal of a group, if there is one, but not at every poll."""
+        """Log why a group was refused, unless `reason` is empty. Groups poll constantly, so the
+        same line is logged only once per `REFUSAL_LOG_INTERVAL`."""
         if reason:
             line = f"group {group} is not admitted: {reason}"
             logged = line, self.replica.environment.now() // REFUSAL_LOG_INTERVAL

@@ -1,4 +1,5 @@
-"""Requests to single groups of a sharded store: look at their shards, and make a store a group."""
+"""Client for a single group of a sharded store: it queries the group's shards and configuration,
+and converts an unsharded store into a group."""
 
 from __future__ import annotations
 
@@ -21,12 +22,13 @@ from engine.waiting import Deadline, wait_until
 
 WAIT_SECONDS = 30.0
 SPLIT_SECONDS = 300.0
-"""Wait for a store to divide its keys, which takes seconds for each million."""
+"""Timeout for an unsharded store to divide its keys into shards, which takes seconds per million
+keys."""
 
 
 class _GroupCall(RetryingCall[GroupShards | Configuration]):
-    """Request to all replicas of a group: for its shards until the leader answers, or for its
-    configuration until any replica does."""
+    """Call that sends one request to all replicas of a group. `GetShards` is finished when the
+    leader or all replicas have answered, and `GetConfiguration` when any replica has."""
 
     def __init__(
         self,
@@ -71,8 +73,8 @@ class GroupClient(Client):
         super().__init__(CallRunner(**options))
 
     def shards(self) -> GroupShards | None:
-        """Return the shards of the group as its leader knows them; without a leader, as the replica
-        with the latest term does. Returns None if no replica answers."""
+        """Return the shards of the group as reported by its leader or, if it has none, by the
+        replica with the highest term. Return None if no replica answers."""
         answers = self._call(GetShards(0)).answers.values()
         return max(answers, key=lambda answer: (answer.leads, answer.term), default=None)
 
@@ -99,7 +101,7 @@ class GroupClient(Client):
 
 
 class _ShardingClient(AdminClient):
-    """Admin client with the request to make a store a group."""
+    """Admin client that can also ask an unsharded store to become a group of a sharded store."""
 
     def request_sharding(
         self, group: int, shard_count: int, controllers: Sequence[str], *, holds_all: bool
@@ -118,10 +120,12 @@ def enable_sharding(
     *,
     holds_all: bool = False,
 ) -> None:
-    """Make a store group `group` of a sharded store; do nothing if it is one already.
+    """Convert an unsharded store into group number `group` of a sharded store. Do nothing if it is
+    that group already.
 
-    With `holds_all` it keeps its keys and has all shards; otherwise it must be empty. `controllers`
-    are the controller's endpoints for replicas. Raises RefusedError or ConnectionFailed.
+    With `holds_all` it keeps its keys and starts with all shards; otherwise it must be empty.
+    `controllers` are the peer endpoints of the shard controller. Raises RefusedError or
+    ConnectionFailed.
     """
     deadline = Deadline(WAIT_SECONDS)
     while True:

@@ -1,6 +1,7 @@
-"""Messages between the groups of a sharded store, and of operators who turn a store into one.
+"""Messages of a sharded store: between its groups, between a group and the shard controller, and
+from operators to a group.
 
-Replicas of different groups talk to each other at their endpoints for replicas.
+Replicas of different groups connect to each other at their peer endpoints.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
@@ -13,23 +14,38 @@ from engine.shards.registry import Registry
 from engine.wire.codec import AnyMessage, register_message
 
 PART, WAIT, NOT_LEADER, ELSEWHERE, SUPERSEDED = range(5)
-"""Status of a `ShardPart`: it has data; the group has not adopted the configuration yet; another
-replica leads the group; the group does not hold the shard; a later configuration moves the
-shard."""
+"""Values of `ShardPart.status`:
+
+* `PART`: the response contains data.
+* `WAIT`: ask again later, for example because the group has not adopted the configuration yet.
+* `NOT_LEADER`: another replica leads the group.
+* `ELSEWHERE`: the group does not hold the shard.
+* `SUPERSEDED`: a later configuration has assigned the shard anew.
+"""
 TAKEN_OVER, PENDING, ABANDONED = range(3)
-"""States of a move in `TakeoverStates`: the new owner has stored the shard; it may still do so; it
-never will."""
+"""States of a shard move in `TakeoverStates`. The new owner has stored the shard (`TAKEN_OVER`),
+may still do so (`PENDING`), or never will (`ABANDONED`)."""
 EMPTY, CONVERTING, MEMBER = range(3)
-"""Stage of a group in `GetAdmission`: it has neither a configuration nor shards; it is an unsharded
-store that is to become the group with all shards; it has a configuration or shards."""
+"""Values of `GetAdmission.stage`, which describe the group that asks:
+
+* `EMPTY`: it has neither a configuration nor shards.
+* `CONVERTING`: it is an unsharded store that is about to become the group with all shards.
+* `MEMBER`: it has a configuration or shards.
+"""
 WITHOUT_ADMISSION = 1
-"""Number of a `GetConfiguration` that a controller answers only if it admits no groups."""
+"""Special request number for `GetConfiguration`. A controller answers such a request only while it
+does not check the identities of groups, as with an earlier release."""
 
 
 @register_message(220)
 class GetAdmission(Record):
-    """Request of a group to the controller for the configuration after `adopted`, of which it has
-    the `configuration_checksum`. `identity` and `store` are "" until the group has them."""
+    """Request in which a group identifies itself to the shard controller and asks for its next
+    configuration.
+
+    `adopted` is the number of the group's current configuration, and `checksum` its
+    `configuration_checksum`. `identity` and `store` are the identities of the group and of its
+    store; each is "" until the group has it.
+    """
 
     group: int
     identity: str
@@ -42,8 +58,12 @@ class GetAdmission(Record):
 
 @register_message(221)
 class Admission(Record):
-    """Response to the group with this identity: the reason why it is refused, or the registry and
-    the next configuration if there is one. A retired group gets the registry with its refusal."""
+    """The shard controller's response to `GetAdmission`, for the group with the given `identity`.
+
+    It contains either a `refusal`, or the registry of identities and the group's next
+    configuration, if one exists. A group that has been replaced gets both a refusal and the
+    registry.
+    """
 
     identity: str
     refusal: str = ""
@@ -53,8 +73,12 @@ class Admission(Record):
 
 @register_message(222)
 class Addressed(Record):
-    """`FetchShard` or `GetTakeovers` of group `group`, which only the group with the identity
-    `receiver` answers. Requests to a group whose identity is unknown are sent without it."""
+    """Wrapper that adds the identities of the sending and the receiving group to a `FetchShard` or
+    `GetTakeovers` request. Only the group whose identity is `receiver` answers it.
+
+    `group` is the sender's number. If the receiver's identity is unknown, the request is sent
+    without this wrapper.
+    """
 
     receiver: str
     group: int  # not `sender`: between hosts, that field must be the member ID of the key
@@ -64,23 +88,30 @@ class Addressed(Record):
 
 TAKES_EFFECTS, TAKES_QUEUES, TAKES_EXPIRY = 1 << 61, 1 << 59, 1 << 58
 LEVEL_FLAGS = {EFFECTS_LEVEL: TAKES_EFFECTS, QUEUES_LEVEL: TAKES_QUEUES, EXPIRY_LEVEL: TAKES_EXPIRY}
-"""Flags in the number of a `FetchShard` of a group that has reached these format levels. A shard of
-such a level is not handed to any other, which could not load it; earlier releases ignore a flag."""
+"""Flag for each format level, which a group sets in `FetchShard.number` once it has reached that
+level. A shard is sent only to a group that sets the flags for the shard's level, since any other
+could not load it. Earlier releases ignore the flags."""
 TAKES_LARGE_PARTS = 1 << 60
-"""Flag in that number while the group has no requests of clients, which large parts would delay,
-but room for them and a fast connection. Releases before 0.4 ignore it."""
+"""Flag in `FetchShard.number` that asks for the shard in large parts. A group sets it while it has
+room for them, a fast connection, and no client requests, which large parts would delay. Releases
+before 0.4 ignore it."""
 
 
 def level_flags(level: int) -> int:
-    """Return the `LEVEL_FLAGS` that a group of this format level sets, and a shard needs."""
+    """Return the `LEVEL_FLAGS` of all format levels up to `level`, combined. A group at that level
+    sets them when it requests a shard, and a shard at that level is sent only if they are set."""
     return sum([flag for first, flag in LEVEL_FLAGS.items() if first <= level])
 
 
 @register_message(184)
 class FetchShard(Record):
-    """Request of `group`, which owns a shard since configuration `since`, for the items of the
-    shard from `position` of copy `copy` on, answered with `ShardPart`. `digest` is that of the part
-    that was copied, if its snapshot is complete."""
+    """Request from a shard's new owner, `group`, for the next part of the shard. It is answered
+    with `ShardPart`.
+
+    `since` is the number of the configuration that assigned the shard to `group`. `copy` identifies
+    the transfer, and `position` is the index of the first item wanted. `digest` is the checksum of
+    the shard as loaded so far; None until its snapshot is complete.
+    """
 
     number: int
     group: int
@@ -93,9 +124,11 @@ class FetchShard(Record):
 
 @register_message(185)
 class ShardPart(Record):
-    """Response to `FetchShard`: the next items of a copy, for `LoadShard`, and their
-    `items_checksum`. With `NOT_LEADER`, `leader` is the endpoint of the leader, "" if it is
-    unknown."""
+    """Response to `FetchShard`: the next snapshot chunks and log entries of the shard (`items`),
+    with their `items_checksum`. The receiver appends them to its log as `LoadShard`.
+
+    If `status` is `NOT_LEADER`, `leader` is the leader's endpoint, or "" if it is unknown.
+    """
 
     number: int
     shard: int
@@ -109,7 +142,7 @@ class ShardPart(Record):
 
 
 def items_checksum(items: tuple[ShardItem, ...]) -> int:
-    """Return the CRC32C of the items of a copy."""
+    """Return the CRC32C of the snapshot chunks and log entries in one part of a shard transfer."""
     checksum = 0
     for time, parts in items:
         checksum = crc32c(time.to_bytes(9, "little", signed=True), checksum)
@@ -120,23 +153,24 @@ def items_checksum(items: tuple[ShardItem, ...]) -> int:
 
 @register_message(186)
 class GetTakeovers(Record):
-    """Request for the states of moves to this group: (shard, configuration), answered with
-    `TakeoverStates`."""
+    """Request in which a group asks the new owner of its frozen shards whether it has stored them.
+    Each move is given as (shard, configuration number). It is answered with `TakeoverStates`."""
 
     moves: tuple[tuple[int, int], ...]
 
 
 @register_message(187)
 class TakeoverStates(Record):
-    """Response with (shard, configuration, state)."""
+    """Response to `GetTakeovers`: (shard, configuration number, state) for each move. The state is
+    `TAKEN_OVER`, `PENDING` or `ABANDONED`."""
 
     moves: tuple[tuple[int, int, int], ...]
 
 
 @register_message(188)
 class RequestSharding(Record):
-    """Request of an operator to turn the store of this group into group `group` of a sharded one,
-    see `EnableSharding`. The response is `AdminReply` once that is done."""
+    """Request of an operator to convert an unsharded store into group number `group` of a sharded
+    store; see `EnableSharding`. It is answered with `AdminReply` once the conversion is done."""
 
     number: int
     group: int
@@ -180,16 +214,17 @@ class GroupShards(Record):
 
 @register_message(223)
 class GetGroupDetails(Record):
-    """Request for what a replica knows about its group's place in the store, answered with
-    `GroupDetails` if the store is sharded."""
+    """Request for a group's identity and for what it knows about the other groups. A replica
+    answers with `GroupDetails`, but only if its store is sharded."""
 
     number: int
 
 
 @register_message(225)
 class GroupDetails(Record):
-    """Response with fields of `GroupState`. `refusal` is the reason why the group does not follow
-    the controller, or ""; in most cases only the leader knows it."""
+    """Response to `GetGroupDetails`, with the `GroupState` fields of the same names. `refusal` is
+    the reason why the group does not follow the shard controller, or "". In most cases only the
+    leader knows that reason."""
 
     number: int
     identity: str
@@ -201,8 +236,12 @@ class GroupDetails(Record):
 
 @register_message(206)
 class OldLocks(Record):
-    """Keys of locks from before the store `store` was sharded, for each shard of which the sender
-    knows them: see `engine.shards.group.old_locks`. A request is answered with the same message."""
+    """Message in which groups exchange the keys of locks that were taken before the store was
+    sharded; see `engine.shards.group.old_locks`.
+
+    `store` is the identity of the store, and `keys` has an entry for each shard whose keys the
+    sender knows. If `is_request` is set, the receiver replies with its own `OldLocks`.
+    """
 
     store: str
     keys: dict[int, tuple[bytes, ...]]

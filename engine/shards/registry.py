@@ -15,21 +15,24 @@ from engine.wire.codec import decode_as, encode, register_message
 REGISTRY_KEY = b"registry"
 """Key of the registry in the controller's store."""
 OLDEST_CONFIGURATION = b"shards/oldest"
-"""Key of the first configuration of a controller that was rebuilt, and so lacks earlier ones."""
+"""Key under which a rebuilt shard controller stores its first configuration. It has no earlier
+ones."""
 RESERVED = ""
-"""Entry of a number that was given out, and that no group has claimed yet."""
+"""Registry entry for a group number that has been handed out, but that no group has claimed with
+its identity yet."""
 UNKNOWN = "unknown"
-"""Entry of a number that a group without an identity has used. Only a group with a state of its own
-may claim it."""
+"""Registry entry for a group number that was used by a group without an identity, as in earlier
+releases. Only a group that already has a configuration or shards may claim this number."""
 _KIND = 226
 
 
 @register_message(_KIND)
 class Registry(Record):
-    """Identities of a store and of its groups by number, also of those that have left.
+    """Random identities of a sharded store (`store`) and of each of its groups (`groups`, by
+    number), including groups that have left.
 
-    `conflict` is the reason why the controller must no longer be followed, or "". `retired` are the
-    identities of lost groups that were replaced.
+    `conflict` is "", or the reason why groups must stop following this controller. `retired` has
+    the identities of lost groups that were replaced.
     """
 
     store: str
@@ -43,7 +46,8 @@ class Registry(Record):
         return "" if entry == UNKNOWN else entry
 
     def with_group(self, group: int, entry: str) -> "Registry":
-        """Return the registry with another entry for a number."""
+        """Return a copy of the registry in which group number `group` has this entry: an identity,
+        `RESERVED` or `UNKNOWN`."""
         return self._replace(groups=dict(sorted({**self.groups, group: entry}.items())))
 
 

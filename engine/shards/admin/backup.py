@@ -64,7 +64,8 @@ from engine.waiting import Deadline
 VERSION = 1
 HEAD, SHARD, END, ORIGIN = 32, 33, 34, 35
 READ_SECONDS = 10.0
-"""Time after which a backup checks why a shard does not answer."""
+"""Timeout for reading the revisions of all shards at the start of a backup. After it, the backup
+checks whether the shards that did not answer are only moving."""
 
 
 class SavedBackup(Record):
@@ -75,8 +76,8 @@ class SavedBackup(Record):
 
 
 class BackupOrigin(Record):
-    """Identity of the store of a backup, "" if it had none, and the time at which the backup began,
-    in nanoseconds since 1970."""
+    """Where and when a backup was made. `store` is the identity of the store, or "" if it had none.
+    `time` is the start of the backup, in nanoseconds since 1970."""
 
     store: str
     time: Nanos
@@ -88,9 +89,12 @@ class BackupOrigin(Record):
 def save(
     folder: str | Deployment, path: str, *, timeout: float | None = 60.0, replace: bool = False
 ) -> SavedBackup:
-    """Write a backup of a sharded store, given by its folder or cluster file, to a new file. With
-    `replace` the file may exist, and stays as it is unless the backup is complete. `timeout` is
-    that of a group's snapshot. Raises EngineError."""
+    """Write a backup of a sharded store to the new file `path`. `folder` is the store's folder or
+    cluster file.
+
+    With `replace`, an existing file is replaced, but only once the backup is complete. `timeout`
+    limits the wait for each group's snapshot. Raises EngineError.
+    """
     if os.path.lexists(path) and not (replace and os.path.isfile(path)):
         raise existing_file_error(path)
     store = open_for_backup(folder) if isinstance(folder, str) else folder
@@ -127,8 +131,8 @@ def open_for_backup(
 
 
 def _revisions(store: Deployment, records: GroupRecords, timeout: float | None) -> list[int]:
-    """Return the current revision of each shard, and wait for those that are being handed over.
-    Raises ConnectionFailed."""
+    """Return the current revision of each shard. If a shard is being handed from one group to
+    another, wait until it is served again. Raises ConnectionFailed."""
     count, deadline = len(records.configuration.owners), monotonic() + WAIT_SECONDS
     servers = [server for group in records.reports for server in store.endpoints(group).clients]
     seconds = min(timeout or inf, READ_SECONDS)
@@ -159,7 +163,8 @@ def _unserved_error(store: Deployment, shards: Iterable[int]) -> ConnectionFaile
 
 @contextmanager
 def scratch_folder(path: str) -> Iterator[str]:
-    """Create a folder beside a new file while the block runs."""
+    """Create a temporary folder next to `path`, yield its name, and delete it when the block
+    ends."""
     scratch = f"{path}.{secrets.token_hex(4)}"
     try:
         os.mkdir(scratch, 0o700)
@@ -204,15 +209,17 @@ def _collect_shards(
 
 @contextmanager
 def open_snapshot(path: str, group: int) -> Iterator[Iterator[bytes]]:
-    """Provide the chunks of a group's snapshot in a file. Raises EngineError."""
+    """Open a file that contains a group's snapshot, and yield an iterator over its chunks. Raises
+    EngineError."""
     file, header = open_backup(path)
     with closing(file):
         yield read_file_chunks(file, header._replace(name=f"snapshot of group {group}"))
 
 
 class ShardCollector:
-    """Copies each shard from the snapshot of a group into a backup. `missing` has the shards that
-    were not found yet, each with its revision when the backup began."""
+    """Copies shards from the snapshots of groups into a backup, each shard once. `missing` maps
+    each shard that has not been copied yet to its revision at the start of the backup; an older
+    copy is not accepted."""
 
     def __init__(self, write: Callable[[bytes], None], missing: dict[int, int]) -> None:
         self._write, self.missing = write, missing
@@ -252,14 +259,19 @@ def read_configuration(file: LocalFile, backup: Snapshot) -> ShardConfiguration:
 
 
 def read_origin(file: LocalFile, backup: Snapshot) -> BackupOrigin | None:
-    """Return the origin of a backup; None if release 0.2 has written it. Raises DamagedData."""
+    """Return the identity of the store that a backup was made of, and the time of the backup.
+    Return None for a backup written by release 0.2, which records neither. Raises DamagedData."""
     found = [chunk for chunk in read_file_chunks(file, backup) if chunk[0] == ORIGIN]
     return BackupOrigin(*unpack_chunk(found[0])) if found else None
 
 
 def read_shards(file: LocalFile, backup: Snapshot) -> Iterator[tuple[int, Iterator[bytes]]]:
-    """Yield each shard of a backup with the chunks of its snapshot, which must be read before the
-    next shard. Raises DamagedData, also if a shard is missing, or RefusedError."""
+    """Yield the number of each shard in a backup, with an iterator over the chunks of its snapshot.
+    Read those chunks before advancing to the next shard.
+
+    Raises RefusedError if the backup is not of a sharded store, and DamagedData if it is damaged or
+    lacks a shard.
+    """
     shard_count = len(read_configuration(file, backup).owners)
     missing, chunks = set(range(shard_count)), read_file_chunks(file, backup)
     for chunk in chunks:

@@ -1,4 +1,5 @@
-"""Records of a sharded store that its groups keep, collected without the shard controller."""
+"""What the groups of a sharded store know about it: the configuration, identities and endpoints.
+This is collected from the groups alone, so it works while the shard controller is lost."""
 
 from __future__ import annotations
 
@@ -14,13 +15,17 @@ from engine.shards.registry import Registry, merge_registries
 from engine.waiting import Deadline
 
 WAIT_SECONDS = 60.0
-"""Time limit for a step that groups take by themselves."""
+"""Time limit for waiting on something that groups do by themselves, such as applying their log or
+finishing a shard move."""
 
 
 class GroupRecords(Record):
-    """Newest configuration that a group follows, the identities, the endpoints of all groups that
-    have ever joined, and the reports of those that answer. A store of release 0.2 has no
-    `registry`."""
+    """Combined knowledge of the groups about their sharded store.
+
+    `configuration` is the newest one that any group has adopted. `registry` holds the identities of
+    the store and its groups; it is None for a store of release 0.2. `endpoints` covers all groups
+    that have ever joined, and `reports` the groups that answered.
+    """
 
     configuration: ShardConfiguration
     registry: Registry | None
@@ -29,8 +34,12 @@ class GroupRecords(Record):
 
 
 def collect_records(store: Deployment) -> GroupRecords:
-    """Ask all groups, and merge their answers. Empty and replaced groups are left out. Raises
-    ConnectionFailed if none remains, or RefusedError if they belong to different stores."""
+    """Ask all groups what they know about the store, and merge their answers. Groups that are empty
+    or have been replaced are ignored.
+
+    Raises ConnectionFailed if no usable group answers, or RefusedError if the groups belong to
+    different stores.
+    """
     from concurrent.futures import ThreadPoolExecutor
 
     groups = store.group_numbers()
@@ -61,8 +70,9 @@ def _merge(registries: Mapping[int, Registry]) -> Registry | None:
 
 
 def has_leader(store: Deployment, part: int) -> bool:
-    """Return whether a part has a leader, once that has applied its log: until then it reports an
-    earlier state. Raises RefusedError without the key of an operator."""
+    """Return whether a group or the shard controller has a leader. If it has, first wait until the
+    leader has applied its log, since until then it would report an outdated state. Raises
+    RefusedError without an operator's key."""
     if store.known_problem(part):
         return False
     admin, deadline = store.admin(part), Deadline(WAIT_SECONDS)
@@ -76,7 +86,8 @@ def has_leader(store: Deployment, part: int) -> bool:
 
 
 def shards_in_state(reports: Mapping[int, GroupReport], state: str) -> dict[int, int]:
-    """Return the shards that are "serving", "frozen" or "arriving", each with such a group."""
+    """Return the shards that the groups report in a state ("serving", "frozen" or "arriving"), as a
+    map from each shard to a group that reports it."""
     return {
         one.shard: group
         for group, report in reports.items()

@@ -1,4 +1,5 @@
-"""Reports of the groups of a sharded store, which need no controller."""
+"""Status reports that the groups of a sharded store give about themselves. Fetching them does not
+involve the shard controller."""
 
 from __future__ import annotations
 
@@ -21,9 +22,13 @@ ANSWER_SECONDS = 2.0
 
 
 class GroupReport(Record):
-    """State of a group as its leader knows it; without a leader, as the replica with the latest
-    term does. `configuration` is None before the first. The other fields are those of
-    `GroupDetails`, and are empty for a release without identities."""
+    """State of a group as reported by its leader or, if it has none, by the replica with the
+    highest term.
+
+    `configuration` is the shard configuration that the group has adopted; None if it has none yet.
+    The fields after it come from `GroupDetails`, and are empty if the group runs a release without
+    group identities.
+    """
 
     shards: GroupShards
     configuration: ShardConfiguration | None
@@ -35,11 +40,13 @@ class GroupReport(Record):
 
     @property
     def is_admitted(self) -> bool:
-        """Return whether the group follows the configurations of its store."""
+        """Return whether the group has adopted a configuration and is not refused by the shard
+        controller."""
         return self.configuration is not None and not self.refusal
 
     def is_of(self, group: int, registry: Registry | None) -> bool:
-        """Return whether the sender has this group number and the identity in the registry."""
+        """Return whether this report comes from the store's real group number `group`. The sender
+        must have that number, and its identity and store must not contradict the registry."""
         if self.shards.group != group or registry is None:
             return self.shards.group == group
         is_foreign = self.registry is not None and self.registry.store != registry.store
@@ -47,8 +54,12 @@ class GroupReport(Record):
 
 
 class _ReportCall(RetryingCall[None]):
-    """Requests to all replicas of several groups, until the leader or all replicas of each have
-    answered. A replica answers in order, so its `GroupShards` completes its report."""
+    """Call that requests a report from all replicas of several groups. It ends once, for each
+    group, the leader or every replica has answered.
+
+    Each replica gets three requests and answers them in order, so its report is complete when the
+    last answer, `GroupShards`, arrives.
+    """
 
     def __init__(self, groups: Mapping[int, Sequence[str]], timeout: Nanos | None) -> None:
         super().__init__(timeout, set())

@@ -1,4 +1,5 @@
-"""Checks before an operator changes a sharded store, and the progress of its moves."""
+"""Support for the commands that change a sharded store: checks before a change, and waiting for the
+shard moves that follow it."""
 
 from __future__ import annotations
 
@@ -34,9 +35,12 @@ def changed_owners(before: ShardConfiguration, after: ShardConfiguration) -> Mov
 def check_groups(
     store: Deployment, registry: Registry | None, moves: Moves, joining: Collection[int] = ()
 ) -> list[str]:
-    """Raise ConnectionFailed unless the targets of moves and the groups that join can take shards.
-    Returns a warning for each source that cannot give them. Waits for groups that answer but have
-    no leader yet."""
+    """Check that the groups involved in a change of the configuration are working.
+
+    Raises ConnectionFailed if a group that joins or is to receive a shard cannot take shards.
+    Returns a warning for each group that should give shards away but cannot at present. Groups that
+    answer but have no leader yet are given time to elect one.
+    """
     targets = {*joining, *[new for _, new in moves.values()]}
     sources = {old for old, _ in moves.values()} - {NO_GROUP}
     deadline = Deadline(ELECTION_SECONDS, SURVEY_SECONDS)
@@ -51,8 +55,8 @@ def check_groups(
 
 
 def unreachable_sources(store: Deployment, shards: Collection[int]) -> str:
-    """Return a sentence about the groups that may hold these shards for another owner and do not
-    answer, so that the moves cannot be called off; "" if there are none."""
+    """Return an error message if the moves of `shards` cannot be cancelled, because a group that
+    may still hold one of them does not answer. Otherwise return ""."""
     overview = survey(store)
     sources: dict[int, set[int]] = {}
     for place in overview.places:
@@ -69,8 +73,8 @@ def unreachable_sources(store: Deployment, shards: Collection[int]) -> str:
 
 
 def remove_group(store: Deployment, group: int) -> str:
-    """Remove a group that has left and holds nothing, and return a sentence about it. Raises
-    NotFoundError, RefusedError or ConnectionFailed."""
+    """Remove a group that has left the configuration and holds no shards, and return a message for
+    the operator. Raises NotFoundError, RefusedError or ConnectionFailed."""
     overview = survey(store)
     if group not in overview.groups:
         known = ", ".join(map(str, overview.groups))
@@ -93,7 +97,8 @@ def remove_group(store: Deployment, group: int) -> str:
 
 
 def _shards_that_need(overview: Overview, group: int) -> set[int]:
-    """Return the shards of which a group has a copy, or for which another group waits for it."""
+    """Return the shards that keep a group from being removed: those of which it stores a copy, and
+    those that another group is moving to or from it."""
     return {
         figures.shard
         for number, answer in overview.groups.items()
@@ -111,12 +116,15 @@ def follow_moves(
     timeout: float | None,
     report: Callable[[str], None],
 ) -> None:
-    """Wait until shards have arrived at their `targets`, or with None at their owners, and the old
-    groups have deleted them. `report` receives lines about the progress.
+    """Wait until shard moves are complete: each shard is served by its target group, and the old
+    group has deleted its copy.
 
-    Raises ConnectionFailed if a group or the controller that a move needs fails for `timeout`
-    seconds, and RefusedError if a target has no room for as long, or a shard is assigned to another
-    group meanwhile.
+    `targets` maps shards to groups; None means all shards, each with its owner in the
+    configuration. `report` is called with lines that describe the progress.
+
+    Raises ConnectionFailed if the controller or a group that a move needs is down for `timeout`
+    seconds. Raises RefusedError if a target group has no room for that long, or if a shard is
+    assigned to another group meanwhile.
     """
     last_line, line_at, working_at, total = "", 0.0, monotonic(), len(targets or ())
     last_copied: dict[int, int | None] = {}
@@ -153,7 +161,8 @@ def follow_moves(
 
 
 def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlace]) -> str:
-    """Return a sentence about a target that has no room for these shards; "" if there is none."""
+    """Return an error message if one of the `pending` shards cannot move because its target group
+    is too close to its quota. Otherwise return ""."""
     shards = {place.shard for place in pending}
     for group in sorted({place.owner for place in pending} - overview.reasons.keys()):
         with suppress(EngineError):  # only the admin key can read the quota
@@ -164,8 +173,9 @@ def _lack_of_room(store: Deployment, overview: Overview, pending: list[ShardPlac
 
 
 def _unsettled(overview: Overview, targets: Mapping[int, int] | None) -> list[ShardPlace]:
-    """Return the shards that are not at their targets, or of which another group has a copy. Raises
-    RefusedError if one has another owner by now."""
+    """Return the shards whose move is not finished: the target group does not serve them yet, or
+    another group still has a copy. Raises RefusedError if a shard has meanwhile been assigned to a
+    group other than its target."""
     answers = filter(None, overview.groups.values())
     # Groups answer at different moments, so two may report that they serve a shard.
     copies = Counter([one.shard for answer in answers for one in answer.shards])
@@ -194,7 +204,8 @@ def _progress(pending: list[ShardPlace], total: int) -> str:
 
 
 def _obstacle(overview: Overview, pending: list[ShardPlace]) -> str:
-    """Return a sentence about a part that these moves need and that fails; "" if there is none."""
+    """Return a message about a failing group or shard controller that holds up the moves of the
+    `pending` shards; "" if nothing holds them up."""
     shards = {place.shard for place in pending}
     needed = {group for place in pending for group in (place.owner, place.holder)}
     needed |= {n for n, fault in overview.faults.items() if shards.intersection(fault.shards)}

@@ -25,17 +25,23 @@ from engine.terminal import command_line
 
 
 class GroupFault(Record):
-    """Failure of a group that the store needs: a sentence, and the shards that it affects."""
+    """Problem of a group that the store depends on: a message for the operator, and the shards that
+    are affected."""
 
     reason: str
     shards: tuple[int, ...]
 
 
 class Overview(Record):
-    """State of a store. `groups` has the shards of each group, None unless it works; `reasons` says
-    why not. `faults` has those groups that are in the configuration or may hold a shard, and
-    `controller_problem` is "" if the controller answers. `unjoined` are the groups that have never
-    been in a configuration."""
+    """State of a sharded store, as collected by `survey`.
+
+    * `controller_problem` is an error message, or "" if the shard controller works.
+    * `groups` has the shards that each group reports, or None for a group that does not work.
+    * `reasons` has an error message for each group that does not work.
+    * `places` has the owner and the current location of each shard.
+    * `faults` has the failing groups that matter: they are in the configuration or may hold a shard.
+    * `unjoined` has the groups that have never been in a configuration.
+    """
 
     configuration: ShardConfiguration
     controller_problem: str
@@ -46,7 +52,8 @@ class Overview(Record):
     unjoined: set[int]
 
     def problems(self) -> list[str]:
-        """Return the sentences about the controller and about each group that fails."""
+        """Return messages for the operator about a failing shard controller and each failing
+        group."""
         found = [self.controller_problem] if self.controller_problem else []
         for group, (reason, shards) in self.faults.items():
             down = f" Down with group {group}: {format_shards(shards)}." if shards else ""
@@ -61,8 +68,12 @@ class Overview(Record):
         return found
 
     def stuck_moves(self, group: int, leader: Status | None) -> GroupFault | None:
-        """Return the shards that wait for room in a group, given the status of its leader. A shard
-        that was handed over arrives in any case."""
+        """Return the shards that cannot move to `group` because it is too close to its quota, with
+        a message; None if there are none. `leader` is the status of the group's leader.
+
+        A shard that its old group has already handed over is never stuck: it arrives whatever the
+        quota.
+        """
         figures = quota_of(dict(leader.figures)) if leader else None
         if figures is None or figures.percent < MOVE_PERCENT:
             return None
@@ -79,7 +90,8 @@ class Overview(Record):
 
 
 def survey(store: Deployment) -> Overview:
-    """Ask the controller and all groups. Raises ConnectionFailed if none of them answers."""
+    """Query the shard controller and all groups, and return the state of the store. Raises
+    ConnectionFailed if none of them answers."""
     configuration, registry, controller_problem = _ask_controller(store)
     reports = store.group_reports()
     if configuration is None:
@@ -106,7 +118,9 @@ def survey(store: Deployment) -> Overview:
 
 
 def _ask_controller(store: Deployment) -> tuple[ShardConfiguration | None, Registry | None, str]:
-    """Return the newest configuration, the registry, and the problem of the controller."""
+    """Query the shard controller. Return its newest configuration, its registry of group
+    identities, and an error message ("" if it works). The first two are None if it does not answer.
+    """
     if problem := store.known_problem(CONTROLLER):
         return None, None, problem
     try:
@@ -122,7 +136,8 @@ def _ask_controller(store: Deployment) -> tuple[ShardConfiguration | None, Regis
 def group_problems(
     store: Deployment, reports: Mapping[int, GroupReport | None], registry: Registry | None
 ) -> dict[int, str]:
-    """Return a sentence for each group that cannot take or serve shards."""
+    """Return an error message for each group that cannot receive or serve shards, by group
+    number."""
     found = {}
     for group, report in reports.items():
         if report is None:
@@ -141,7 +156,8 @@ def group_problems(
 
 
 def refusal_text(group: int, report: GroupReport) -> str:
-    """Return the sentence about a group that does not follow the controller."""
+    """Return the error message for a group that the shard controller has refused, or that cannot
+    follow it for another reason."""
     return f"Group {group} does not follow the shard controller: {report.refusal.rstrip('.')}."
 
 
@@ -150,7 +166,8 @@ def _likely_holder(
     reports: Mapping[int, GroupReport | None],
     groups: Mapping[int, GroupShards | None],
 ) -> int:
-    """Return the group that does not work and has owned an unreachable shard most recently."""
+    """Return the group that probably holds an unreachable shard: of the groups that do not work,
+    the one that owned the shard most recently."""
     histories = [one.owner_history for one in reports.values() if one and one.owner_history]
     owners = [place.owner, *[group for one in histories for group in one[place.shard]], *groups]
     failed = (group for group in owners if group in groups and groups[group] is None)

@@ -1,7 +1,9 @@
-"""Replacement of lost parts of a sharded store by new replicas, on this machine or on hosts.
+"""Replacement of a lost group or shard controller (a *part* of a sharded store) by new replicas, on
+this machine or on several hosts.
 
-The old files of a part on this machine are moved to `former-TIME` in its folder, which may be a
-volume of its own. On hosts the new replicas have other ids, so the old data stays where it is.
+On this machine, the part's old files are moved to a subfolder `former-TIME`. They stay inside the
+part's folder because that may be a volume of its own. On hosts, the new replicas get new IDs, so
+the old data stays where it is.
 """
 
 from __future__ import annotations
@@ -49,15 +51,18 @@ from engine.storage.files import sync_directory
 from engine.terminal import quote_path
 
 _PART_FILE = re.compile(rf"\d+(\.log(\.\d+)?)?|cluster\.json|{SHARDED}")
-"""Files of a part. Its folder may have others: that of group 1 is also that of the whole store."""
+"""Pattern for the names of the files that belong to one group or to the controller. Its folder may
+contain other files too, since the folder of group 1 is also that of the whole store."""
 
 
 class Replacement:
-    """Replacement of the parts `lost` of a store. It is a context manager, in which the other parts
-    of a store on this machine run; those that were stopped before are stopped again at its end.
+    """Context manager for replacing lost groups, or the lost shard controller, by new replicas.
+    `lost` has their numbers.
 
-    The new replicas are at `addresses` on hosts, and `replica_count` in number on this machine; by
-    default they are like the old ones.
+    For a store on this machine, entering starts the intact groups and controller if they are
+    stopped, and leaving stops them again. `replica_count` is the number of new replicas on this
+    machine, and `addresses` are their addresses in a store on several hosts. By default both are
+    taken from the old replicas.
     """
 
     def __init__(
@@ -96,15 +101,17 @@ class Replacement:
 
     @property
     def store_was_up(self) -> bool:
-        """Return whether a part of the store was running on this machine."""
+        """Return whether any group or the controller was running on this machine before the
+        replacement began."""
         return bool(self._was_up)
 
     def _path(self, part: int) -> str:
         return part_folder(self._store.location, part)
 
     def _start_stopped_parts(self) -> None:
-        """Start the parts that are intact, also those that are said to be lost: their answers
-        decide whether they are."""
+        """Start each stopped group, and the controller, if its folder is intact. This includes
+        those that the operator has named as lost, since their answers show whether they really are.
+        """
         folder = self._store.location
         create_directory(os.path.join(folder, "shards"))
         self._exit.enter_context(lock_directory(os.path.join(folder, "shards")))
@@ -139,7 +146,9 @@ class Replacement:
         return process
 
     def check_is_lost(self, part: int) -> None:
-        """Raise RefusedError if a part without a known leader may have one, or can elect one."""
+        """Check that a group or controller for which no leader was found is really lost. Raises
+        RefusedError if it still runs from a moved folder, or if enough of its replicas answer to
+        elect a leader."""
         if self.is_local and not is_running(self._path(part)):
             self._check_sockets(part)
         if self._store.known_problem(part):
@@ -153,7 +162,8 @@ class Replacement:
             )
 
     def how_to_give_up(self, part: int) -> str:
-        """Return the steps after which an intact part counts as lost."""
+        """Return instructions for the operator on how to make an intact group or controller count
+        as lost, so that it can be replaced."""
         if not self.is_local:
             return "stop all its replicas"
         file = os.path.join(self._path(part), "cluster.json")
@@ -162,7 +172,8 @@ class Replacement:
         )
 
     def _check_sockets(self, part: int) -> None:
-        """Raise RefusedError if a part runs although its folder was moved or deleted."""
+        """Raise RefusedError if replicas of a group or of the controller are still running although
+        their folder was moved or deleted."""
         sockets = list_parts(self._store.location).get(part, Part(NEW)).sockets
         for name in glob.glob("*.admin", root_dir=sockets) if sockets else ():
             if has_listener(address := f"ipc://{sockets}/{name}"):
@@ -175,8 +186,12 @@ class Replacement:
 
     @contextmanager
     def new_parts(self, old_counts: Mapping[int, int], term: int) -> Iterator[dict[int, NewPart]]:
-        """Create new replicas for the lost parts, given the number of the old ones. The block
-        writes and finishes their snapshots; after it, only they are accepted as these parts."""
+        """Create new replicas for each lost group or controller, and yield them by its number.
+        `old_counts` has the number of replicas that each had before.
+
+        The `with` block must write and finish their first snapshots. After the block, the store
+        accepts only the new replicas.
+        """
         store = self._store
         try:
             with ExitStack() as stack:
@@ -207,7 +222,8 @@ class Replacement:
         return cluster
 
     def _set_aside(self, path: str) -> None:
-        """Move the files of a part into a new folder in its own. Raises OSError."""
+        """Move the old files of a group or of the controller into a new subfolder `former-TIME` of
+        `path`. Raises OSError."""
         names = sorted(filter(_PART_FILE.fullmatch, os.listdir(path)), reverse=True)
         if not names:
             return

@@ -1,16 +1,18 @@
-"""Rebuilding of a lost shard controller from the records of the groups.
+"""Rebuilding of a lost shard controller from what the groups know.
 
-The groups know only the configuration that each follows, so one that lags behind cannot get those
-in between any more. The new controller therefore begins with two configurations:
+Each group knows only the configuration that it has adopted last. The history is lost, so a group
+that lags behind cannot step through the configurations that it has missed. The new controller
+therefore begins with two configurations:
 
-1. The first assigns every shard anew, to the group that serves it, and has all groups that have
-   ever joined. A group adopts it after any earlier one (`GroupState.can_adopt`), which ends all
-   moves in progress. Its number is far higher than those in use, so no move of the old controller
-   is taken for a new one, even if only a group that is down has heard of it.
-2. The second has the groups and the assignment of the newest configuration that a group follows,
-   so the moves begin again.
+1. The first assigns every shard anew, to the group that serves it, and lists all groups that have
+   ever joined. A group may adopt it after any earlier one (`GroupState.can_adopt`), which ends all
+   moves in progress. Its number is far higher than those in use. So a move of the old controller
+   is never mistaken for a new one, even if only a group that is down knows of that move.
+2. The second has the groups and the assignment of the newest configuration that any group has
+   adopted, so the interrupted moves begin again.
 
-Shards change hands only by the protocol of moves, so reports that are out of date cost no data.
+Shards still change hands only through the normal move protocol, so an outdated report from a group
+cannot cause data loss.
 """
 
 from __future__ import annotations
@@ -41,13 +43,20 @@ from engine.shards.registry import RESERVED, UNKNOWN, Registry, merge_registries
 from engine.waiting import Deadline
 
 NUMBER_GAP = 1000
-"""Least distance between the configurations of the old and the new controller."""
+"""Minimal gap between the last known configuration number of the old controller and the first
+number of the rebuilt one."""
 
 
 class RebuiltController(Record):
-    """Result of `rebuild_controller`: the newest configuration, the groups that follow it or know
-    where to find it, those that did not answer, and the folders with old files. `is_new` is False
-    if the controller had been rebuilt before, and only these groups had not heard of it."""
+    """Result of `rebuild_controller`.
+
+    `configuration` is the number of the newest configuration. `groups` were given the new
+    controller's endpoints, and `silent` are the groups that did not answer. `former` lists the
+    folders to which old files were moved.
+
+    `is_new` is False if the controller had already been rebuilt, and the call only had to connect
+    `groups` to it.
+    """
 
     configuration: int
     groups: tuple[int, ...]
@@ -105,7 +114,9 @@ def first_configurations(
 
 
 def complete_registry(records: GroupRecords, numbers: Iterable[int]) -> Registry:
-    """Return the registry of the groups with all numbers that were used, also these."""
+    """Return the registry of group identities for a rebuilt controller. It extends the groups' own
+    copy so that no group number can be given out twice: it also lists every group that has ever
+    joined, and `numbers`."""
     used = dict.fromkeys(numbers, RESERVED) | dict.fromkeys(records.endpoints, UNKNOWN)
     known = records.registry or Registry(new_identity(os.urandom), {})
     return merge_registries(known, known._replace(groups=used))
@@ -133,8 +144,9 @@ def _own_configuration(store: Deployment, records: GroupRecords) -> ShardConfigu
 def _reconnect(
     store: Deployment, records: GroupRecords, newest: ShardConfiguration
 ) -> tuple[int, ...]:
-    """Connect the groups that know only the endpoints of an earlier controller, and return them.
-    Raises RefusedError if there are none."""
+    """Send the current controller's endpoints to the groups that know only those of an earlier
+    controller, and return the numbers of these groups. Raises RefusedError if there is no such
+    group."""
     stranded = [
         group
         for group, report in records.reports.items()
@@ -153,7 +165,8 @@ def _reconnect(
 def _check_silent(
     store: Deployment, records: GroupRecords, silent: Iterable[int], without: Collection[int]
 ) -> None:
-    """Raise an EngineError unless the operator has named all groups that have no leader."""
+    """Raise an EngineError if a group without a leader (`silent`) was not named with `--without`,
+    or if `--without` names a group that the store never had."""
     for group in without:
         if group not in records.endpoints:
             raise NotFoundError(f"The store has never had a group {group}: correct --without.")
@@ -168,8 +181,8 @@ def _check_silent(
 def connect_groups(
     store: Deployment, groups: Sequence[int], newest: ShardConfiguration, *, wait: bool
 ) -> None:
-    """Send the endpoints of the controller to the leaders of groups; with `wait`, until they follow
-    a configuration. Raises ConnectionFailed."""
+    """Send the controller's endpoints to the leader of each group. With `wait`, repeat this until
+    every group has adopted the configuration `newest`. Raises ConnectionFailed."""
     deadline = Deadline(WAIT_SECONDS)
     while groups:
         for group in groups:

@@ -44,8 +44,9 @@ REPLICAS = CONTROLLERS_MAX = 3
 
 
 def restore(path: str, folder: str, group_count: int = 0, replica_count: int = REPLICAS) -> int:
-    """Create a new sharded store from a backup, and return its number of groups, by default that of
-    the old store; `engine shards up` starts it. Raises EngineError."""
+    """Create a new sharded store in `folder` from the backup file `path`, and return its number of
+    groups. By default it has as many groups as the old store. Start it with `engine shards up`.
+    Raises EngineError."""
     with _restoring(path, folder, group_count) as backup:
         create_private_folder(folder)
         backup.write_store(folder, replica_count)
@@ -70,7 +71,8 @@ def restore_for_hosts(
 
 
 class _CheckedBackup:
-    """Open backup that was read completely, and the groups of the new store."""
+    """Open backup file that has been read through once to verify it. It also decides which group of
+    the new store gets each shard."""
 
     def __init__(self, file: LocalFile, header: Snapshot, group_count: int) -> None:
         self._file, self._header, self._clock = file, header, time_ns()
@@ -86,7 +88,7 @@ class _CheckedBackup:
         self._owners = place_shards(saved.owners, self.groups)
 
     def write_store(self, target: str | ClusterFile, replica_count: int) -> None:
-        """Write all parts of the new store. Raises OSError."""
+        """Write the groups and the shard controller of the new store. Raises OSError."""
         clock = self._clock
         with ExitStack() as stack:
             store = NewShardedStore(stack, target, self._owners, self.groups, replica_count, clock)
@@ -97,7 +99,8 @@ class _CheckedBackup:
 
 @contextmanager
 def _restoring(path: str, folder: str, group_count: int) -> Iterator[_CheckedBackup]:
-    """Verify a whole backup before anything is created in a folder."""
+    """Check that `folder` can take a new store, then open and verify the whole backup and yield it.
+    So a damaged backup is found before anything is created."""
     check_new_folder(folder)
     file, header = open_backup(path)
     with closing(file):
@@ -109,9 +112,12 @@ def _restoring(path: str, folder: str, group_count: int) -> Iterator[_CheckedBac
 
 
 class NewShardedStore:
-    """Sharded store in a new folder, or in the folders of the hosts of a new cluster file. Write
-    all shards, then call `finish`; without that it cannot be started. The exit stack closes its
-    files."""
+    """Writer of a new sharded store, either in a folder on this machine or in the host folders of a
+    new cluster file.
+
+    Call `write_shard` for every shard, then `finish`; an unfinished store cannot be started.
+    `stack` closes the files.
+    """
 
     def __init__(
         self,
@@ -156,7 +162,8 @@ class NewShardedStore:
         self.finish()
 
     def finish(self) -> None:
-        """Complete all snapshots and logs, those of group 1 last."""
+        """Complete the snapshots and logs of the controller and of all groups. Group 1 is completed
+        last."""
         write_controller(self._controller, [self._first], self._registry)
         for group in reversed(self._groups.values()):
             group.finish()

@@ -1,13 +1,14 @@
 """Restoring of lost groups from a backup, while the other groups keep their data.
 
-1. The controller gives the number of each lost group to a new identity, in a configuration that
-   assigns its shards anew. Once the other groups follow it, they hand nothing over to the old
-   group, and that one stops serving if it ever comes back.
-2. The shards that no other group serves then are lost. Each is taken from its newest copy: that in
-   the backup, one that a group has frozen for a lost one, or one that it has copied from it.
-3. The new group begins with these shards, whose revisions are bumped. It counts all earlier moves
-   to it as complete, so that the others delete their frozen copies instead of serving them again.
-   Moves that were in progress then go on as usual.
+1. The controller gives each lost group's number to a new identity, and writes a configuration that
+   assigns the group's shards anew. Once the other groups have adopted it, they hand nothing over
+   to the old group. If the old group ever comes back, it stops serving.
+2. The shards that no other group serves at that point are lost. Each is taken from its newest
+   copy. That may be the backup, a copy that a group froze to hand it to a lost group, or a copy
+   that a group was fetching from a lost group.
+3. The new group starts with these shards, with their revisions bumped. It counts all earlier moves
+   to it as complete, so the other groups delete their frozen copies instead of serving them again.
+   Moves that were in progress then continue as usual.
 """
 
 from __future__ import annotations
@@ -57,11 +58,12 @@ from engine.shards.registry import Registry, new_identity
 from engine.waiting import Deadline, wait_until
 
 BACKUP = 0
-"""Source of a shard that is not a group."""
+"""Value that stands in place of a group number when a shard is restored from the backup file."""
 
 
 class RestoredShard(Record):
-    """Shard that `group` has got back from `source`: `BACKUP`, or the group that had a copy."""
+    """Shard that was restored into `group`. `source` is `BACKUP` if it came from the backup file,
+    and otherwise the number of the group whose copy was used."""
 
     shard: int
     group: int
@@ -69,8 +71,12 @@ class RestoredShard(Record):
 
 
 class RestoredGroups(Record):
-    """Result of `restore_groups`. `time` is that of the backup in nanoseconds since 1970; that of
-    its file unless `is_time_exact`. `former` are the folders with old files."""
+    """Result of `restore_groups`.
+
+    `time` is when the backup was made, in nanoseconds since 1970. If the backup does not record
+    that, it is the file's modification time and `is_time_exact` is False. `former` lists the
+    folders to which old files were moved.
+    """
 
     shards: tuple[RestoredShard, ...]
     time: Nanos
@@ -153,7 +159,8 @@ def _check_backup(
 
 
 class _Restore:
-    """Restore of the groups `lost`. `endpoints` are those of all groups that have ever joined."""
+    """Steps that restore the groups numbered `lost` from a backup. `endpoints` has the endpoints of
+    all groups that have ever joined."""
 
     def __init__(self, store: Deployment, controller: ShardController, lost: list[int]) -> None:
         self._store, self._controller, self._lost = store, controller, lost
@@ -163,7 +170,9 @@ class _Restore:
         self._others = [group for group in self._groups if group not in lost]
 
     def _registry(self) -> Registry:
-        """Return the registry, which an upgraded store of release 0.2 gets within moments."""
+        """Return the controller's registry of group identities. A store that was just upgraded from
+        release 0.2 creates it within moments, so wait for it. Raises RefusedError if there is none.
+        """
         registry = wait_until(self._controller.registry, WAIT_SECONDS * bool(self._others))
         if registry is None:
             raise RefusedError(
@@ -173,7 +182,8 @@ class _Restore:
         return registry
 
     def check_groups(self, replacement: Replacement) -> None:
-        """Raise an EngineError unless exactly the lost groups are gone."""
+        """Raise an EngineError unless all groups that are to be restored are really lost, and all
+        other groups are working."""
         store = self._store
         for group in self._lost:
             if group not in self._groups:
@@ -204,7 +214,9 @@ class _Restore:
         return report.configuration is not None and report.is_of(group, self._controller.registry())
 
     def write_groups(self, parts: Mapping[int, NewPart], path: str) -> tuple[RestoredShard, ...]:
-        """Let the controller accept the new groups, and write their snapshots from a backup."""
+        """Register the new groups with the controller in place of the lost ones, and write their
+        first snapshots. Each lost shard is taken from the backup at `path`, or from a newer copy in
+        another group."""
         changes = [
             self._controller.replace_group(group, new_identity(os.urandom), endpoints_of_new(part))
             for group, part in parts.items()
@@ -231,10 +243,12 @@ class _Restore:
         return tuple([RestoredShard(shard, holders[shard], sources[shard]) for shard in missing])
 
     def _settled_reports(self, number: int) -> dict[int, GroupReport]:
-        """Return reports of the other groups in which every shard that they hold is served.
+        """Wait until the surviving groups have adopted configuration `number` and finished the
+        handovers among themselves, and return their reports.
 
-        The groups answer at different moments, so a moving shard may be in no answer. But it moves
-        only once in a configuration, so it is in the next round. Raises ConnectionFailed.
+        The groups answer at different moments, so a moving shard may be missing from all answers. A
+        shard moves only once per configuration, so the groups are asked until two rounds agree.
+        Raises ConnectionFailed.
         """
         deadline, previous = Deadline(WAIT_SECONDS), None
         while True:
@@ -257,7 +271,8 @@ class _Restore:
             previous = view
 
     def _is_settled(self, report: GroupReport, number: int) -> bool:
-        """Return whether a group follows a configuration, and hands no shard to a living group."""
+        """Return whether a group has adopted configuration `number` or a later one, and has no
+        shard frozen for handover to a surviving group."""
         frozen_for = {one.group for one in report.shards.shards if one.state == "frozen"}
         return report.shards.configuration >= number and frozen_for.isdisjoint(self._others)
 
@@ -285,8 +300,9 @@ class _Restore:
 def add_earlier_moves(
     state: GroupState, replaced_by: int, groups: Mapping[int, GroupEndpoints]
 ) -> None:
-    """Let a restored group count all moves to it before configuration `replaced_by` as complete,
-    and any of these groups as a possible holder of each shard."""
+    """Adjust the state of a restored group for its unknown past. All moves to it before
+    configuration `replaced_by` count as complete, and each of `groups` counts as a possible holder
+    of every shard."""
     state.endpoints = {**groups, **state.endpoints}
     for shard, history in enumerate(state.owner_history):
         state.received[shard] = replaced_by - 1
@@ -294,7 +310,8 @@ def add_earlier_moves(
 
 
 def _choose_sources(files: Mapping[int, str], shards: Collection[int]) -> dict[int, int]:
-    """Return the source with the newest copy of each shard, by its revision and its time."""
+    """Return, for each shard, the source whose file has its newest copy. A source is a group number
+    or `BACKUP`. Copies are compared by revision, then by time."""
     copies: dict[int, list[tuple[int, Nanos, int]]] = {shard: [] for shard in shards}
     for source, path in files.items():
         for shard, chunks in _read_source(source, path, shards):
@@ -306,8 +323,13 @@ def _choose_sources(files: Mapping[int, str], shards: Collection[int]) -> dict[i
 def _read_source(
     source: int, path: str, shards: Collection[int]
 ) -> Iterator[tuple[int, Iterator[bytes]]]:
-    """Yield the complete copies of lost shards in the file of a source, with their chunks. Raises
-    DamagedData, or ConnectionFailed if the source serves one of them after all."""
+    """Yield the number and the snapshot chunks of each of `shards` that is stored completely in the
+    file `path`. The file is the backup if `source` is `BACKUP`, and otherwise a snapshot of group
+    `source`.
+
+    Raises DamagedData, or ConnectionFailed if that group turns out to serve one of these shards,
+    which were believed lost.
+    """
     if source == BACKUP:
         file, header = open_backup(path)
         with closing(file):

@@ -12,12 +12,14 @@ SERVING, MOVING, UNREACHABLE, UNASSIGNED = "serving", "moving", "unreachable", "
 
 
 class ShardPlace(Record):
-    """Place of a shard. `owner` is its group by the configuration, and `holder` the one that serves
-    it, or hands it over to the owner at this moment; `NO_GROUP` if there is none.
+    """Location and state of one shard.
 
-    `state` is "serving", "moving" (to the owner), "unreachable" (it is not served, and its owner
-    or its holder does not answer) or "unassigned". While a shard moves, `copied` is the size of
-    the part that the owner has.
+    `owner` is the group to which the configuration assigns it. `holder` is the group that serves it
+    now, or is handing it over to the owner. Either is `NO_GROUP` if there is no such group.
+
+    `state` is "serving", "moving" (to the owner), "unreachable" (it is not served, and its owner or
+    its holder does not answer) or "unassigned". While a shard moves, `copied` is the number of
+    bytes that the owner has received.
     """
 
     shard: int

@@ -23,14 +23,18 @@ from engine.shards.group_client import GroupClient
 from engine.shards.messages import GroupShards
 
 ANSWER_SECONDS = 2.0
-"""Time after which a part that has not answered counts as down."""
+"""Time after which a group or shard controller that has not answered counts as down."""
 
 Answer = TypeVar("Answer")
 
 
 class Deployment(ABC):
-    """Parts of a sharded store: its groups and its shard controller. `location` is the folder or
-    the cluster file, and `connection_options` has the keys and the address mapping for clients."""
+    """Access to the groups and the shard controller of a sharded store, wherever they run.
+
+    An argument named `part` is a group number or `CONTROLLER`. `location` is the store's folder or
+    cluster file. `connection_options` has the keys and the address mapping with which clients
+    connect.
+    """
 
     def __init__(self, location: str, connection_options: Mapping[str, Any]) -> None:
         self.location, self.connection_options = location, connection_options
@@ -42,34 +46,39 @@ class Deployment(ABC):
 
     @abstractmethod
     def admin(self, part: int) -> ClusterEndpoints:
-        """Return the replicas of a part for admin requests. Raises EngineError if they are unknown,
-        as when its folder is lost."""
+        """Return the admin endpoints of the replicas of a group or of the controller. Raises
+        EngineError if they are unknown, for example because the folder is lost."""
 
     @abstractmethod
     def endpoints(self, part: int) -> GroupEndpoints:
-        """Return the endpoints of a part for clients and for peers. Raises like `admin`."""
+        """Return the client and peer endpoints of a group or of the controller. Raises EngineError
+        if they are unknown."""
 
     @abstractmethod
     def prepare_group(self, group: int, timeout: float | None) -> None:
-        """Make the running replicas of a new group a group of this store, so that it can join. Does
-        nothing if they are one already. Replicas that may be starting get `timeout` seconds. Raises
-        EngineError."""
+        """Turn the running replicas of a new group, which start as an unsharded store, into group
+        number `group` of this store, so that it can join. Do nothing if that has been done already.
+
+        Replicas that are still starting get `timeout` seconds to answer. Raises EngineError.
+        """
 
     @abstractmethod
     def remove_group(self, group: int) -> str:
-        """Forget a group that has left and holds nothing, but keep its number used. Returns a
-        sentence about what remains for the operator to do. Raises EngineError."""
+        """Remove a group that has left the configuration and holds no shards. Its number is never
+        reused. Return a message that says what the operator still has to do. Raises EngineError."""
 
     def on_joined(self, group: int) -> None:  # noqa: B027
         """Note that the controller has taken a group into the configuration."""
 
     def known_problem(self, part: int) -> str:
-        """Return a sentence with the reason why a part cannot answer and the remedy, if that is
-        known without a request; otherwise ""."""
+        """Return an error message with a remedy if a group or the controller is known to be
+        unavailable without contacting it, for example because its folder is missing. Otherwise
+        return ""."""
         return ""
 
     def advice(self, part: int) -> str:
-        """Return a sentence about what to do if a part does not answer."""
+        """Return advice for the operator on what to do if a group or the controller does not
+        answer."""
         return "Start its replicas."
 
     def connect_controller(self, timeout: float | None = 10.0) -> ShardController:
@@ -81,15 +90,16 @@ class Deployment(ABC):
         return ShardController(clients, timeout=timeout, **self.connection_options)
 
     def connect_group(self, group: int, timeout: float | None = ANSWER_SECONDS) -> GroupClient:
-        """Return a client of a group. Raises like `admin`."""
+        """Return a client of a group. Raises EngineError if the group's endpoints are unknown."""
         clients = self.endpoints(group).clients
         return GroupClient(clients, timeout=timeout, **self.connection_options)
 
     def ask_groups(
         self, ask: Callable[[GroupClient], Answer], groups: Iterable[int] | None = None
     ) -> dict[int, Answer | None]:
-        """Call a function with a client of each group, by default of all, at the same time. The
-        result is None for a group that is known to be down."""
+        """Call `ask` with a client of each of `groups` (by default all), in parallel, and return
+        the results by group number. A group that is known to be down is not asked, and its result
+        is None."""
         from concurrent.futures import ThreadPoolExecutor
 
         def ask_group(group: int) -> Answer:
@@ -114,8 +124,8 @@ class Deployment(ABC):
         return {group: reports.get(group) for group in numbers}
 
     def statuses(self, part: int) -> dict[int, Status]:
-        """Return the status of each replica of a part that answers, by id. Raises EngineError
-        without the admin key."""
+        """Return the status of each replica of a group or of the controller, by replica ID.
+        Replicas that do not answer are left out. Raises EngineError without the admin key."""
         return {} if self.known_problem(part) else self.admin(part).statuses(ANSWER_SECONDS)
 
     def leader_status(self, group: int) -> Status | None:

@@ -1,8 +1,9 @@
-"""Sharded store whose groups were connected by hand, named by the client endpoints of one part.
+"""Sharded store that was set up by hand, without a folder or a cluster file. An operator names it
+by the client endpoints of one group or of the controller.
 
-The configuration has the endpoints of the groups for clients and peers, and those of the controller
-for peers. The others are taken to be where a cluster file or the defaults of `engine kv serve` put
-them: at the next port, or at the socket beside the known one.
+The configuration lists the client and peer endpoints of the groups, and the peer endpoints of the
+controller. The remaining endpoints are derived by the convention of cluster files and of `engine kv
+serve`: the next TCP port, or the socket file next to the known one.
 """
 
 from __future__ import annotations
@@ -18,15 +19,18 @@ from engine.shards.deployments.deployment import ANSWER_SECONDS, Deployment
 from engine.shards.group_client import GroupClient
 
 NAMES = ("peers", "clients", "admin")
-"""Endpoints of a replica in the order of their ports, by the names of their default sockets."""
+"""The three kinds of endpoint of a replica, in the order of their TCP ports. These are also the
+default names of their socket files."""
 CONNECT_SECONDS = 10.0
 
 
 class EndpointDeployment(Deployment):
-    """Sharded store without a folder or a cluster file. Its parts cannot be created or removed."""
+    """Sharded store that is known only by its endpoints, without a folder or a cluster file. Groups
+    cannot be created or removed through it."""
 
     def __init__(self, location: str, connection_options: Mapping[str, Any]) -> None:
-        """Read the configuration at the client endpoints A,B,C. Raises EngineError."""
+        """Fetch the configuration from `location`, a comma-separated list of client endpoints.
+        Raises EngineError."""
         super().__init__(location, connection_options)
         given = tuple(location.split(","))
         with GroupClient(given, timeout=CONNECT_SECONDS, **connection_options) as client:
@@ -71,8 +75,9 @@ class EndpointDeployment(Deployment):
 
 
 def _following(endpoints: tuple[str, ...], name: str) -> tuple[str, ...]:
-    """Derive the endpoints of the next kind in `NAMES` from those of the kind `name`: the next port
-    for TCP, and otherwise the socket file with the next name."""
+    """Derive the replicas' client endpoints from their peer endpoints (`name` is "peers"), or their
+    admin endpoints from their client endpoints ("clients"). For TCP this is the next port; for a
+    socket file, the file with the next name in `NAMES`."""
     found = []
     for endpoint in endpoints:
         if endpoint.startswith("tcp://"):

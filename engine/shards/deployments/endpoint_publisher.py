@@ -1,8 +1,9 @@
-"""Publishes the addresses in a host's cluster file as a configuration of its sharded store.
+"""Publishing of changed replica addresses from a host's cluster file to the shard controller.
 
-Clients and other groups find a group by the configuration. Only the host of a part's leader
-publishes the endpoints of that part, so hosts with different copies of the file do not take turns:
-the leader accepts no other replicas than those in its own copy anyway.
+Clients and other groups find a group through the configuration, so it must follow the cluster file.
+The endpoints of a group, or of the controller, are published only by the host that runs its leader.
+This keeps hosts with different copies of the file from overwriting each other, and the leader
+accepts only the replicas in its own copy anyway.
 """
 
 from __future__ import annotations
@@ -25,8 +26,11 @@ CHECK_SECONDS = 1.0
 
 
 class EndpointPublisher:
-    """Compares the configuration with the cluster file, for the parts of which the host has a
-    replica. The arguments return the current file and the host's replicas."""
+    """Loop on a host that keeps the endpoints in the shard configuration equal to those in the
+    cluster file. It covers the groups, and the controller, that have a replica on this host.
+
+    `current_file` returns the current cluster file, and `own_replicas` the replicas of this host.
+    """
 
     def __init__(
         self,
@@ -57,7 +61,8 @@ class EndpointPublisher:
 
 
 def _publish(store: HostDeployment, controller: ShardController, replica: HostReplica) -> None:
-    """Publish the endpoints of a replica's part if they have changed and the replica leads it."""
+    """If `replica` leads its group or the controller, and the cluster file lists other endpoints
+    for it than the configuration does, write the new endpoints to the configuration."""
     part, configuration = replica.group or CONTROLLER, controller.query()
     endpoints = store.endpoints(part)
     if part == CONTROLLER:

@@ -24,7 +24,7 @@ from engine.shards.group.held_shards import ArrivingShard
 from engine.shards.registry import OLDEST_CONFIGURATION, REGISTRY_KEY, Registry, encode_registry
 
 FIRST_ENTRY = FIRST_TERM = 1
-"""Last entry, and its term, of these snapshots."""
+"""Log index and term of the snapshot with which a new group or a new shard controller starts."""
 
 NewPart: TypeAlias = NewCluster | InitialSnapshot
 """New replicas of a group or of the controller, on this machine or in the folders of hosts."""
@@ -61,8 +61,9 @@ def first_state(
     holders: Mapping[int, int],
     time: Nanos,
 ) -> GroupState:
-    """Return the state of a new group that follows a configuration, without the shards that it
-    serves. `holders` has the group that serves each shard."""
+    """Return the initial state of a new group that has adopted `configuration`. The data of the
+    shards that it serves is not included, and is written separately. `holders` maps each shard to
+    the group that serves it."""
     state = GroupState(GROUP, group, len(configuration.owners))
     state.format_level, state.time, state.configuration = CURRENT_LEVEL, time, configuration
     state.identity, state.registry = registry.identity_of(group), registry
@@ -78,8 +79,8 @@ def first_state(
 
 
 class GroupWriter:
-    """Writes the snapshot of a new group: its `first_state`, and then the shards that it serves,
-    whose time must be that of the group."""
+    """Writer of the first snapshot of a new group: first the group's own state (see `first_state`),
+    then each shard that it serves. The clock of each shard must equal that of the group."""
 
     def __init__(self, part: NewPart, state: GroupState) -> None:
         self._part = part

@@ -17,7 +17,8 @@ from engine.terminal import command_line, quote_path
 
 
 class HostDeployment(Deployment):
-    """Sharded store whose parts are in a cluster file."""
+    """Sharded store on several hosts, whose groups and shard controller are listed in a cluster
+    file."""
 
     def __init__(self, file: ClusterFile, connection_options: Mapping[str, Any]) -> None:
         super().__init__(file.folder, connection_options)

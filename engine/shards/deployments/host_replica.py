@@ -1,4 +1,5 @@
-"""Additional steps of a replica in the folder of a host, if its store is sharded."""
+"""Support for starting a replica of a sharded store from a host's folder: finding the controller,
+finding the replicas that share its disk, and checking whether this is really its first start."""
 
 from __future__ import annotations
 
@@ -22,26 +23,29 @@ from engine.storage.filesystem import LocalDirectory
 from engine.storage.snapshots import SnapshotStore
 
 STARTED = b"hosts/started/%d"
-"""Key in the controller's store for each founder of a later group, by its member ID, once one of
-them has run."""
+"""Key in the controller's store which records that a group that was added later has been started.
+There is one key for each of the group's initial replicas, by member ID. All are written when the
+first of them starts."""
 
 
 def listed_controllers(current_file: Callable[[], ClusterFile]) -> list[str]:
-    """Return the controller's endpoints for replicas by the cluster file, so that a group finds a
-    controller whose replicas have all moved or were replaced."""
+    """Return the controller's peer endpoints according to the cluster file. They let a group find
+    the controller even after all of its replicas have moved or been replaced."""
     return [replica.peers for replica in current_file().replicas if replica.group == CONTROLLER]
 
 
 def host_neighbours(current_file: Callable[[], ClusterFile], folder: str) -> list[str]:
-    """Return the folders that the replicas of all groups would have on the host of the replica in
-    `folder`."""
+    """Return the data folders that may share a disk with the replica in `folder`: for every replica
+    of every group, the path that it would have on this host. Not all of them exist."""
     host = os.path.dirname(os.path.dirname(os.path.abspath(folder)))
     replicas = current_file().replicas
     return [data_folder(host, replica) for replica in replicas if replica.group != CONTROLLER]
 
 
 def find_witness(current_file: Callable[[], ClusterFile], replica: HostReplica) -> Witness | None:
-    """Return the witness for the first start of a replica, if it needs one."""
+    """Return the `Witness` that can tell whether a replica without data has run before, and so has
+    lost its data. Only the initial replicas of a group or controller that was created after the
+    store need one; for all others return None."""
     if not replica.later:
         return None
     kind = _GroupsAsWitness if replica.group == CONTROLLER else _ControllerAsWitness
@@ -59,7 +63,8 @@ class _StoreWitness:
 
 
 class _ControllerAsWitness(_StoreWitness):
-    """Witness for the founders of a later group."""
+    """Check whether a group that was added to the store later has run before. The first start of
+    its initial replicas is recorded in the shard controller."""
 
     def _connect(self) -> Store:
         store = self._store()
@@ -78,8 +83,11 @@ class _ControllerAsWitness(_StoreWitness):
 
 
 class _GroupsAsWitness(_StoreWitness):
-    """Witness for the founders of a rebuilt controller. It has run if a group follows a later
-    configuration than its first one; until then, it has nothing to forget."""
+    """Check whether a rebuilt shard controller has run before, by asking the groups.
+
+    It counts as having run once a group has adopted a configuration newer than those in the
+    controller's first snapshot. Until then, starting again from that snapshot loses nothing.
+    """
 
     def has_run(self) -> bool:
         store = self._store()

@@ -1,8 +1,9 @@
-"""New sharded store on several hosts.
+"""Creation of a new sharded store on several hosts.
 
-Each founder's folder gets a snapshot in which the store is connected already: the controller has
-configuration 0, and each group follows it and has its shards. So no step remains that a crash could
-interrupt, and a replica without data never creates shards or a configuration by itself.
+The folder of each initial replica gets a snapshot in which the store is already set up: the
+controller has configuration 0, and each group has adopted it and holds its shards. So no set-up
+step remains that a crash could interrupt, and a replica without data never creates shards or a
+configuration by itself.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ def create_store(
     replica_count: int,
     shard_count: int,
 ) -> ClusterFile:
-    """Create the operator's folder of an empty store, with those of the hosts and the clients in
-    it. With a `replica_count` of 0 the groups have the default size. Raises EngineError."""
+    """Create the operator's folder for a new, empty store. It contains the folders to copy to the
+    hosts and to the clients. With a `replica_count` of 0 the groups have the default size. Raises
+    EngineError."""
     with new_folder(folder), ExitStack() as stack:
         cluster = create_cluster(folder, addresses, group_count, replica_count)
         owners = place_shards((NO_GROUP,) * shard_count, cluster.groups)

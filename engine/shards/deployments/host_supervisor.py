@@ -1,8 +1,8 @@
-"""Supervisor of the replicas in the folder of a host of a sharded store.
+"""Supervisor of the replicas in the folder of one host of a sharded store.
 
-A host runs the replicas whose keys are in its folder and in its cluster file, each as a process of
-its own. Both are read again while it runs, so a replica starts when its files have been copied into
-the folder, and stops when it was removed.
+The host runs each replica that is listed in its cluster file and has a key file in its folder, as a
+process of its own. The supervisor keeps rereading the cluster file and the keys. So a replica
+starts once its files have been copied into the folder, and stops once it has been removed.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     import subprocess
 
 REFUSAL_DELAYS = (2.0, 5.0, 15.0, 60.0)
-"""Delays before a replica that has refused to run is tried again: its files may be on their way,
-or its disk may be mounted late."""
+"""Successive delays, in seconds, before restarting a replica that refused to start. Its files may
+still be being copied, or its disk may be mounted late."""
 
 
 def find_replicas(cluster: ClusterFile) -> tuple[dict[int, HostReplica], list[EngineError]]:
@@ -90,7 +90,8 @@ class HostSupervisor(ChildSupervisor):
                     self.stop_children()
 
     def _follow(self, cluster: ClusterFile) -> None:
-        """Run the replicas that the host has now."""
+        """Start and stop replicas so that exactly those run that the cluster file and the key files
+        now assign to this host."""
         replicas, errors = find_replicas(cluster)
         problems = set(map(str, errors))
         for problem in problems - self._reported:
@@ -106,7 +107,8 @@ class HostSupervisor(ChildSupervisor):
         self._keep_children(replicas)
 
     def _status(self) -> str:
-        """Return a line about the replicas. Raises RefusedError if all have refused to run."""
+        """Return a status line such as "2 of 3 replicas run", with the names of those that are
+        down. Raises RefusedError if all of them have refused to start."""
         down = {number: child for number, child in self.children.items() if not child.pid}
         names = ", ".join(map(self._name, down))
         refused = {n for n, child in down.items() if child.exit_code == RefusedError.exit_code}

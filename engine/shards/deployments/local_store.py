@@ -1,8 +1,9 @@
-"""Sharded store on this machine (`engine.shards.deployments.store_folders`): adding, removing and
-stopping its groups.
+"""Sharded store on this machine: adding, removing and stopping its groups.
+`engine.shards.deployments.store_folders` describes its folders.
 
-A part goes through the states of `engine.kv.part_list`. Each step can be repeated, so the next
-`engine shards up` continues after a crash.
+While it is set up, each group and the controller passes through the states of
+`engine.kv.part_list`. Each step can be repeated, so after a crash the next `engine shards up`
+continues the set-up.
 """
 
 from __future__ import annotations
@@ -51,7 +52,8 @@ __all__ = ["controllers_folder", "group_folder", "group_numbers", "is_sharded", 
 STATUS_SECONDS = 10.0
 
 FlagsOf = Callable[[int], Sequence[str]]
-"""Returns further flags of `engine kv up` for a part, or raises EngineError."""
+"""Function that returns the additional `engine kv up` flags for a group or the controller, given
+its number. It raises EngineError if the flags are invalid."""
 
 
 class LocalDeployment(Deployment):
@@ -120,7 +122,8 @@ def endpoints_of(folder: str) -> GroupEndpoints:
 
 
 def whole_store_folder(part: str) -> str | None:
-    """Return the folder of the sharded store of which a folder is a group or the controller."""
+    """Given the folder of a group or of a shard controller, return the folder of the whole sharded
+    store; None if it belongs to none."""
     found = locate_part(part)
     return found[0] if found else None
 
@@ -129,7 +132,8 @@ def whole_store_folder(part: str) -> str | None:
 
 
 def _running_parts(folder: str) -> dict[int, str]:
-    """Return the folders of the parts that are up, also of removed ones."""
+    """Return the folders of the running groups and controller, by number. Groups that were removed
+    but still run are included."""
     paths = {part: part_folder(folder, part) for part in list_parts(folder)}
     return {part: path for part, path in paths.items() if is_running(path)}
 
@@ -176,8 +180,9 @@ def check_release(folder: str) -> None:
 
 
 def verify_folders(folder: str) -> None:
-    """Compare unverified folders with the records of the controller, which must be up, and add the
-    groups that only the controller knows to the part list. Raises EngineError."""
+    """Complete the store's list of groups (`parts.json`) from the records of the shard controller,
+    which must be running. Folders that are missing from the list are checked against those records,
+    and groups that only the controller knows are added. Raises EngineError."""
     if list_parts(folder)[CONTROLLER].state in (NEW, JOINING):
         return
     with LocalDeployment(folder).connect_controller() as controller:
@@ -195,8 +200,9 @@ def verify_folders(folder: str) -> None:
 
 
 def reserve_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
-    """Enter a new group in the part list, and return its number, which was never used before. The
-    controller must be up, unless it is new as well. Raises EngineError."""
+    """Add a new group to the store's list of groups (`parts.json`), and return its number, which
+    was never used before. The controller must be running, unless it has not been set up yet either.
+    Raises EngineError."""
     with edit_parts(folder) as parts:
         listed = list_parts(folder)
         group = max(listed) + 1
@@ -219,7 +225,8 @@ def add_group(folder: str, replica_count: int, flags_of: FlagsOf) -> int:
 
 
 def unfinished_groups(folder: str) -> list[int]:
-    """Return the groups that were entered in the part list, but may not have joined."""
+    """Return the groups whose creation was begun, but that may not have joined the configuration
+    yet."""
     parts = list_parts(folder).items()
     return [group for group, part in parts if group != CONTROLLER and part.state in (NEW, JOINING)]
 
@@ -229,10 +236,11 @@ def has_unverified_parts(folder: str) -> bool:
 
 
 def set_up_sharding(folder: str, shard_count: int | None, default_count: int) -> ShardConfiguration:
-    """Create the first configuration unless there is one, and let the new groups join that are up.
+    """Create the first configuration unless it exists, let each new group that is running join, and
+    return the newest configuration.
 
-    Without `shard_count`, the number of shards is that of the store, or `default_count` if it is
-    new. Returns the newest configuration. Raises EngineError.
+    If `shard_count` is None, an existing store keeps its number of shards, and a new one gets
+    `default_count`. Raises EngineError.
     """
     store = LocalDeployment(folder)
     if list_parts(folder)[CONTROLLER].state != READY:
@@ -265,7 +273,8 @@ def _create_configuration(folder: str, shard_count: int) -> None:
 
 
 def _prepare_group(folder: str, group: int, shard_count: int) -> None:
-    """Make the store in the folder of a new group that group."""
+    """Convert the still unsharded store in a new group's folder into group number `group` of the
+    sharded store. Group 1 keeps its keys and starts with all shards."""
     path, controllers = group_folder(folder, group), endpoints_of(controllers_folder(folder)).peers
     _record_new_folder(folder, group)
     if group == 1:
@@ -276,8 +285,12 @@ def _prepare_group(folder: str, group: int, shard_count: int) -> None:
 
 
 def _record_new_folder(folder: str, part: int) -> None:
-    """Record the folder of a new part once all its replicas have run, since from then on an empty
-    log counts as lost. An interrupted command may have left it while it was starting."""
+    """Wait until every replica of a new group or controller has written its log, then record its
+    folder in `parts.json`.
+
+    The wait is needed because, once the folder is recorded, an empty log counts as lost data. The
+    replicas may still be starting if an earlier command was interrupted.
+    """
     path = part_folder(folder, part)
 
     def is_recorded() -> bool:
@@ -295,8 +308,8 @@ def _record_new_folder(folder: str, part: int) -> None:
 
 
 def publish_endpoints(folder: str) -> ShardConfiguration:
-    """Write the current endpoints of all replicas to the configuration, and return it once the
-    groups that have a leader follow it. Raises EngineError."""
+    """Write the current endpoints of all replicas to the configuration. Wait until each group that
+    has a leader has adopted it, and return it. Raises EngineError."""
     store = LocalDeployment(folder)
     verify_folders(folder)
     intact = [group for group in group_numbers(folder) if group not in unfinished_groups(folder)]

@@ -29,8 +29,9 @@ def find_deployment(
 def open_deployment(
     location: str, token: str | None = None, via: Mapping[str, str] | None = None
 ) -> Deployment:
-    """Return the sharded store in a folder or a cluster file, or that of which a part has these
-    client endpoints: A,B,C. Raises EngineError if there is none."""
+    """Return the sharded store at `location`: a folder, a cluster file, or the comma-separated
+    client endpoints of one group or of the controller. Raises EngineError if there is no sharded
+    store."""
     if deployment := find_deployment(location, token, via):
         return deployment
     if "://" in location:

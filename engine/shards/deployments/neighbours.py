@@ -16,8 +16,9 @@ from engine.shards.deployments.store_folders import (
 
 
 def local_neighbours(folder: str) -> list[str]:
-    """Return the folders of all replicas that `up` runs with the one in `folder`, except those of
-    the shard controller, which have hardly any data. Raises EngineError or OSError."""
+    """Return the folders of all replicas on this machine that belong to the same store as the
+    replica in `folder`. Those of the shard controller are left out, since they hold hardly any
+    data. Raises EngineError or OSError."""
     cluster = os.path.dirname(os.path.abspath(folder))
     if not has_cluster(cluster):
         return []

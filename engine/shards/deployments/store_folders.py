@@ -1,13 +1,14 @@
-"""Folders of a sharded store on this machine, and the checks that each is the right one.
+"""Folders of a sharded store on this machine, and checks that each one holds the right data.
 
     DIR/                group 1: a store of `engine kv up`
       shards/
-        parts.json      the part list (`engine.kv.part_list`)
+        parts.json      the list of groups and their states (`engine.kv.part_list`)
         controllers/    the store of the shard controller
         2/ 3/ …         the other groups
 
-Each of these folders is a store of its own with its own supervisor. So a store that was not sharded
-becomes one without being moved, and clients keep its name.
+Each group and the controller (the *parts* of the store) is a store of its own, with its own
+supervisor. So an unsharded store can become sharded without being moved, and clients keep using the
+same folder name.
 """
 
 from __future__ import annotations
@@ -65,8 +66,9 @@ def has_cluster(path: str) -> bool:
 
 
 def locate_part(path: str) -> tuple[str, int] | None:
-    """Return the folder of the sharded store of which a path is a part, and the number of the part.
-    Any of the store's folders may be empty."""
+    """If `path` is the folder of a group or of a shard controller, return the folder of the whole
+    store and the group's number (or `CONTROLLER`); otherwise None. This works even if some of the
+    store's folders are empty."""
     parent, name = os.path.split(os.path.abspath(path))
     store, shards = os.path.split(parent)
     is_part_name = name == CONTROLLERS or (name.isdecimal() and int(name) > 1)
@@ -98,7 +100,8 @@ def is_sharded(folder: str) -> bool:
 
 
 def is_partly_restored(folder: str) -> bool:
-    """Return whether group 1 was never started and lacks the file that a restore writes last."""
+    """Return whether a restore into this folder was interrupted: group 1 has never been started,
+    and it lacks `cluster.json`, which a restore writes last."""
     if has_cluster(folder) or not is_marked_as_sharded(folder):
         return False
     has_run = any(name.endswith(".log") for name in os.listdir(folder))
@@ -106,8 +109,8 @@ def is_partly_restored(folder: str) -> bool:
 
 
 def list_parts(folder: str) -> dict[int, Part]:
-    """Return the parts of a sharded store by ascending number, with those that have a folder but
-    are missing from the part list. Raises EngineError."""
+    """Return the state of the controller and of each group of a sharded store, by ascending number.
+    Groups that have a folder but are missing from `parts.json` are included. Raises EngineError."""
     has_served = _has_marked_group(folder) or is_marked_as_sharded(controllers_folder(folder))
     unlisted = Part(UNVERIFIED if has_served else NEW)
     found = dict.fromkeys((CONTROLLER, 1, *further_groups(folder)), unlisted)
@@ -127,8 +130,8 @@ def group_numbers(folder: str) -> list[int]:
 
 
 def record_part(folder: str, part: int, state: str = READY) -> None:
-    """Record that the present folder of a part is the right one, so that any other is refused.
-    Raises EngineError."""
+    """Record in `parts.json` that the current folder of a group or of the controller holds its real
+    data, so that any other data in that place is refused later. Raises EngineError."""
     sockets = read_cluster(part_folder(folder, part))[0][0].sockets
     with edit_parts(folder) as parts:
         parts[part] = Part(state, sockets)
@@ -138,8 +141,8 @@ def record_part(folder: str, part: int, state: str = READY) -> None:
 
 
 def folder_problem(folder: str, part: int) -> str:
-    """Return why the folder of a part must not be started, and the remedy; "" if it is intact.
-    Raises EngineError if the part list is damaged."""
+    """Return an error message with a remedy if the folder of a group or of the controller must not
+    be started; "" if it is intact. Raises EngineError if `parts.json` is damaged."""
     path, parts = part_folder(folder, part), list_parts(folder)
     parts.setdefault(part, Part(UNVERIFIED))
     if parts[part].state == REMOVED:
@@ -157,8 +160,9 @@ def folder_problem(folder: str, part: int) -> str:
 
 
 def misplaced_parts(folder: str) -> dict[int, int]:
-    """Return the parts whose data is not in their own folder but in that of another part, each
-    with that part. Raises EngineError if the part list is damaged."""
+    """Find the groups, or the controller, whose data lies in the folder of another one. Return a
+    map from the number of each to the number whose folder holds its data. Raises EngineError if
+    `parts.json` is damaged."""
     parts = list_parts(folder)
     owners = {}
     for place in parts:
@@ -173,7 +177,8 @@ def misplaced_parts(folder: str) -> dict[int, int]:
 
 
 def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
-    """Return what an operator has to do about misplaced parts."""
+    """Return instructions for the operator to move data that lies in the wrong group's folder back.
+    `misplaced` is a result of `misplaced_parts`."""
     moves = [
         f"of {part_name(part)} from {part_folder(folder, place)} to {part_folder(folder, part)}"
         for part, place in sorted(misplaced.items())
@@ -182,7 +187,7 @@ def move_back(folder: str, misplaced: Mapping[int, int]) -> str:
 
 
 def remedy(folder: str, part: int) -> str:
-    """Return what an operator can do about the lost folder of a part."""
+    """Return advice for the operator when the folder of a group or of the controller is lost."""
     if part == CONTROLLER:
         command = f"engine shards rebuild-controller --cluster {quote_path(folder)}"
         return f"put the right one back, or run `{command}`"
@@ -194,7 +199,8 @@ def remedy(folder: str, part: int) -> str:
 
 
 def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
-    """Return what is wrong with the folder of a part, as the predicate of a sentence."""
+    """Return what is wrong with the folder of a group or of the controller, as words that continue
+    "The folder …", such as "is missing". Return "" if nothing is wrong."""
     path, state = part_folder(folder, part), parts[part].state
     is_marked = is_marked_as_sharded(path)
     if state == NEW:
@@ -218,8 +224,9 @@ def _find_fault(folder: str, part: int, parts: Mapping[int, Part]) -> str:
 
 
 def _data_owner(folder: str, place: int, parts: Mapping[int, Part]) -> int | None:
-    """Return the part whose data is in the folder of part `place`; None if it is not of this store,
-    or was replaced. Raises EngineError if the folder has no readable cluster.json."""
+    """Return the number of the group or controller whose data lies in the folder meant for number
+    `place`. Return None if the data belongs to another store, or has been replaced. Raises
+    EngineError if the folder has no readable cluster.json."""
     replicas, home = read_cluster(part_folder(folder, place))
     for part in (place, *parts):
         if parts[part].sockets and replicas[0].has_used(parts[part].sockets):
@@ -231,7 +238,8 @@ def _data_owner(folder: str, place: int, parts: Mapping[int, Part]) -> int | Non
 
 
 def _has_files(path: str) -> bool:
-    """Return whether a folder has more than a new volume and a refused start leave in it."""
+    """Return whether a folder contains any real files. Those that a newly formatted volume or a
+    refused start leaves behind, such as `lost+found` and `up.log`, do not count."""
     try:
         names = set(os.listdir(path))
         return bool(names - {"shards", "lock", "up.log", "up.log.1", "lost+found", SPARE})
@@ -240,7 +248,8 @@ def _has_files(path: str) -> bool:
 
 
 def _former_part(home: DirectoryIdentity | None) -> int | None:
-    """Return the part whose place a folder had at its last start, unless that was group 1."""
+    """Return the group number, or `CONTROLLER`, that a folder had according to its path at its last
+    start. Return None if that path was not inside `shards/`, as is the case for group 1."""
     parent, name = os.path.split(home.path if home else "")
     if os.path.basename(parent) != "shards":
         return None
@@ -251,8 +260,9 @@ def _former_part(home: DirectoryIdentity | None) -> int | None:
 
 
 def restart_set_up(folder: str) -> bool:
-    """Record all parts of a store whose controller has no configuration as new, unless one of them
-    is a group already. Returns whether it did."""
+    """Mark all groups as new, so that the set-up of a store whose controller has no configuration
+    starts over. If one of them has already become a group of a sharded store, change nothing.
+    Return whether they were marked."""
     if _has_marked_group(folder):
         return False
     with edit_parts(folder) as parts:
@@ -262,9 +272,12 @@ def restart_set_up(folder: str) -> bool:
 
 
 def verify_parts(folder: str, known: Mapping[int, GroupEndpoints], configuration: int) -> bool:
-    """Complete the part list from the records of the controller: all groups that it has ever known,
-    and the number of its newest configuration. Returns False, and changes nothing, if the
-    controller is unverified and knows none of the groups in the folder."""
+    """Complete `parts.json` from the shard controller's records: `known` has all groups that have
+    ever joined, and `configuration` is the number of the newest configuration.
+
+    Return False, and change nothing, if the controller seems to belong to another store: it is not
+    in `parts.json` itself, and knows none of the groups in the folder.
+    """
     listed = list_parts(folder)
     sockets = {group: _socket_folder(endpoints) for group, endpoints in known.items()}
     present = {group: _first_replica(group_folder(folder, group)) for group in listed if group}

@@ -24,8 +24,9 @@ def is_running(path: str) -> bool:
 
 
 def _is_up(folder: str) -> bool:
-    """Return whether a store is up. An interrupted command may have left it while it starts or
-    stops, which is waited for. Raises ConnectionFailed if only its supervisor runs."""
+    """Return whether the store in a folder is running. If it is just starting or stopping, as after
+    an interrupted command, wait for the outcome. Raises ConnectionFailed if its supervisor runs but
+    none of its replicas does."""
     deadline, progress = Deadline(SHUTDOWN_SECONDS), StartupProgress(monotonic())
     while is_running(folder):
         replicas = read_cluster(folder)[0] if has_cluster(folder) else []
@@ -43,8 +44,9 @@ def _is_up(folder: str) -> bool:
 
 
 class StoreProcess:
-    """`engine kv up` for one of the folders, unless the store is up already. With `parent` the
-    store stops when this process exits."""
+    """`engine kv up` process that runs one group or the shard controller. No process is started if
+    the folder's store is running already. If `parent` is a pid, the store stops when that process
+    exits."""
 
     def __init__(self, folder: str, replica_count: int, flags: Sequence[str], parent: int) -> None:
         self.folder = folder

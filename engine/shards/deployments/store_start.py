@@ -1,4 +1,5 @@
-"""Start of a sharded store on this machine: every intact part starts, and the others are named."""
+"""Start of a sharded store on this machine. The controller and each group are started if they are
+intact; for the others, the problem is reported."""
 
 from __future__ import annotations
 
@@ -35,9 +36,12 @@ CONTROLLERS_MAX = 3
 
 
 class StoreStart:
-    """Start of the store in a folder. `replica_count` is that of new groups, `flags_of` returns
-    further flags of `engine kv up` for a part, and with `parent` the parts stop when that process
-    exits."""
+    """Start of the groups and the shard controller of a sharded store in a folder.
+
+    `replica_count` is the number of replicas for new groups. `flags_of` returns additional `engine
+    kv up` flags for a group or the controller. If `parent` is a pid, everything stops when that
+    process exits.
+    """
 
     def __init__(
         self, folder: str, replica_count: int, flags_of: local_store.FlagsOf, parent: int
@@ -46,16 +50,20 @@ class StoreStart:
         self._flags_of, self._parent = flags_of, parent
         self._store = local_store.LocalDeployment(folder)
         self.processes: dict[int, StoreProcess] = {}
-        """Parts that serve, by number."""
+        """Processes of the groups and the controller that are serving, by number."""
         self.problems: dict[int, EngineError] = {}
-        """Parts that do not, with the reason."""
+        """Error of each group, or of the controller, that failed to start or does not work, by
+        number."""
 
     def run(
         self, group_count: int | None, shard_count: int | None, default_shards: int
     ) -> ShardConfiguration | None:
-        """Start the store, and create it or further groups if they are missing. Returns the newest
-        configuration, if a part knows one. Raises EngineError, after stopping what it has
-        started, if no part serves or a new store is incomplete."""
+        """Start the store, first creating it or further groups if they are missing. Return the
+        newest configuration; None if neither the controller nor a group knows one.
+
+        Raises EngineError if nothing could be started, or if a new store could not be started
+        completely. Whatever this call has started is then stopped again.
+        """
         folder = self._folder
         if is_partly_restored(folder):
             raise ConnectionFailed(
@@ -79,8 +87,12 @@ class StoreStart:
             raise
 
     def stop(self, *, with_later_groups: bool = False) -> None:
-        """Stop the parts that were started here, and optionally the groups that were added since.
-        They stop together, since the gateways of each may owe confirmations to the others."""
+        """Stop the groups and the controller that this object started; with `with_later_groups`,
+        also the groups that were added since.
+
+        All are signalled at the same time, because a Redis gateway that stops may still have to
+        exchange confirmations with the other groups.
+        """
         for process in self.processes.values():
             process.terminate()
         try:
@@ -91,12 +103,14 @@ class StoreStart:
                 process.wait()
 
     def errors(self, configuration: ShardConfiguration | None) -> list[EngineError]:
-        """Return the problems of the parts that the store needs."""
+        """Return the errors of the groups and the controller that failed to start. Groups that have
+        left and hold no shard are ignored."""
         unneeded = self._unneeded(configuration)
         return [error for part, error in sorted(self.problems.items()) if part not in unneeded]
 
     def warnings(self, configuration: ShardConfiguration | None) -> list[str]:
-        """Return the problems of groups that have left, and of single replicas."""
+        """Return warnings about problems that do not stop the store: a group that has left and did
+        not start, or a single replica that has lost its data."""
         paths = {part: part_folder(self._folder, part) for part in self.processes}
         return [
             f"Group {group} has left and does not run: remove it with `engine shards remove "
@@ -120,7 +134,8 @@ class StoreStart:
         return [group for group in left if group not in faults]
 
     def _enter_new_store(self, group_count: int | None, shard_count: int) -> None:
-        """Write the part list of a new store, or of one that is not sharded yet."""
+        """Write `parts.json`, the list of the groups and the controller, for a store that is new or
+        not sharded yet."""
         folder, new = self._folder, Part(NEW, replicas=self._replica_count)
         exists = has_cluster(folder)
         groups = range(1, (group_count or (1 if exists else GROUPS)) + 1)
@@ -136,7 +151,8 @@ class StoreStart:
                 parts |= {**dict.fromkeys((CONTROLLER, *groups), new), 1: first}
 
     def _start_existing(self) -> None:
-        """Start the parts that have joined, and all parts of a new store."""
+        """Start the controller and the groups that have joined or begun to join. In a store that is
+        still being set up, start the new groups too."""
         folder = self._folder
         if local_store.has_unverified_parts(folder):
             self._start([CONTROLLER])
@@ -159,7 +175,8 @@ class StoreStart:
             raise self.problems[min(self.problems, key=lambda part: (part == CONTROLLER, part))]
 
     def _start(self, numbers: Iterable[int]) -> None:
-        """Start those of these parts that were not tried yet, and wait until they serve or fail."""
+        """Start the groups or the controller with these numbers, skipping any that were tried
+        before, and wait until each one serves or has failed."""
         folder, parts = self._folder, list_parts(self._folder)
         flags = {n: self._flags_of(n) for n in numbers if n not in self.processes | self.problems}
         started = []
@@ -200,8 +217,9 @@ class StoreStart:
             return None
 
     def _check_groups(self, configuration: ShardConfiguration | None) -> ShardConfiguration | None:
-        """Note the groups that the controller refuses, and those that have no folder although the
-        others know them. Returns the newest configuration."""
+        """Add to `problems` the groups that the controller refuses, and the groups that are in the
+        configuration but were not started, for example because their folder is missing. Return the
+        newest configuration."""
         known = [] if configuration is None else [configuration]
         for group, report in self._store.group_reports().items():
             if report is not None:

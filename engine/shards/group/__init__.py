@@ -1,2 +1,6 @@
-"""A group of a sharded store. `group_state` is its replicated state, `mover` moves its shards, and
-`request_handler` connects both with Raft. `follower` follows the shard controller."""
+"""One Raft group of a sharded store. It corresponds to the `shardkv` lab of MIT's 6.824.
+
+`group_state` is the group's replicated state, `mover` moves shards to and from other groups, and
+`request_handler` connects both with Raft. `follower` polls the shard controller for new
+configurations.
+"""

@@ -24,7 +24,8 @@ NO_CONSENT = "the shard controller does not answer, or has no configuration yet"
 
 
 class GroupIdentity(Record):
-    """Number of a group, and the endpoints of the controllers for replicas."""
+    """Role in a sharded store with which a replica is started: its group number, and the peer
+    endpoints of the shard controller."""
 
     group: int
     controllers: tuple[str, ...]
@@ -40,17 +41,19 @@ def sharding_refusal(state: GroupState | None, request: RequestSharding) -> str:
 
 
 class Conversion:
-    """Decides on the leader when to append `EnableSharding`: at an operator's request, or by itself
-    for a replica that was started with an `identity`.
+    """Conversion of an unsharded store into a group of a sharded store, as run by the leader. It
+    appends `EnableSharding` at an operator's request, or by itself if the replica was started with
+    an `identity`.
 
-    A store that keeps its keys serves all shards as soon as it is converted. It might be the empty
-    successor of a group that has lost its data, so it needs the consent of the controller first.
+    A store that keeps its keys serves all shards as soon as it is converted. That would be wrong
+    for an empty store standing in for a group that has lost its data, so such a conversion needs
+    the controller's consent first.
     """
 
     def __init__(self, identity: GroupIdentity | None, send: Send) -> None:
         self._identity, self._send = identity, send
         self.is_active = identity is not None
-        """Set while `step` has something to do on a leader."""
+        """True while the leader must keep calling `step`, because a conversion is pending."""
         self.poll_at: Nanos = 0
         self._operators: dict[tuple[Link, int], RequestSharding] = {}
         self._unconfirmed: RequestSharding | None = None
@@ -73,7 +76,7 @@ class Conversion:
         self.poll_at = 0
 
     def on_disconnect(self, link: Link) -> None:
-        """Forget an operator."""
+        """Drop the pending requests of an operator whose connection has closed."""
         self._operators = {key: one for key, one in self._operators.items() if key[0] != link}
 
     def step(self, now: Nanos) -> list[EnableSharding]:
@@ -112,7 +115,8 @@ class Conversion:
                 self._commands = [EnableSharding(0, group, count, controllers, False)]
 
     def finish(self, state: GroupState | None) -> None:
-        """Answer the operators after `EnableSharding` was applied, with this result."""
+        """Reply to the operators who requested the conversion, once `EnableSharding` has been
+        applied. `state` is the new group's state, or None if the store could not be converted."""
         for (link, number), request in self._operators.items():
             self._send(link, AdminReply(number, sharding_refusal(state, request), NO_NODE))
         self._operators, self._unconfirmed = {}, None

@@ -1,9 +1,9 @@
-"""Follower of the shard controller: the part of a group's leader that asks for admission and for
-the next configuration, without I/O.
+"""Polling of the shard controller by a group's leader, which asks for admission to the store and
+for the next configuration. It does no I/O.
 
-A controller of a release without identities drops `GetAdmission`. So a group that was never
-admitted also sends `GetConfiguration` with the number `WITHOUT_ADMISSION`, which only such a
-controller answers.
+A controller that runs a release without group identities ignores `GetAdmission`. So a group that
+was never admitted also sends `GetConfiguration` with the request number `WITHOUT_ADMISSION`, which
+only such a controller answers.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from engine.shards.messages import EMPTY, MEMBER, WITHOUT_ADMISSION, Admission, 
 from engine.shards.registry import merge_registries
 
 POLL_INTERVAL: Nanos = SECOND // 10
-"""Interval at which the controllers are asked for the next configuration, and new owners whether
-they have stored a shard."""
+"""Interval at which a group's leader asks the controller for the next configuration, and asks the
+new owner of a shard whether it has stored the shard."""
 
 Send = Callable[[Link, object], None]
 
 
 class ControllerFollower:
-    """Polls the replicas of the controller in turn. `identity` is the one that the group gets if it
-    has none yet."""
+    """Polls the replicas of the shard controller in turn, and proposes each new configuration to
+    the group's log. `identity` becomes the group's identity if it has none yet."""
 
     def __init__(
         self, state: GroupState, identity: str, send: Send, propose: Callable[[LogCommand], None]
@@ -36,11 +36,13 @@ class ControllerFollower:
         self._state, self._identity, self._send, self._propose = state, identity, send, propose
         self.poll_at: Nanos = 0
         self.other_controllers: tuple[str, ...] = ()
-        """Endpoints at which an operator has started the controller, beside the known ones."""
+        """Endpoints of the controller that an operator has supplied, for example after rebuilding
+        it. They are polled in addition to those in the configuration."""
         self.listed_controllers: Callable[[], Iterable[str]] = tuple
         """Returns the endpoints of the controller in the cluster file, if there is one."""
         self.refusal = ""
-        """Reason why the controller has not admitted the group at its last answer."""
+        """Reason that the controller gave in its last answer for refusing this group; "" if it did
+        not refuse."""
         self._turn = 0
         self._checksum = state.configuration, configuration_checksum(state.configuration)
 
@@ -85,7 +87,8 @@ class ControllerFollower:
         )
 
     def on_message(self, message: Admission | Configuration) -> None:
-        """Propose what is new in an answer of the controller."""
+        """Handle an answer of the controller: if it contains new group identities or the next
+        configuration, propose them to the group's log."""
         state = self._state
         if isinstance(message, Admission):
             if message.identity != state.identity:

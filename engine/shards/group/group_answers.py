@@ -35,8 +35,8 @@ def shard_figures(state: GroupState) -> tuple[ShardFigures, ...]:
 
 
 def group_details(state: GroupState, number: int, controller_refusal: str) -> GroupDetails:
-    """Return a group's identity, what it knows of the other groups, and the reason, if any, why it
-    cannot take part in the store."""
+    """Return the answer to `GetGroupDetails`: the group's identity, what it knows about the other
+    groups, and the reason why it cannot take part in the store, if there is one."""
     reason = RETIRED if state.is_retired else controller_refusal
     if state.is_empty and state.format_level == FIRST_LEVEL:
         reason = refusal("joining a sharded store")
@@ -55,8 +55,9 @@ def known_groups(state: GroupState) -> Groups:
 def accepted_request(
     state: GroupState, message: Addressed | FetchShard | GetTakeovers
 ) -> FetchShard | GetTakeovers | None:
-    """Return the request of another group, or None if it is meant for another group than this one,
-    or comes from one that does not belong to the store."""
+    """Check the identities in a request from another group, and return the request without its
+    `Addressed` wrapper. Return None if it is meant for a different group, or if its sender does not
+    belong to this store."""
     if state.is_retired:
         return None
     if isinstance(message, FetchShard):
@@ -70,5 +71,6 @@ def accepted_request(
 
 
 def takeover_states(state: GroupState, request: GetTakeovers) -> TakeoverStates:
-    """Return the states of moves to a group."""
+    """Return the answer to `GetTakeovers`: for each listed move, whether this group has taken the
+    shard over, may still do so, or never will."""
     return TakeoverStates(tuple([(*move, state.takeover_state(*move)) for move in request.moves]))

@@ -34,7 +34,8 @@ from engine.shards.group.log_commands import RecordIdentities, RecordOldLocks
 from engine.wire.codec import DecodeError, decode_as, encode, register_message
 
 VERSION = FIRST_LEVEL
-"""Lowest version; that of a snapshot is the format level of its group."""
+"""Lowest valid version of a group's snapshot. A snapshot's version is the format level that the
+group had when it was written."""
 GROUP, SHARD, END, IDENTITIES, OLD_LOCKS = 16, 17, 18, 19, 20
 _SERVING, _FROZEN, _ARRIVING = range(3)
 _GROUP_KIND, _SHARD_KIND = 196, 197
@@ -42,7 +43,8 @@ _GROUP_KIND, _SHARD_KIND = 196, 197
 
 @register_message(_GROUP_KIND)
 class GroupHead(Record):
-    """Fields of a `GroupState`. `received` has the configuration of each shard, or -1."""
+    """First chunk of a group's snapshot, with the fields of its `GroupState`. For each shard,
+    `received` has the number of the configuration in which the group last took it over, or -1."""
 
     version: int
     raft_group: int
@@ -58,9 +60,13 @@ class GroupHead(Record):
 
 @register_message(_SHARD_KIND)
 class ShardHead(Record):
-    """Shard in one of the three states. `offset` is the time of a served shard minus that of the
-    group; `group` is the new owner of a frozen one; `copy`, `position` and `last_kind` say what was
-    copied of an arriving one."""
+    """Chunk that precedes each shard in a group's snapshot. The fields that apply depend on
+    `state`:
+
+    * serving: `offset` is the shard's clock minus the group's clock.
+    * frozen: `group` is the shard's new owner.
+    * arriving: `copy`, `position` and `last_kind` record how far the shard has been copied.
+    """
 
     shard: int
     state: int
@@ -82,7 +88,8 @@ class ShardHead(Record):
 
 
 def served_shard_head(shard: int) -> bytes:
-    """Return the chunk before the snapshot of a served shard that has the time of its group."""
+    """Return the `ShardHead` chunk for a shard that the group serves, and whose clock equals the
+    group's clock."""
     return bytes((SHARD,)) + encode(ShardHead(shard, _SERVING, 0, 0, 0, 0, 0, 0))[1]
 
 
@@ -239,7 +246,8 @@ def read_stored_shards(
 
 
 def store_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield the next chunks up to the end of the snapshot of one store."""
+    """Yield chunks from a stream up to and including the next end chunk of a key/value store, that
+    is, the snapshot of one shard."""
     for chunk in chunks:
         yield chunk
         if chunk[:1] == bytes((STORE_END,)):

@@ -65,18 +65,21 @@ from engine.shards.messages import ABANDONED, PENDING, TAKEN_OVER
 from engine.shards.registry import Registry, merge_registries
 
 REFUSED = b"\xc1"
-"""Answer to frames of shards that this group does not serve; no answer frame begins with this
-byte."""
+"""Marker returned in place of an answer frame when this group does not serve the request's shard.
+No real answer frame begins with this byte."""
 DEFAULT_LIMITS = Limits()
 HISTORY_BYTES_MIN = 1 << 20
 HISTORY_EVENTS_MIN = 1 << 10
-"""Limits of a shard's event history that many shards do not reduce any further."""
+"""Lower bounds on the size limits of a shard's event history. A store's limits are divided among
+its shards, but not below these values."""
 
 
 class GroupState:
-    """State of group `group`. It implements `engine.kv.server.replicated_store.ReplicatedStore`.
+    """Replicated state of one group of a sharded store. It implements
+    `engine.kv.server.replicated_store.ReplicatedStore`.
 
-    `raft_group` is the number in log entries, which is the same in all groups.
+    `group` is the group's number in the sharded store. `raft_group` is the number that tags its log
+    entries, which is the same in all groups.
     """
 
     def __init__(
@@ -92,22 +95,26 @@ class GroupState:
         """Limits of new shards."""
         self.time: Nanos = 0
         self.read_clock: ReadClock | None = None
-        """See `StoreState.read_clock`."""
+        """Clock by which reads decide whether a key has expired. It is set only while the leader
+        answers reads, and is not replicated."""
         self.digest = 0
         self.format_level = FIRST_LEVEL
         self.identity = ""
         self.registry: Registry | None = None
-        """Copy of the controller's registry, from the time when it has admitted this group."""
+        """This group's copy of the controller's registry of identities; None until the controller
+        has admitted the group."""
         self.old_lock_keys: tuple[bytes, ...] | None = None
-        """See `engine.shards.group.old_locks`; None until they are known for all shards."""
+        """Keys of the locks that were taken before the store was sharded
+        (`engine.shards.group.old_locks`); None until they are known for all shards."""
         start = initial_sharding(shard_count, controllers)
         self.configuration: ShardConfiguration = start._replace(number=-1)
-        """The last configuration that was adopted; -1 is before the first."""
+        """Last shard configuration that the group has adopted. Its number is -1 until the first one
+        is adopted."""
         self.serving: dict[int, ServedShard] = {}
         self.frozen: dict[int, FrozenShard] = {}
         self.arriving: dict[int, ArrivingShard] = {}
         self.received: dict[int, int] = {}
-        """Configuration by which this group last took over each shard."""
+        """For each shard, the number of the configuration in which this group last took it over."""
         self.owner_history: list[tuple[int, ...]] = [()] * shard_count
         """All groups that have owned each shard, the latest first. One of them holds it."""
         self.endpoints: dict[int, GroupEndpoints] = {}
@@ -117,9 +124,10 @@ class GroupState:
         self.applied_commands: list[LogCommand] = []
         """Commands that were applied since the caller last cleared this list."""
         self.outbox: list[tuple[bytes, bytes]] | None = []
-        """See `StoreState.outbox`. Only shards that are served publish messages."""
+        """Pub/sub messages that applied entries have published, shared by all shards that the group
+        serves; see `StoreState.outbox`."""
         self._deadlines: dict[int, Nanos] = {}
-        """Time of this group at which the next lease of each shard ends."""
+        """For each shard, the time at which its next lease expires, by the group's clock."""
 
     @property
     def shard_count(self) -> int:
@@ -132,7 +140,8 @@ class GroupState:
 
     @property
     def is_retired(self) -> bool:
-        """Return whether this group was taken for lost, and another one has its number."""
+        """Return whether this group was declared lost and replaced by a restored group with the
+        same number."""
         return self.registry is not None and self.identity in self.registry.retired
 
     def identity_of(self, group: int) -> str:
@@ -232,7 +241,9 @@ class GroupState:
                     self._resume(command.shard, frozen.machine)
 
     def _record_identities(self, command: RecordIdentities) -> None:
-        """Record identities. A group that is retired by them freezes its shards for good."""
+        """Store the group's own identity, and merge the command's registry into the group's copy.
+        If the registry shows that this group has been replaced, stop serving all shards
+        permanently."""
         self.identity = self.identity or command.identity
         if command.registry is not None:
             self.registry = merge_registries(self.registry or command.registry, command.registry)
@@ -242,8 +253,12 @@ class GroupState:
                 self._stop_serving(shard, NO_GROUP, self.configuration.number)
 
     def can_adopt(self, following: ShardConfiguration) -> bool:
-        """Return whether a configuration is the next one. None is left out, since each may move a
-        shard on, except before the first of a rebuilt controller, which assigns all shards anew."""
+        """Return whether the group may adopt `following` as its next configuration.
+
+        Configurations are adopted one by one, since each may move a shard. The only exception is
+        the first configuration of a rebuilt controller, which assigns all shards anew and so may
+        follow a gap.
+        """
         if {len(following.owners), len(following.since)} != {self.shard_count}:
             return False
         distance = following.number - self.configuration.number
@@ -316,7 +331,8 @@ class GroupState:
                 self.arriving[shard] = ArrivingShard(self.new_machine(shard), command.since)
 
     def _freeze(self, command: FreezeShard) -> None:
-        """Freeze a shard for its owner according to the latest configuration adopted here."""
+        """Stop serving a shard so that its new owner can take it over. The command is ignored
+        unless the group's current configuration still calls for this move."""
         shard, configuration = command.shard, self.configuration
         if shard not in self.serving or command.group == self.group:
             return
@@ -336,24 +352,25 @@ class GroupState:
         self.frozen[shard] = FrozenShard(served.machine, group, since)
 
     def _resume(self, shard: int, machine: KvStateMachine) -> None:
-        """Serve a shard again, as its owner or until the current owner takes it over."""
+        """Serve a frozen shard again because its handover was abandoned. If another group owns the
+        shard, this group serves it until that group takes it over."""
         since = self.received.get(shard, 0)
         if self.configuration.owners[shard] == self.group:
             since = self.configuration.since[shard]
         self._serve(shard, machine, since)
 
     def likely_holder(self, shard: int) -> int:
-        """Return another group that probably serves a shard that this one does not serve, or
-        `NO_GROUP`."""
+        """Return the group that probably serves a shard which this group does not serve; `NO_GROUP`
+        if none is known."""
         if shard in self.frozen:
             return self.frozen[shard].group
         others = [group for group in self.owner_history[shard] if group != self.group]
         return others[0] if others else NO_GROUP
 
     def takeover_state(self, shard: int, since: int) -> int:
-        """Return whether this group has taken over a shard that it owned by configuration `since`,
-        or still can: one of the states of `TakeoverStates`. `TAKEN_OVER` and `ABANDONED` are
-        final."""
+        """Return the state of the move by which configuration `since` assigned a shard to this
+        group: `TAKEN_OVER` if the group has stored the shard, `PENDING` if it may still do so, or
+        `ABANDONED` if it never will. Only `PENDING` can change later."""
         if self.received.get(shard, -1) >= since:
             return TAKEN_OVER
         arriving = self.arriving.get(shard)
@@ -374,17 +391,21 @@ class GroupState:
         return answer
 
     def _set_clocks(self, served: ServedShard) -> None:
-        """Give a shard the clocks of the group for a read; the caller resets its `read_clock`."""
+        """Set a shard's time and `read_clock` from those of the group, before a read. The caller
+        must reset `read_clock` afterwards."""
         served.machine.time = self.time + served.offset  # it may be behind without requests
         served.machine.read_clock = self.read_clock
 
     def read_frames(self, frames: list[tuple[Link, bytes]], bytes_max: int) -> list[bytes]:
-        """Return what `read` answers to frames, until the answers have `bytes_max` bytes. A kernel
-        answers plain gets, since frames that are split by shard are many and small."""
+        """Carry out frames of reads like `read`, and return their answers, stopping once the
+        answers total `bytes_max` bytes. Compiled code answers plain gets, because splitting
+        requests by shard produces many small frames."""
         return read_shards(frames, self._table_of, self.read, bytes_max, READ_BYTES_MAX, ROWS_MAX)
 
     def _table_of(self, shard: int) -> tuple[OrderedHashTable, int] | None:
-        """Return the table and the revision of a shard in which every stored key can be read."""
+        """Return the key table and the revision of a shard, for reading keys directly. Return None
+        if this group does not serve the shard, or if the table may contain expired keys that a read
+        must not see."""
         if (served := self.serving.get(shard)) is None:
             return None
         machine = served.machine
@@ -441,8 +462,8 @@ def _chain_hashes(hashes: list[Iterator[int]]) -> Iterator[int]:
 
 
 def shard_limits(limits: Limits, shard_count: int) -> Limits:
-    """Return the limits of a shard, given those of a whole store. All shards together may have four
-    times its event history, since some change more often than others."""
+    """Return the limits of one shard, given those of a whole store. Each shard may keep four times
+    its even share of the event history, since some shards change more often than others."""
     events, size = limits.history_events, limits.history_bytes
     return limits._replace(
         history_events=min(events, max(HISTORY_EVENTS_MIN, 4 * events // shard_count)),
@@ -451,11 +472,12 @@ def shard_limits(limits: Limits, shard_count: int) -> Limits:
 
 
 def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | None:
-    """Return the state of a group that continues an unsharded store, or None if that is impossible:
-    a store with keys can only be the first group, which holds all shards.
+    """Divide an unsharded store into shards, and return the state of the group that it becomes.
+    Return None if that is impossible: a store that has keys can only become the first group, which
+    holds all shards.
 
-    `store` must not be used afterwards. Its sessions are copied to every shard, since they do not
-    say for which keys they were used.
+    `store` must not be used afterwards. Its client sessions are copied to every shard, since a
+    session does not record which keys it has used.
     """
     is_empty = not store.revision and not store.leases.rows
     if not 1 <= command.shard_count <= SHARDS_MAX or not (is_empty or command.holds_all):
@@ -489,7 +511,9 @@ def split_store(store: KvStateMachine, command: EnableSharding) -> GroupState | 
 
 
 def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
-    """Give the rows of each container and lease to the shard that has it, and drop the garbage."""
+    """Divide a store's row table among its shards. The rows of each container (such as a Redis hash
+    or list) and of each lease go to the shard that has the container's key or the lease. Rows that
+    belong to neither are dropped."""
     rows = store.row_table
     for machine in machines:
         machine.format_level, table = store.format_level, machine.key_table
@@ -505,9 +529,12 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
 
 
 def _split_leases(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
-    """Give a lease with a single key to the shard of that key, as if it had been granted there, and
-    any other to all shards. Clients take a lease for ended if it is in some shards but not in all,
-    or if it has the id of a lease for all shards and is missing in one."""
+    """Divide a store's leases among its shards. A lease with a single key goes to that key's shard,
+    as if it had been granted there. Every other lease is copied to all shards.
+
+    Nothing in between would work. Clients treat a lease as expired if it is in several shards but
+    not in all, or if its ID marks it as a lease for all shards and one shard lacks it.
+    """
     leases, count, shared = store.leases, len(machines), LeaseTable()
     singles = leases.single_keys() if store.format_level > FIRST_LEVEL else {}
     shared.extend([leases.by_id[number] for number in leases.rows if number not in singles])

@@ -1,4 +1,5 @@
-"""Shards in the three states in which a group holds them: see `engine.shards.group.group_state`."""
+"""The three states in which a group stores a shard: served, frozen for handover to another group,
+and arriving from another group. `engine.shards.group.group_state` describes the transitions."""
 
 from __future__ import annotations
 
@@ -12,12 +13,14 @@ from engine.sansio import Nanos
 from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem
 
 Tap: TypeAlias = list[ShardItem]
-"""Entries that were applied to a shard since a copy of it was started."""
+"""Log entries applied to a shard since its transfer to another group began. They are sent after the
+shard's snapshot."""
 
 
 class ServedShard:
-    """Shard that this group serves. `offset` is its time minus that of the group, and `tap`
-    collects the entries for a copy in progress."""
+    """Shard that this group serves. `offset` is the shard's clock minus the group's clock. While
+    the shard is being copied to another group, `tap` collects the entries that are applied to it.
+    """
 
     __slots__ = ("machine", "offset", "tap")
 
@@ -26,7 +29,8 @@ class ServedShard:
         self.tap: Tap | None = None
 
     def apply(self, time: Nanos, frames: list[bytes]) -> list[bytes]:
-        """Apply request frames at a time of the group."""
+        """Apply request frames to the shard and return their answers. `time` is by the group's
+        clock."""
         time += self.offset
         if self.tap is not None:
             self.tap.append((time, tuple(frames)))
@@ -34,7 +38,8 @@ class ServedShard:
 
 
 class FrozenShard:
-    """Shard that `group` takes over, by configuration `since`."""
+    """Shard that this group has stopped serving, so that `group` can take it over. `since` is the
+    number of the configuration that caused the move."""
 
     __slots__ = ("group", "machine", "since")
 
@@ -43,8 +48,9 @@ class FrozenShard:
 
 
 class ArrivingShard:
-    """Shard that this group owns since configuration `since`, with the part of it that was copied:
-    the items up to `position` of copy `copy`."""
+    """Shard that this group is copying from another group, because configuration `since` assigned
+    it here. `copy` identifies the transfer, and `position` is the number of its items that have
+    been loaded."""
 
     __slots__ = ("copy", "loader", "machine", "position", "since")
 
@@ -54,7 +60,8 @@ class ArrivingShard:
         self.copy = self.position = 0
 
     def load(self, item: ShardItem) -> None:
-        """Load the next item. Raises DamagedData."""
+        """Load the next item of the transfer: a snapshot chunk, or a log entry that followed the
+        snapshot. Raises DamagedData."""
         time, parts = item
         if time == SNAPSHOT_CHUNK:
             for chunk in parts:
@@ -68,7 +75,8 @@ class ArrivingShard:
 
 
 def apply_to_shard(machine: KvStateMachine, time: Nanos, frames: list[bytes]) -> list[bytes]:
-    """Apply request frames to a shard's state machine, whose digest covers them and the answers."""
+    """Apply request frames to a shard's state machine and return the answers. The time, the frames
+    and the answers are added to the shard's running checksum (`digest`)."""
     answers: list[bytes] = []
     machine.apply_frames(time, frames, answers)
     parts = [time.to_bytes(8, "little"), *frames, *answers]

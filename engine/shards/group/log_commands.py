@@ -19,12 +19,14 @@ from engine.shards.registry import Registry
 from engine.wire.codec import DecodeError, decode, encode, register_message
 
 COMMAND_VERSION = 2
-"""First byte of these entries."""
+"""First byte of a log entry that holds a sharding command. It tells such entries from ordinary
+key/value entries."""
 SNAPSHOT_CHUNK = -1
 
 ShardItem: TypeAlias = tuple[int, tuple[bytes, ...]]
-"""Part of a shard's copy: (`SNAPSHOT_CHUNK`, (chunk,)), or the time and the frames of an entry that
-followed the snapshot."""
+"""Item in the transfer of a shard to another group. It is either a snapshot chunk, as
+(`SNAPSHOT_CHUNK`, (chunk,)), or a log entry that followed the snapshot, as (time, request frames).
+"""
 
 
 def item_bytes(item: ShardItem) -> int:
@@ -34,9 +36,9 @@ def item_bytes(item: ShardItem) -> int:
 
 @register_message(190)
 class EnableSharding(Record):
-    """Turn the store of one group into a sharded one, of which this is group `group`. It keeps its
-    keys if `holds_all` is set; otherwise it must be empty, and gets shards from the other
-    groups."""
+    """Log command that turns an unsharded store into group number `group` of a sharded store. With
+    `holds_all` it keeps its keys and starts with all shards. Otherwise it must be empty, and
+    receives shards from the other groups."""
 
     time: int
     group: int
@@ -55,8 +57,12 @@ class AdoptConfiguration(Record):
 
 @register_message(192)
 class LoadShard(Record):
-    """Load the next part of an arriving shard, which begins at item `position` of copy `copy`. The
-    last part has the digest of the shard, which this group serves from then on."""
+    """Log command that loads the next items of a shard arriving from another group. `copy`
+    identifies the transfer, and `position` is the index of the first item in it.
+
+    Only the last command of a transfer has a `digest`, the checksum of the shard. If the loaded
+    shard matches it, this group starts to serve the shard.
+    """
 
     time: int
     shard: int
@@ -97,8 +103,8 @@ class DeleteShard(Record):
 
 @register_message(203)
 class RecordIdentities(Record):
-    """Give the group its identity unless it has one, and add to its copy of the registry. It needs
-    format level 2."""
+    """Log command that sets the group's identity, unless it has one, and merges `registry` into the
+    group's copy of the registry. It needs format level 2."""
 
     time: int
     identity: str
@@ -107,8 +113,8 @@ class RecordIdentities(Record):
 
 @register_message(207)
 class RecordOldLocks(Record):
-    """Record the keys in all shards that may be left of locks from before the store was sharded. It
-    needs format level 2."""
+    """Log command that records which keys, in all shards, may belong to locks taken before the
+    store was sharded. It needs format level 2."""
 
     time: int
     keys: tuple[bytes, ...]

@@ -1,4 +1,4 @@
-"""Lines about moves for the log of a group's leader."""
+"""Messages about shard moves that a group's leader writes to its text log."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ ABSENT, SERVED, LEAVING, FROZEN, ARRIVING = range(5)
 
 
 class _Phase(Record):
-    """Phase of a shard in this group, the other group of its move, and its size."""
+    """State of a shard in this group, for log messages: the stage of its move (`kind`), the other
+    group involved, and its size as text."""
 
     kind: int
     other: int = NO_GROUP
@@ -25,7 +26,8 @@ def _size(machine: KvStateMachine) -> str:
 
 
 class MoveLog:
-    """Describes how the shards of a group have changed since the last call."""
+    """Producer of log messages about shard moves. It compares the state of each shard with its
+    state at the previous call of `lines`."""
 
     def __init__(self, state: GroupState) -> None:
         self._state = state
@@ -44,8 +46,8 @@ class MoveLog:
         return _Phase(ABSENT)
 
     def lines(self, shards: Iterable[int], source_of: Callable[[int], int]) -> Iterator[str]:
-        """Yield the changes of these shards. `source_of` returns the group that an arriving one is
-        copied from, or 0."""
+        """Yield a log message for each change in the state of `shards` since the last call.
+        `source_of(shard)` returns the group from which an arriving shard is being copied, or 0."""
         for shard in shards:
             before, after = self._phases[shard], self._phase(shard)
             if before.kind == ARRIVING and after.kind != ABSENT:

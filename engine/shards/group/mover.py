@@ -53,30 +53,37 @@ RETRY_INTERVAL: Nanos = SECOND // 50
 """Delay before a group is asked again that could not answer a request."""
 RESPONSE_TIMEOUT: Nanos = SECOND // 5
 DOUBLINGS_MAX = 3
-"""Number of times that the timeout doubles."""
+"""Maximal number of times that `RESPONSE_TIMEOUT` is doubled after unanswered requests for a
+shard."""
 FETCHES_MAX = 4
 """Number of shards that are copied at the same time."""
 PART_BYTES = 1 << 17
-"""Size from which on a part of a copy is sent. Each part becomes a log entry of the new owner."""
+"""Target size of the parts in which a shard is sent to its new owner. Each part becomes one entry
+in the new owner's log."""
 LARGE_PART_FACTOR = 8
-"""Factor by which parts are larger while both groups are quiet. That saves most of the entries, but
-a request would wait several milliseconds for each."""
+"""Factor by which a shard is sent in larger parts while neither group has client requests. Large
+parts need far fewer log entries, but each would delay a client's request by several milliseconds.
+"""
 QUIET_AFTER: Nanos = SECOND // 5
-"""Time without requests of clients after which a group is quiet."""
+"""Time without client requests after which a group counts as quiet, and may move shards in larger
+parts."""
 LOADS_MAX = 4
-"""Number of parts of a shard that may be on their way to the log while the next one is fetched."""
+"""Maximal number of received parts of a shard that may be waiting to be committed and applied. At
+this number, the leader stops requesting further parts."""
 OVERRUNS_MAX = 8
-"""Number of times that the writes to a shard may outrun its copy. Then the shard is frozen,
-since its copy would never be complete."""
+"""Number of times that clients may write to a moving shard faster than it is copied. After that,
+the shard is frozen early, since the copy would otherwise never catch up."""
 COPY_TIMEOUT: Nanos = 10 * SECOND
-"""Time after which a copy that its receiver does not continue is dropped."""
+"""Time after which an outgoing shard transfer is dropped if the receiver requests no further
+part."""
 MOVES_MAX = 1024
 """Maximum number of moves in one `GetTakeovers`."""
 
 
 class ShardFetch:
-    """Progress of this leader with an arriving shard: which group and replica it asks, and when.
-    `number` is that of the pending request to the replica at `address`, 0 if there is none."""
+    """Progress of this leader in fetching one shard from another group: which group and replica to
+    ask next, and when. `number` identifies the pending request to the replica at `address`, and is
+    0 if there is none."""
 
     __slots__ = (
         "address",
@@ -104,15 +111,19 @@ class ShardFetch:
         self.next_at: Nanos = 0
         self.asked_at: Nanos = 0
         self.is_fast = False
-        """Set if a large part would arrive in time, at the speed of the last part."""
+        """True if the last part of the shard arrived so quickly that a large part would arrive
+        within the timeout too."""
         self.loads = 0
-        """Number of parts that have arrived and are being appended to the log."""
+        """Number of parts of the shard that have been received, but not yet committed and
+        applied."""
         self.ahead: tuple[int, int] | None = None
-        """Copy and position after those parts; None if the next one depends on their result."""
+        """Transfer number and position from which to request the next part, while earlier parts are
+        still being applied. None if the next request must wait for their result."""
 
     @property
     def must_wait(self) -> bool:
-        """Return whether no part can be requested before another one is applied."""
+        """Return whether the next part of the shard cannot be requested until an earlier part has
+        been applied."""
         return self.loads >= (1 if self.ahead is None else LOADS_MAX)
 
     def try_next_server(self) -> None:
@@ -124,10 +135,15 @@ class ShardFetch:
 
 
 class ShardMover:
-    """Moves shards for the leader of a group. Call `step` in each iteration of the event loop,
-    `on_message` for messages of other groups, and `on_applied` for each applied command.
-    `identity` is the one that the group gets if it has none yet. `count_requests` returns the
-    number of requests that the group has answered; without it, all parts are small."""
+    """Moves shards to and from other groups, on the leader of a group.
+
+    Call `step` in each iteration of the event loop, `on_message` for each message from another
+    group, and `on_applied` for each applied command.
+
+    `identity` becomes the group's identity if it has none yet. `count_requests` returns the number
+    of client requests that the group has answered. It lets an idle group move shards in larger
+    parts; without it, all parts are small.
+    """
 
     def __init__(
         self,
@@ -141,7 +157,8 @@ class ShardMover:
         self._state, self._term, self._send = state, term, send
         self._part_bytes, self._count_requests = part_bytes, count_requests
         self.has_room: Callable[[int], bool] = lambda size: True
-        """Returns whether this many bytes can arrive before copies pause for the quota."""
+        """Returns whether the group can store this many more bytes without reaching the share of
+        its quota at which it stops receiving shards."""
         self._requests = -1
         self._quiet_at: Nanos = 0
         self._now: Nanos = 0
@@ -173,7 +190,7 @@ class ShardMover:
         return commands
 
     def stop(self) -> None:
-        """Drop all copies, since this replica no longer leads the group."""
+        """Abort all outgoing shard transfers, since this replica no longer leads the group."""
         for shard in list(self._copies):
             self._drop_copy(shard)
 
@@ -188,8 +205,9 @@ class ShardMover:
         self.next_wakeup = self._now
 
     def _is_quiet(self) -> bool:
-        """Return whether the group has had no requests for `QUIET_AFTER`, as far as the calls of
-        this method can tell."""
+        """Return whether the group has had no client requests for `QUIET_AFTER`. Requests are
+        noticed only when this method is called, so the time counts from the call that last noticed
+        one."""
         if self._count_requests is None:
             return False
         if (requests := self._count_requests()) != self._requests:
@@ -213,8 +231,9 @@ class ShardMover:
             self._wake_now()
 
     def _end_load(self, command: LoadShard, pause: Nanos) -> None:
-        """Count a part that was applied or refused. Unless the copy has grown by it, the parts
-        after it are useless too, and the next request follows after the pause."""
+        """Record that a `LoadShard` command was applied or refused. If it did not advance the
+        arriving shard, the parts fetched after it are useless too, so fetching resumes from the
+        stored position after `pause`."""
         fetch, arriving = self._fetches.get(command.shard), self._state.arriving.get(command.shard)
         if fetch is None or fetch.since != command.since or not fetch.loads:
             return
@@ -266,7 +285,8 @@ class ShardMover:
     # --- other groups -----------------------------------------------------------------------------
 
     def _ask(self, group: int, server: str, request: FetchShard | GetTakeovers) -> None:
-        """Send a request to a replica of a group, so that no other group answers it."""
+        """Send a request to a replica of another group. If that group's identity is known, address
+        the request to it, so that a different group at the same endpoint ignores it."""
         state = self._state
         receiver = state.identity_of(group)
         addressed = Addressed(receiver, state.group, state.identity, request)
@@ -275,7 +295,8 @@ class ShardMover:
     # --- arriving shards --------------------------------------------------------------------------
 
     def _fetch_shards(self) -> None:
-        """Ask for the next part of each active copy whose time has come."""
+        """Choose up to `FETCHES_MAX` arriving shards to copy at a time, and request the next part
+        of each one that is due."""
         arriving = self._state.arriving
         for shard, fetch in list(self._fetches.items()):
             if shard not in arriving or arriving[shard].since != fetch.since:
@@ -368,7 +389,8 @@ class ShardMover:
     # --- shards that other groups take over -------------------------------------------------------
 
     def _on_fetch(self, link: Link, request: FetchShard) -> None:
-        """Answer a request for a part of a shard, now or when the shard is frozen."""
+        """Answer another group's request for the next part of a shard. The last part is sent only
+        once this group has frozen the shard."""
         state, shard = self._state, request.shard
         receiver = request.group, request.since
         frozen, served = state.frozen.get(shard), state.serving.get(shard)
@@ -397,8 +419,8 @@ class ShardMover:
         self._send(link, ShardPart(request.number, request.shard, status))
 
     def _send_part(self, link: Link, request: FetchShard, machine: KvStateMachine) -> None:
-        """Send the next part of a copy, or the last one again if the request is repeated. Any other
-        request starts a new copy."""
+        """Send the next part of a shard to its new owner. A repeated request gets the previous part
+        again. A request for any other position restarts the transfer from the beginning."""
         shard, position = request.shard, (request.copy, request.position)
         copy = self._copies.get(shard)
         if (
@@ -431,7 +453,8 @@ class ShardMover:
         self._send(link, part)
 
     def _start_copy(self, request: FetchShard, machine: KvStateMachine) -> ShardCopy:
-        """Start a copy with a new number, greater than that of any earlier leader."""
+        """Start a new transfer of a shard to its new owner. The transfer's number contains the Raft
+        term, so it is greater than any number that an earlier leader has used."""
         self._drop_copy(request.shard)
         self._copy_number += 1
         copy = ShardCopy(self._term << 32 | self._copy_number, request, machine)

@@ -1,11 +1,12 @@
 """List of the keys of locks that were taken before the store was sharded.
 
-Such an *old key* may be in any shard, and a new holder of the same lock has to wait for it
-(`engine.kv.locks.fenced_protocol`). Reading all shards for it would make every lock depend on every
-group. So the groups exchange the old keys of their shards, and each leader records the complete
-list in its log, where a client finds it. No old key that holds a lock is created after the store
-was sharded, so a list may be outdated but never too short. Usually it is empty, and then the
-exchange ends.
+Such an *old key* may be in any shard, and a client that wants the same lock has to wait until it is
+gone (`engine.kv.locks.fenced_protocol`). Searching all shards for it would make every lock depend
+on every group. So the groups exchange the old keys in their shards, and each leader records the
+complete list in its log, where clients can look it up.
+
+No old key that holds a lock is created after the store was sharded. So a list may contain keys that
+are gone, but never lacks one. Usually the list is empty, and then the exchange ends.
 """
 
 from __future__ import annotations
@@ -22,14 +23,17 @@ from engine.shards.group.log_commands import RecordOldLocks
 from engine.shards.messages import OldLocks
 
 KEYS_MAX = 256
-"""Longest list. While there are more old keys, clients read all shards."""
+"""Maximal length of the list of lock keys from before the store was sharded. While there are more
+such keys, no list is recorded, and clients search all shards instead."""
 INTERVAL_MIN, INTERVAL_MAX = SECOND // 20, 5 * SECOND
-"""Intervals between exchanges, which double until there is a new configuration."""
+"""Shortest and longest interval at which groups exchange their old lock keys. The interval doubles
+after each exchange, and a new configuration or connection resets it."""
 _TAGGED = re.compile(rb"[^{]*\{[^}]+\}")
 
 
 def find_old_keys(machine: KvStateMachine) -> set[bytes]:
-    """Return the keys of a shard that end with the id of their lease and have no hash tag."""
+    """Return the keys in a shard that look like locks taken before the store was sharded: they end
+    with the ID of their lease, and have no hash tag (`{…}`)."""
     leases = machine.leases
     return {
         key
@@ -40,21 +44,25 @@ def find_old_keys(machine: KvStateMachine) -> set[bytes]:
 
 
 class OldLockSearch:
-    """Old keys as far as one replica knows them. A leader calls `step` at `due_at`."""
+    """One replica's search of all groups for the keys of locks that were taken before the store was
+    sharded. On a leader, call `step` when the time reaches `due_at`."""
 
     def __init__(self, state: GroupState, send: Callable[[Link, object], None]) -> None:
         self._state, self._send = state, send
         self._known: dict[int, set[bytes]] = {}
-        """Old keys by shard; a shard that is missing is unknown."""
+        """Keys of the locks from before the store was sharded, by shard. A shard without an entry
+        has not been reported yet."""
         self.due_at: Nanos = 0
         self._interval = INTERVAL_MIN
 
     def hurry(self) -> None:
-        """Make a step due, because of a new configuration or connection."""
+        """Exchange the old lock keys with the other groups at once, and reset the interval. Called
+        after a new configuration or connection."""
         self.due_at, self._interval = 0, INTERVAL_MIN
 
     def step(self, now: Nanos) -> list[RecordOldLocks]:
-        """Ask the other groups, and return the command that records the list if it has changed."""
+        """Ask the other groups for their old lock keys. If the list is known for all shards and has
+        changed, return the command that records it in the log."""
         state = self._state
         if state.old_lock_keys == ():
             self.due_at = NEVER
@@ -72,7 +80,8 @@ class OldLockSearch:
         return [RecordOldLocks(0, keys)] if is_complete and keys != state.old_lock_keys else []
 
     def on_message(self, link: Link, message: OldLocks) -> None:
-        """Take over what a replica of another group knows, and answer its request."""
+        """Merge the old lock keys that a replica of another group has sent. If the message is a
+        request, reply with the keys known here."""
         if message.store != self._store:
             return
         for shard, keys in message.keys.items():
@@ -88,7 +97,8 @@ class OldLockSearch:
         return "" if self._state.registry is None else self._state.registry.store
 
     def _message(self, *, is_request: bool) -> OldLocks:
-        """Bring the known keys up to date with the group's state, and return them."""
+        """Update the known old lock keys from this group's own shards, and return a message that
+        lists them."""
         state, known = self._state, self._known
         if (recorded := state.old_lock_keys) is not None:
             count = state.shard_count

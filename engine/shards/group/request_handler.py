@@ -101,8 +101,9 @@ class ShardRequestHandler(ControllerRequestHandler):
         quarantine: Callable[[str], None],
         identity: GroupIdentity | None = None,
     ) -> None:
-        """Create the handler. With an `identity` the store belongs to a sharded one from its
-        beginning, and serves no client before it has found the controllers."""
+        """Create the handler. With an `identity`, the replica belongs to that group of a sharded
+        store from its first start, and serves no client until it has reached the shard controller.
+        """
         super().__init__(state_machine, quarantine)
         self._identity = identity
         self._conversion = Conversion(identity, self.send)
@@ -113,9 +114,11 @@ class ShardRequestHandler(ControllerRequestHandler):
         self._mover_term = 0
         self._move_log: MoveLog | None = None
         self._copied_sizes: dict[int, int] = {}
-        """Size of each shard that was copied from another group, after its last part."""
+        """Size of each shard that was copied here from another group, as of the last part that was
+        loaded."""
         self._expected_stores: dict[Link, str] = {}
-        """Store that each client expects, until it is certain to be this one."""
+        """For each client connection, the identity of the store that the client expects to reach.
+        An entry is removed once this replica has confirmed that it belongs to that store."""
         self.listed_controllers: Callable[[], Iterable[str]] = tuple
         """Returns the endpoints of the controller in the cluster file, if there is one."""
 
@@ -143,7 +146,8 @@ class ShardRequestHandler(ControllerRequestHandler):
         return state.configuration.number, state.configuration.groups
 
     def _rejection(self, link: Link) -> str:
-        """Return why no request of a client may be carried out, or ""."""
+        """Return the reason to reject all requests on a client's connection, for example that the
+        client expects a different store; "" if there is none."""
         state, expected = self.group_state, self._expected_stores.get(link)
         if state is None and self._identity is not None:
             return NO_CONTROLLER
@@ -182,7 +186,9 @@ class ShardRequestHandler(ControllerRequestHandler):
     def _handle_shard_request(
         self, link: Link, request: GetTime | Watch | GetWatchStatus
     ) -> list[RaftEvent]:
-        """Handle a request for the time or for watches, whose number may name a shard."""
+        """Handle a request for the replicated time, for a watch or for the status of watches. In a
+        sharded store the request's number encodes a shard, and the request is refused unless this
+        group serves it."""
         state, node_id = self.group_state, self.replica.raft.node_id
         shard = shard_in(request.number)
         if link in self._expected_stores and (reason := self._rejection(link)):
@@ -350,7 +356,9 @@ class ShardRequestHandler(ControllerRequestHandler):
             self._mover.on_applied(command)
 
     def _count_copy(self, state: GroupState, shard: int, *, has_grown: bool) -> None:
-        """Keep the parts of a shard from causing a snapshot, until the shard is dropped."""
+        """Report the bytes of a shard copied from another group to the code that schedules
+        snapshots, so that the copy itself does not trigger a snapshot. They are subtracted again
+        when the group drops the shard."""
         held = state.arriving.get(shard) or state.serving.get(shard) or state.frozen.get(shard)
         if held is None:
             self.replica.taker.add_copied_bytes(-self._copied_sizes.pop(shard, 0))
@@ -430,8 +438,12 @@ class ShardRequestHandler(ControllerRequestHandler):
             self.send(link, ShardPart(request.number, request.shard, NOT_LEADER, leader=address))
 
     def _has_room_for(self, part: ShardPart) -> bool:
-        """Return whether to accept a part of a shard; if not, it is requested again like a lost
-        one. What follows the snapshot is always accepted, since the shard may be frozen by then."""
+        """Return whether the quota allows this group to accept the next part of an arriving shard.
+        A dropped part is requested again, like a lost one.
+
+        The final part and the log entries that follow the shard's snapshot are always accepted,
+        since the sender may have frozen the shard by then.
+        """
         has_snapshot = any(time == SNAPSHOT_CHUNK for time, _ in part.items)
         return (
             not has_snapshot

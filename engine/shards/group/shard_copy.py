@@ -11,7 +11,8 @@ from engine.shards.group.log_commands import SNAPSHOT_CHUNK, ShardItem, item_byt
 from engine.shards.messages import FetchShard, ShardPart
 
 CATCH_UP_BYTES_MAX = 2 << 20
-"""Limit of what is added to a part so that the copy catches up with the writes to its shard."""
+"""Maximal number of bytes by which one part of a shard transfer is enlarged, so that the transfer
+catches up with the clients' writes to the shard."""
 
 
 class ShardCopy:
@@ -24,23 +25,30 @@ class ShardCopy:
         self.position = 0
         """Position after the last item that was sent."""
         self.last_part: ShardPart | None = None
-        """Last part, which is sent again if the request for it is repeated."""
+        """Part of the shard that was sent last. It is sent again if the receiver repeats its
+        request."""
         self.last_request: tuple[int, int] | None = None
         self.next_request = request.copy, request.position
-        """Copy and position in that request, and in the next one."""
+        """(Transfer number, position) that the receiver is expected to request next. `last_request`
+        is the pair that it requested last."""
         self.waiting: tuple[Link, FetchShard] | None = None
-        """Request that is answered when the shard is frozen."""
+        """Request for the last part of the shard. It is answered once the shard has been frozen."""
         self.used_at: Nanos = 0
         self.overruns = 0
-        """Number of times that the writes were faster than the copy of their entries."""
+        """Number of times that clients wrote more than `CATCH_UP_BYTES_MAX` to the shard between
+        two parts, which is faster than the transfer can follow."""
         self._backlog = 0
-        """Length of `tap` after the last part."""
+        """Number of log entries in `tap` that were still unsent after the last part."""
         self._unsent: list[ShardItem] = []
         self._chunks: Iterator[bytes] | None = machine.export_chunks()
 
     def read(self, size: int) -> bool:
-        """Collect more items, up to this size; return whether there are no others. After the
-        snapshot, twice the size of the latest writes is added."""
+        """Collect about `size` bytes of snapshot chunks and log entries for the next part, and
+        return whether nothing else is left to send.
+
+        Once the snapshot has been sent, the part is enlarged by twice the bytes written since the
+        previous part, so that the transfer catches up.
+        """
         if self._chunks is None:
             written = sum(map(item_bytes, self.tap[self._backlog :]))
             self.overruns += written > CATCH_UP_BYTES_MAX
@@ -66,5 +74,6 @@ class ShardCopy:
         return items
 
     def close(self) -> None:
-        """End the snapshot, so that no records are preserved for it."""
+        """Abandon the shard's snapshot, so that the state machine stops preserving old records for
+        it."""
         self._chunks = None

@@ -1,4 +1,5 @@
-"""Watches of a sharded store: each shard has its own, with its own revisions."""
+"""Watches in a group of a sharded store. They are tracked per shard, since each shard has its own
+revisions."""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ class ShardWatchers:
         self._state = state
         self._by_shard: dict[int, Watchers] = {}
         self._active: set[int] = set()
-        """Shards that may have work to do."""
+        """Shards whose watches may have notifications to send."""
 
     @property
     def busy(self) -> bool:
@@ -57,7 +58,8 @@ class ShardWatchers:
         return [row for shard in list(self._by_shard) for row in self.cancel_shard(shard)]
 
     def last_reports(self, shard: int) -> Iterable[tuple[Link, WatchMessage]]:
-        """Return the progress reports that precede `cancel_shard`."""
+        """Return the final progress reports for the watches of a shard that this group has stopped
+        serving. Send them before calling `cancel_shard`."""
         return self._by_shard[shard].last_reports() if shard in self._by_shard else ()
 
     def cancel_shard(self, shard: int) -> list[tuple[Link, list[int]]]:
