@@ -1,16 +1,17 @@
-"""Redis protocol (RESP2 and RESP3) gateway to the key/value store, one in each replica.
+"""Redis protocol (RESP2 and RESP3) gateway to the key/value store. Each replica runs one.
 
-Any replica accepts Redis clients and forwards their commands to the leader. Files take the names of
-Redis' own source where there is one. In the order of reading:
+Any replica accepts Redis clients and forwards their commands to the leader. Files are named after
+those in Redis' own source where there is a counterpart. In the order of reading:
 
-* `gateway`: `Gateway` connects clients to the store and dispatches their commands, which see it as
-  a `command_gateway`; `orderly_stop` finishes its work before the replica exits;
-* `net`: connections; `commands`: what the gateway does for each command; `store`: the way to
-  the leader of a shard;
-* `executor` runs the commands of `datatypes` at the leader; `lua`: the process that runs scripts;
-  `databases`: where the keys of SELECT are;
-* `acl`, `users`: authentication, permissions, and the users file;
-* `replies` encodes the protocol, and `internal_errors` reports exceptions;
-* `cluster_nodes`: a sharded store as clients of Redis Cluster see it;
-* `transfer`: import from a Redis server, and export of commands for one.
+* `gateway` accepts clients and dispatches their commands. `command_gateway` is the interface that
+  commands use, and `orderly_stop` finishes pending work before the replica exits.
+* `net` handles the connections.
+* `commands` implements the gateway's side of each command.
+* `store` forwards requests to the leader of the right shard.
+* `executor` runs commands at the leader. `datatypes` implements them, and `lua` runs scripts.
+* `databases` maps the numbered databases of SELECT to key prefixes.
+* `acl` and `users` handle authentication, permissions and the users file.
+* `replies` encodes replies, and `internal_errors` reports unexpected exceptions.
+* `cluster_nodes` presents a sharded store to clients as a Redis Cluster.
+* `transfer` imports keys from a Redis server, and exports keys as Redis commands.
 """

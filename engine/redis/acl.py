@@ -1,9 +1,10 @@
 """Authentication of Redis clients and their permissions, for a gateway with users.
 
-A new connection is unauthenticated: the kernel passes on each of its commands, accepts only short
-ones, and the connection is closed if it does not authenticate in time. The permissions of a
-connection are the function that looks up its commands, so a gateway without users does no checks
-per command.
+A new connection is unauthenticated. The compiled RESP parser then accepts only short commands and
+runs none on its fast path, and the connection is closed unless it authenticates in time.
+
+Permissions are enforced by giving each connection its own function for looking up commands. So a
+gateway without users pays for no check per command.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ _READER_COMMANDS = """
     ping echo select auth hello acl info config command client cluster readonly readwrite asking
     reset quit time sentinel role"""
 READER_COMMANDS = frozenset(_READER_COMMANDS.split())
-"""Commands that a reader may send besides those with the flag `readonly`."""
+"""Commands that a user with the role `read` may send, in addition to those with the flag
+`readonly`."""
 
 WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 AUTH_REQUIRED = "NOAUTH Authentication required."
@@ -55,9 +57,10 @@ def find_unauthenticated_command(args: Sequence[bytes]) -> Command:
 
 
 def find_read_only_command(args: Sequence[bytes]) -> Command:
-    """Look up a command as `find_command` does; raise CommandError unless a reader may send it.
+    """Look up a command as `find_command` does, but raise CommandError unless a read-only user may
+    send it.
 
-    A reader may not publish, or affect the scripts of other clients.
+    Such a user may not publish, and may not flush or kill the scripts of other clients.
     """
     command = find_command(args)
     if "readonly" not in command.flags and command.name not in READER_COMMANDS:

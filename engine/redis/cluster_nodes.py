@@ -1,9 +1,9 @@
-"""Nodes of a Redis Cluster, as which a sharded store appears to cluster clients: every replica that
-serves Redis clients is a node, and the leader of a group is the master of the group's slots.
+"""View of a sharded store as a Redis Cluster. Every replica that serves Redis clients is a node,
+and the leader of a group is the master of the group's hash slots.
 
-Each replica asks the others for their addresses, at their client endpoints, every second. As long
-as it knows no address of a group, it serves the slots of that group itself, by forwarding.
-Sentinel uses the same addresses, also in a plain store.
+Every second, each replica asks the others for their Redis addresses, through their client
+endpoints. While it knows no address in some group, it serves that group's slots itself, by
+forwarding the commands. Sentinel uses the same addresses, also in an unsharded store.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ SILENT_INTERVALS_MAX = 15
 
 
 class ClusterNode(Record):
-    """Replica at an address for Redis clients."""
+    """A replica as a node of Redis Cluster: its Raft member ID, and the address at which it serves
+    Redis clients."""
 
     member: int
     host: str
@@ -57,7 +58,8 @@ def parse_node(member: int, address: str) -> ClusterNode:
 
 
 class ClusterNodes:
-    """Knows the nodes of all groups. `address` is that of this replica for Redis clients."""
+    """Directory of the Redis addresses of all replicas in all groups, refreshed every second.
+    `address` is this replica's own Redis address."""
 
     def __init__(
         self, replica: ReplicaProcess, connections: GroupConnections, address: str
@@ -76,14 +78,16 @@ class ClusterNodes:
         self._silent_intervals: Counter[str] = Counter()
         self.refresh_at: Nanos = 0
         self.suspect: ClusterNode | None = None
-        """Node that has not answered since `probe`."""
+        """Node that may be down: it was passed to `probe`, and has not answered since."""
 
     def probe(self, node: ClusterNode) -> None:
-        """Make a node the `suspect` until it answers, and refresh at once."""
+        """Check whether a node is alive. It is recorded as `suspect` until it answers, and all
+        nodes are asked again at once."""
         self.suspect, self.refresh_at = node, 0
 
     def refresh(self, now: Nanos) -> None:
-        """Ask the other replicas for their addresses if it is time to, or others are connected."""
+        """Ask the other replicas for their Redis addresses, if the refresh interval has passed or
+        the set of connected replicas has changed."""
         if now >= self.refresh_at:
             self._silent_intervals.update(self._asked - {self._own_endpoint})
         if now >= self.refresh_at or self._asked != self._connections.connected:
@@ -108,7 +112,8 @@ class ClusterNodes:
 
     @property
     def knows_own_group(self) -> bool:
-        """Return whether all replicas of this one's group have answered at some time."""
+        """Return whether every replica of this replica's group has answered a request for its Redis
+        address at least once."""
         cache = self._connections.groups.get(self._connections.own_group)
         return cache is not None and self._answered.issuperset(cache.servers)
 
@@ -173,5 +178,5 @@ class ClusterNodes:
 
 
 def single_node(node: ClusterNode) -> list[NodeGroup]:
-    """Return the cluster of a node that serves all slots."""
+    """Return the layout of a cluster in which one node serves all hash slots."""
     return [NodeGroup(((0, SLOTS - 1),), (node,))]

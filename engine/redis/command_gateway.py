@@ -1,4 +1,4 @@
-"""Interface of the gateway for commands."""
+"""Interface through which the implementations of Redis commands use the gateway."""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
-"""Numbered databases. The keys of database 0 are those of native clients, and those of the others
-have a prefix: the byte 0xff, `redis-db-`, two digits and a colon. A hash tag keeps its effect."""
+"""Mapping of Redis' numbered databases to keys of the store.
+
+Database 0 has no prefix, so it shares its keys with native clients. The keys of the other databases
+have a prefix: the byte 0xff, `redis-db-`, two digits and a colon. A hash tag in a key works in
+every database.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ def key_prefix(database: int) -> bytes:
 
 
 def key_ranges(database: int, start: bytes = b"", end: bytes = b"") -> list[tuple[bytes, bytes]]:
-    """Return the ranges of the store that hold a range of a database; the end b"" is past the last
-    key."""
+    """Return the key ranges in the store that hold the keys of a Redis database from `start` up to,
+    but excluding, `end`. An `end` of b"" means no upper limit."""
     if prefix := key_prefix(database):
         return [(prefix + start, prefix + end if end else prefix_end(prefix))]
     ranges, after = [], prefix_end(DATABASE_MARK)

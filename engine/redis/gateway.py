@@ -1,9 +1,12 @@
-"""Redis gateway of a replica; to the event loop it is one more listener for clients.
+"""Redis gateway of a replica. The replica's event loop treats it as one more listener for clients.
 
-Commands on the fast path are handled by `engine.kernels.resp` and never reach this module. Other
-commands on keys become jobs for the executor at the leader, and consecutive ones of a connection
-travel together as its *pipeline*. Some commands go through many keys (`scan`), and many are about
-the connection (`connection_commands`). The commands of a connection take effect in their order.
+Simple commands such as GET and SET take a compiled fast path (`engine.kernels.resp`), and never
+reach this module. Other commands on keys become jobs for the executor at the leader. Consecutive
+jobs of one connection are sent together, as its *pipeline*.
+
+The gateway itself handles commands that iterate over many keys (`scan`), and those about the
+connection (`connection_commands`). The commands of a connection take effect in the order in which
+they were sent.
 """
 
 from __future__ import annotations
@@ -64,8 +67,9 @@ other commands. The same limit is in `engine.kernels.resp`."""
 TIMER_INTERVAL: Nanos = SECOND // 4
 """Time between two checks for connections that have to be closed."""
 GIVEN_UP_MS = 1000
-"""Wait for a pop that does not block after which a client that has closed its end is gone. One such
-as `nc` does that after its last command, and still reads."""
+"""Milliseconds after which a client that has closed its end of the socket counts as gone, when the
+reply to its non-blocking pop is ready. Tools such as `nc` close their end right after the last
+command, but still read the replies."""
 NO_LEADER = "Redis clients are disconnected, since no leader responds to their commands."
 NOT_SHARDED_YET = "LOADING this store is about to become a part of a sharded store"
 HTTP_REQUEST = re.compile(rb"(GET|PUT|HEAD|DELETE) /|(POST|OPTIONS|CONNECT|PATCH) ")
@@ -74,19 +78,24 @@ connections are closed."""
 
 
 class _DeferredError(Exception):
-    """A command has to wait until the pipeline of its connection is answered."""
+    """Raised to postpone a command until all earlier commands of its connection have been
+    answered."""
 
 
 class Gateway:
-    """Serves Redis clients for the replica that it is attached to.
+    """Serves Redis clients for the replica that it is attached to. Raises EngineError if it cannot
+    listen at `address`.
 
-    `member_endpoints` returns the client endpoint of each member of the group; `token` is the path
-    of the token file for endpoints on TCP. `listener_factory` makes the listener. `users` may log
-    in; None accepts every client. If the store is sharded, `redirects` sends clients to the
-    replicas that serve their keys, as in Redis Cluster. `awaits_shards` refuses clients until the
-    store is sharded. `announce` is the address that CLUSTER and MOVED return, with port 0 for the
-    one that it listens at. With `is_inherited`, a replica that this one replaces may still serve at
-    `address`, so this one listens there only once it votes. Raises EngineError if it cannot listen.
+    * `member_endpoints` returns the client endpoint of each member of the group.
+    * `token` is the path of the token file, for endpoints on TCP.
+    * `users` are the users who may log in; None accepts every client.
+    * `listener_factory` creates the listener.
+    * `redirects` makes a sharded store redirect clients to the replicas that serve their keys, as in
+      Redis Cluster.
+    * `awaits_shards` refuses clients until the store is sharded.
+    * `announce` is the address that CLUSTER and MOVED return. Port 0 stands for the listening port.
+    * `is_inherited` means that this replica replaces another, which may still serve at `address`.
+      The gateway then starts to listen only once this replica is a voter.
     """
 
     roles = frozenset({ROLE})
@@ -130,7 +139,7 @@ class Gateway:
         """Number of commands that were not on the fast path."""
 
     def attach(self, replica: ReplicaProcess) -> None:
-        """Set the replica that this gateway serves for."""
+        """Connect the gateway to the replica whose store it serves."""
         self.replica, self._is_attached = replica, True
         self._executor = cast("Executor", self.request_handler.start_executor())
         self.request_handler.redis_address = self.announced or self.address
@@ -240,7 +249,8 @@ class Gateway:
         self.listener.flush()
 
     def wind_down(self, *, is_restart: bool) -> Iterator[None]:
-        """Begin an orderly stop, and yield as long as the replica has to run for it."""
+        """Begin an orderly stop, and return an iterator over its steps. The replica must keep
+        running until the iterator is exhausted."""
         self._awaits_vote = False
         return OrderlyStop(self).steps(is_restart=is_restart)
 
@@ -256,9 +266,11 @@ class Gateway:
         truncated: list[tuple[Client, CommandBatch]],
         reply: bytes,
     ) -> None:
-        """Deliver the responses to a batch, or `reply` if it failed.
+        """Deliver the store's responses to a batch of fast-path requests. If the batch has failed,
+        `reply` is the error reply.
 
-        Single commands come first, because they block other commands of their connection.
+        The requests that the gateway made for other commands (`calls`) are handled first, because
+        those commands block their connections.
         """
         for caller, response in calls:
             if response is None:
@@ -281,7 +293,8 @@ class Gateway:
 
     @property
     def _must_use_shards(self) -> bool:
-        """Return whether the store has become a sharded one."""
+        """Return whether the store has become sharded while this gateway still treats it as
+        unsharded."""
         return self.request_handler.is_sharded and not self.store.is_sharded
 
     def _use_shards(self) -> None:
@@ -353,7 +366,8 @@ class Gateway:
         client.close_after_reply = client.discard_input = True
 
     def _hang_up(self, client: Client) -> None:
-        """Close a connection after the replies that it has, instead of one of `OUTAGES`."""
+        """Close a connection once its pending replies are sent, because no leader has answered its
+        command. Client libraries retry after a closed connection, but not after an error reply."""
         if not self.store.is_stopping:
             self._outage_until = time.monotonic_ns() + 2 * FRAME_TIMEOUT
         client.close_after_reply = client.discard_input = True
@@ -393,7 +407,9 @@ class Gateway:
         self._choose_path(client)
 
     def _choose_path(self, client: Client) -> None:
-        """Keep plain commands off the fast path while they need more than it does."""
+        """Turn the compiled fast path off or on for a connection. It is off during MULTI, while
+        other commands are pending, in a database other than 0, and while the client is subscribed.
+        """
         is_special = client.queue is not None or client.pipeline is not None or client.database
         client.stream.no_fast_path = bool(is_special or client.subscription_count)
 
@@ -453,7 +469,8 @@ class Gateway:
             pipeline.is_closed = True
 
     def _divide(self, client: Client, command: Command, args: list[bytes]) -> bool:
-        """Run a command in parts if it needs that, and return whether it does."""
+        """Split a multi-key command such as MGET or DEL into several jobs, if its keys may be in
+        different shards or are too many for one job. Return whether it was split."""
         store, prefix = self.store, key_prefix(client.database)
         if store.nodes is not None:
             store.locate(client.database, args[1:])
@@ -478,20 +495,22 @@ class Gateway:
         return client.pipeline
 
     def add_job(self, client: Client, job: Job) -> Pipeline:
-        """Add a job to the client's pipeline, and return that."""
+        """Add a job to the client's pipeline, and return the pipeline."""
         pipeline = client.pipeline or self._pipeline_of(client)
         pipeline.slots.append(job)
         pipeline.add(job)
         return pipeline
 
     def await_pipeline(self, client: Client) -> None:
-        """Start the current command again once all earlier ones are answered, if any is not."""
+        """If earlier commands of the connection are unanswered, postpone the current command by
+        raising `_DeferredError`. It is started again once they are answered."""
         if client.pipeline is not None:
             raise _DeferredError
 
     def await_other_shards(self, client: Client, shard: int) -> None:
-        """Like `await_pipeline`, for earlier commands in other shards: a client that a command
-        wakes must find the earlier writes."""
+        """Postpone the current command if the connection has earlier commands pending for a shard
+        other than `shard`. Otherwise a blocked client that this command wakes might not see those
+        earlier writes."""
         pipeline = client.pipeline if self.store.is_sharded else None
         if pipeline is not None and any(job.shard != shard for job in pipeline.unsent):
             raise _DeferredError
@@ -505,7 +524,8 @@ class Gateway:
             self.store.end_wait(pipeline)
 
     def _on_returned(self, pipeline: Pipeline) -> None:
-        """Send the replies that are next in order, and go on with the connection."""
+        """Handle a pipeline whose jobs have returned from the leaders: send the client the replies
+        that are next in order, and continue with its input."""
         client: Client = pipeline.client
         slots, stream = pipeline.slots, client.stream
         if pipeline.pop is not None and not stream.closed and _is_given_up(client, pipeline.pop):
@@ -529,11 +549,11 @@ class Gateway:
     # --- replies ----------------------------------------------------------------------------------
 
     def reply(self, client: Client, value: Reply) -> None:
-        """Send a reply, after those of the pipeline."""
+        """Send a reply to a client, after the replies to its earlier commands."""
         self.write(client, replies.encode_reply(value, client.stream.resp3))
 
     def write(self, client: Client, encoded: bytes) -> None:
-        """Send an encoded reply, after those of the pipeline."""
+        """Send an already encoded reply to a client, after the replies to its earlier commands."""
         if client.pipeline is None:
             client.stream.reply(encoded)
             self.listener.mark_writable(client)
@@ -560,8 +580,8 @@ class Gateway:
 
 
 def _is_given_up(client: Client, pop: Job) -> bool:
-    """Return whether a client would not read the elements that a pop may have for it. Writing them
-    to its socket would still succeed."""
+    """Return whether a client has gone away, so that it would not read the elements that its pop
+    returns. This needs a check of its own, because writing to the socket would still succeed."""
     if pop.timeout is None:
         return client.has_left(GIVEN_UP_MS)
     return pop.reply is not None and pop.reply not in NULLS and client.has_left(0)

@@ -1,5 +1,5 @@
-"""Unexpected exceptions in commands. They are bugs, but must not end the replica: a client would
-repeat its command at the other replicas, and end those too."""
+"""Handling of unexpected exceptions in Redis commands. They are bugs, but must not crash the
+replica: the client would repeat its command at the other replicas, and crash those too."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from engine.runtime.stderr_log import ThrottledLog, log_error
 INTERNAL_ERROR = EncodedReply(
     b"-UNKNOWN internal error, see the replica's log: the command may have been executed\r\n"
 )
-"""Last reply of a connection: its state cannot be trusted after such an exception."""
+"""Reply to a command that has raised an unexpected exception. The connection is closed after it,
+since its state can no longer be trusted."""
 
 _log = ThrottledLog(log_error)
 

@@ -1,10 +1,14 @@
-"""Orderly stop of a gateway: it finishes its commands and confirms its pops before the replica
-exits, since the leader would put unconfirmed elements back.
+"""Orderly stop of a gateway. Before the replica exits, the gateway finishes its commands, and
+confirms to the leader that popped elements have reached their clients. Otherwise the leader would
+put them back, and they would be delivered twice.
 
-A confirmation needs a majority, also if all replicas stop together. So a voter stays while its log
-has a pop that is not confirmed. Then the majority that has committed a pop outlasts its
-confirmation, in whichever order the signals arrive. A voter also stays while a shard enters or
-leaves its group, since no group takes confirmations for a frozen shard.
+A confirmation is a log entry, so it needs a majority, even when all replicas are stopped together.
+Therefore a voter keeps running while its log has a pop that is not confirmed. The majority that
+committed a pop is then still there for its confirmation, in whichever order the stop signals
+arrive.
+
+A voter also keeps running while a shard moves into or out of its group, since no group accepts
+confirmations for a frozen shard.
 """
 
 from __future__ import annotations
@@ -20,16 +24,20 @@ if TYPE_CHECKING:
     from engine.redis.command_gateway import CommandGateway
 
 COMMANDS_TIME: Nanos = 3 * SECOND // 2
-"""Time after which connections are closed although their commands are not answered."""
+"""Time for which a stopping gateway waits for running commands. After it, connections are closed
+even if their commands are unanswered."""
 NEW_POPS_TIME: Nanos = 2 * SECOND
-"""Time after which a voter no longer waits for new pops: their gateways are not stopping. It counts
-from the signal, or from the end of the last move."""
+"""Time during which a stopping voter also waits for the confirmation of pops that newly arrive in
+its log. Later pops must come from gateways that are not stopping. It counts from the stop signal,
+or from the end of the last shard move."""
 STOP_TIME: Nanos = 5 * SECOND
-"""Limit of the whole stop. Supervisors and containers kill a process after 10 s."""
+"""Time limit for the whole orderly stop. It is well below the 10 s after which supervisors and
+containers kill a process."""
 
 
 class OrderlyStop:
-    """Stop of a gateway, which begins now."""
+    """Orderly stop of one gateway: it finishes running commands, and waits until popped elements
+    are confirmed. Its time limits count from the creation of this object."""
 
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway, self._replica = gateway, gateway.replica
@@ -38,8 +46,9 @@ class OrderlyStop:
         self._awaited_pops: set[tuple[bytes, int]] = set()
 
     def steps(self, *, is_restart: bool) -> Iterator[None]:
-        """Yield as long as the replica has to run. A replica that restarts does not wait for the
-        pops of other gateways, since those keep running."""
+        """Carry out the stop step by step, yielding for as long as the replica has to keep running.
+        With `is_restart`, do not wait for other gateways to confirm their pops, since the other
+        replicas keep running."""
         gateway, listener = self._gateway, self._gateway.listener
         listener.stop_listening()
         gateway.store.is_stopping = True
@@ -62,8 +71,9 @@ class OrderlyStop:
         return self._gateway.store.clock() - self._began_at
 
     def _close_after_replies(self) -> None:
-        """Stop reading from clients that wait, or whose commands have all begun. The others are in
-        the middle of a pipeline, whose replies their library would discard."""
+        """Mark connections to be closed after their pending replies, if they are blocked or have no
+        unread commands. The others are left open for now: they are in the middle of a pipeline, and
+        their client library would discard the replies so far."""
         gateway = self._gateway
         for client in list(gateway.listener.clients.values()):
             if not client.close_after_reply and (client.is_waiting or not client.stream.unread):
@@ -83,7 +93,8 @@ class OrderlyStop:
         return self._replica.raft.membership.has_quorum(self._is_connected)
 
     def _is_needed(self) -> bool:
-        """Return whether the group may need this replica to commit a confirmation."""
+        """Return whether this replica must keep running because its group may need it to commit the
+        confirmation of a pop."""
         raft = self._replica.raft
         if not (raft.membership.is_voter and self._has_majority()):
             return False

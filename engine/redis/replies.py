@@ -17,8 +17,9 @@ NULLS = b"*-1\r\n", b"$-1\r\n", b"_\r\n"
 UNKNOWN_OUTCOME = b"-UNKNOWN no response in time: the command may have been executed\r\n"
 CLUSTER_DOWN = b"-CLUSTERDOWN no leader responded; nothing was executed\r\n"
 OUTAGES = UNKNOWN_OUTCOME, CLUSTER_DOWN
-"""Results that no client gets: its connection is closed instead, as by a Redis that is down.
-Libraries retry after that, whereas an error reply ends many a worker."""
+"""Internal error replies which mean that no leader has answered. They are never sent: the
+connection is closed instead, as if Redis were down. Client libraries retry after that, whereas an
+error reply would crash many job workers."""
 NO_DISK_SPACE = (
     b"-MISCONF No space left on the disks of too many replicas; nothing was executed. Writes "
     b"resume when there is space\r\n"
@@ -36,7 +37,8 @@ REPLY_BYTES_MAX = 64 << 20
 """Maximum bytes of the reply to MGET, which is read in parts."""
 REPLY_TOO_LONG = "ERR the reply would be longer than 64 MiB"
 TASK_BYTES_MAX = 9 << 20
-"""Maximum bytes that one command, transaction or script writes and replies: they share a frame."""
+"""Limit on the bytes that one command, transaction or script writes and replies with, taken
+together, since both must fit into one frame."""
 TASK_REPLY_TOO_LONG = (
     "ERR the reply and the writes would be longer than 9 MiB: work in parts; nothing was executed"
 )
@@ -47,7 +49,8 @@ class SimpleString(str):
 
 
 class VerbatimString(bytes):
-    """Text for people: a verbatim string in RESP3, a bulk string in RESP2."""
+    """Human-readable text, such as the reply to INFO: a verbatim string in RESP3, a bulk string in
+    RESP2."""
 
 
 class SetReply(list["Reply"]):
@@ -67,7 +70,7 @@ class Push(list["Reply"]):
 
 
 class NullArray:
-    """The null that RESP2 has for arrays."""
+    """The null array reply: `*-1` in RESP2, and the ordinary null in RESP3."""
 
 
 class EncodedReply(bytes):
@@ -96,13 +99,15 @@ NOT_AN_INTEGER = CommandError("ERR value is not an integer or out of range")
 
 
 def check_limit(what: str, size: int, limit: int, unit: str) -> None:
-    """Raise CommandError if `size` is above the limit; `what` is like "a script may have"."""
+    """Raise CommandError if `size` exceeds `limit`. The message is "ERR {what} at most {limit}
+    {unit}, not {size}", so `what` is a phrase such as "a script may have"."""
     if size > limit:
         raise CommandError(f"ERR {what} at most {limit} {unit}, not {size}")
 
 
 def encode_reply(value: Reply, resp3: bool) -> bytes:
-    """Encode None, int, float, bytes, str, list, tuple, dict, or one of the classes above."""
+    """Encode a reply in RESP2 or RESP3. `value` is None, an int, float, bytes, str, list, tuple or
+    dict, or an instance of one of this module's reply classes."""
     if type(value) is int:
         return b":%d\r\n" % value
     if type(value) is bytes:
@@ -192,11 +197,13 @@ STORE_ERRORS: dict[tuple[object, ...], str] = {
         "OOM the store has too many expiring keys{}; nothing was executed"
     ),
 }
-"""Error replies by the store's result code and detail, with the place of size and limit."""
+"""Redis error messages for the store's refusals, by result code and detail. `{}` marks where the
+actual size and the limit are inserted."""
 
 
 ERROR_REPLY = 127
-"""Result code of responses that the gateway itself makes; an error reply follows."""
+"""Result code of a store response that the gateway has made up itself to carry an error:
+(`ERROR_REPLY`, text of the error reply)."""
 
 
 def pack_error_reply(text: str) -> bytes:

@@ -50,7 +50,8 @@ _ENTRY = re.compile(
 
 
 class User(Record):
-    """A line of the file. `salt` and `digest` are hexadecimal."""
+    """User of the Redis gateway, as one line of the users file. `salt` and `digest` are
+    hexadecimal."""
 
     role: str
     name: str
@@ -62,8 +63,8 @@ class User(Record):
 
 
 UNKNOWN_USER = User(READ, "", "00" * SALT_BYTES, "00" * 32)
-"""Compared with the secret if the user does not exist, so that the answer takes as long as for a
-real user."""
+"""Dummy user against which a secret is checked if the named user does not exist, so that a failed
+login takes as long as for a real user."""
 
 
 def new_user(role: str, name: str, secret: bytes) -> User:
@@ -85,8 +86,8 @@ def verify_secret(user: User, secret: bytes) -> bool:
 
 
 def parse_users(text: str) -> dict[str, User]:
-    """Return the users by name. Raises KeyFileError, whose message has nothing of the file's
-    content."""
+    """Parse the text of a users file, and return the users by name. Raises KeyFileError, whose
+    message reveals no salt or digest."""
     found: dict[str, User] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line or line.startswith("#"):
@@ -149,7 +150,8 @@ class UserList:
 
 
 def keys_folder(keys: str) -> str:
-    """Return the folder of `--keys`, which may name one of several keys in it."""
+    """Return the key folder for a value of `--keys`, which names either the folder or one key in
+    it."""
     return keys if os.path.isdir(keys) else os.path.dirname(keys) or "."
 
 

@@ -72,7 +72,8 @@ def help_reply(name: str, subcommands: dict[str, str]) -> list[SimpleString]:
 
 
 def check_printable(what: str, value: bytes) -> bytes:
-    """Return a value that may appear in CLIENT LIST. Raises CommandError."""
+    """Return `value` unchanged if it is safe to show in CLIENT LIST: printable ASCII without
+    spaces. Otherwise raise CommandError, with `what` as the subject of the message."""
     if any(not 33 <= byte <= 126 for byte in value):
         raise CommandError(f"ERR {what} cannot contain spaces, newlines or special characters.")
     return value

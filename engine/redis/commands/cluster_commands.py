@@ -1,7 +1,8 @@
-"""Replies of CLUSTER.
+"""Replies to the CLUSTER command.
 
-A gateway that answers with MOVED shows the nodes of all groups. Any other one forwards all
-commands, so it shows a cluster of one node that has all slots, and a client needs no other node.
+A gateway that redirects clients with MOVED reports the nodes of all groups. Without redirects, a
+gateway forwards every command itself, so it reports a cluster in which it is the only node and has
+all slots.
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ _NAMED_CATEGORIES = {
     "transaction": "discard exec multi unwatch watch",
     "scripting": "eval eval_ro evalsha evalsha_ro script",
 }
-"""Commands of the ACL categories that do not follow from the command table."""
+"""Commands by ACL category, for the cases in which the category cannot be derived from the command
+table."""
 
 
 def run_command_info(gateway: CommandGateway, _: Client, args: Args) -> Reply:

@@ -1,4 +1,5 @@
-"""Command table: the number of arguments, the positions of keys, and the function of each."""
+"""Table of all Redis commands, with the number of arguments, the positions of the keys, and the
+implementing function of each."""
 
 from __future__ import annotations
 
@@ -28,7 +29,8 @@ def _run_subcommand(space: Keyspace, args: Sequence[bytes]) -> Reply:
 
 
 def _parent(name: str, flags: str) -> Command:
-    """Return a command that has `SUBCOMMANDS`."""
+    """Return the table entry for a command such as XGROUP, which only dispatches to its entries in
+    `SUBCOMMANDS`."""
     return Command(name, -2, flags, run=_run_subcommand, find_keys=lambda args: args[2:3])
 
 
@@ -100,11 +102,12 @@ SUBCOMMANDS = {
     command.name.encode(): command
     for command in (*stream_groups.SUBCOMMANDS, *stream_info.SUBCOMMANDS)
 }
-"""Subcommands on keys, by names like `xgroup|create`."""
+"""Subcommands that access keys, by names such as `xgroup|create`."""
 
 
 def look_up(args: Sequence[bytes]) -> Command | None:
-    """Return the command or the subcommand on keys that these words name, if it exists."""
+    """Return the table entry for the command in `args`; None if it is unknown. For XGROUP and
+    XINFO, return the entry of the subcommand."""
     command = BY_WORD.get(args[0].lower())
     if command is not None and command.run is _run_subcommand and len(args) > 1:
         return SUBCOMMANDS.get(b"|".join(args[:2]).lower())
@@ -142,8 +145,8 @@ def unknown_command(args: Sequence[bytes]) -> CommandError:
 
 
 def unknown_subcommand(name: str, args: Sequence[bytes], known: Sequence[str] = ()) -> CommandError:
-    """Return the error for a subcommand that is unknown, or has the wrong number of arguments if it
-    is in `known`."""
+    """Return the error for a subcommand that cannot be run: "wrong number of arguments" if its name
+    is in `known`, and "unknown subcommand" otherwise."""
     subcommand = args[1].decode("utf-8", "surrogateescape")
     if subcommand.upper() in known:
         return wrong_argument_count(f"{name}|{subcommand.lower()}")

@@ -27,7 +27,8 @@ features."""
 
 
 def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
-    """Run INFO. The leaders give the figures of the data, unless they fail to do so quickly."""
+    """Run INFO. Key counts and data sizes are requested from the leaders of the groups. If a leader
+    does not answer quickly, the reply is sent without waiting for it."""
     store, by_group = gateway.store, dict[int, Figures]()
     raft = gateway.replica.raft
     with_role = raft.leader == raft.node_id or not _is_ready_check(client, args)
@@ -56,10 +57,11 @@ def run_info(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def _is_ready_check(client: Client, args: Args) -> bool:
-    """Return whether an INFO is the one with which ioredis begins a connection.
+    """Return whether this INFO is the ready check that ioredis sends on a new connection.
 
-    Every replica takes writes, so its role is `master`. But if Sentinel has listed it as a replica,
-    ioredis would reconnect for ever because of that role. It accepts a reply without any.
+    The reply to it omits the role on a follower. Every replica accepts writes and so reports the
+    role `master`, but ioredis would reconnect forever if Sentinel has listed that node as a
+    replica. It accepts a reply without a role.
     """
     is_ioredis = client.library_info[b"lib-name"].partition(b"(")[0] == b"ioredis"
     return is_ioredis and len(args) == 1 and not client.has_sent_info
@@ -68,7 +70,9 @@ def _is_ready_check(client: Client, args: Args) -> bool:
 def format_info(
     gateway: CommandGateway, args: Args, by_group: Mapping[int, Figures], *, with_role: bool = True
 ) -> Reply:
-    """Return the reply to INFO. This replica's own state stands in for the figures of its group."""
+    """Return the reply to INFO. `by_group` has the key counts and data sizes that group leaders
+    have reported. If this replica's own group is missing from it, the replica's local state is
+    used."""
     found, own_group = [], gateway.store.connections.own_group
     if own_group not in by_group:
         machines = gateway.request_handler.served_machines().values()

@@ -1,4 +1,5 @@
-"""Lists of keys, read page by page from one part of the store after the other."""
+"""Listing and counting of keys for commands such as SCAN. Keys are read page by page, one shard
+after the other."""
 
 from __future__ import annotations
 
@@ -18,8 +19,8 @@ Ranges = Sequence[tuple[bytes, bytes]]
 
 
 class KeyPosition(Record):
-    """Position between two keys of some parts, in which the keys before `key` of part `part` were
-    read. It stays valid when shards move."""
+    """Position of a scan through the shards in `parts`: it continues at `key` in the shard
+    `parts[part]`. It stays valid when shards move between groups."""
 
     parts: Sequence[StorePart]
     part: int = 0
@@ -27,8 +28,8 @@ class KeyPosition(Record):
 
 
 class KeyPage(Record):
-    """Page of keys in order with their kinds, and the position of the next page, None after the
-    last key."""
+    """Page of keys in ascending order, with the Redis type of each in `kinds`. `following` is the
+    position of the next page, or None after the last key."""
 
     keys: list[bytes]
     kinds: list[int]
@@ -36,7 +37,7 @@ class KeyPage(Record):
 
     @property
     def ends_part(self) -> bool:
-        """Return whether the page contains the last key of its part."""
+        """Return whether this is the last page of its shard."""
         return self.following is None or not self.following.key
 
 
@@ -50,7 +51,8 @@ def ranges_within(ranges: Ranges, start: bytes, end: bytes) -> Ranges:
 
 
 def read_keys(position: KeyPosition, ranges: Ranges, count: int, on_page: PageCallback) -> None:
-    """Read up to `count` keys of one part, within `ranges`, from `position` on."""
+    """Read up to `count` keys within `ranges` from one shard, starting at `position`. Call
+    `on_page` with the page, or with an error reply."""
 
     def on_responses(responses: list[Any] | EncodedReply) -> None:
         if isinstance(responses, EncodedReply):

@@ -28,10 +28,12 @@ ALL_KEYS = [(b"", b"")]
 
 
 def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
-    """Delete all keys, page by page, so that no log entry blocks the replicas for long.
+    """Run FLUSHALL or FLUSHDB. Keys are deleted page by page, so that no log entry blocks the
+    replicas for long.
 
-    Each deletion covers the whole range from one page to the next, so a part with one page of keys
-    is emptied atomically. ASYNC waits like SYNC: later commands must not see the keys.
+    Each deletion covers the whole key range up to the next page, so a shard with at most one page
+    of keys is emptied atomically. ASYNC waits like SYNC, since later commands must not see the
+    keys.
     """
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise SYNTAX_ERROR
@@ -73,7 +75,8 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
-    """Return one of the first keys of a random shard that has any."""
+    """Run RANDOMKEY: pick a random shard that has keys, and reply with a random key from its first
+    page."""
     parts = list(gateway.store.scanned_parts())
     random.shuffle(parts)
     ranges, start = key_ranges(client.database), len(key_prefix(client.database))
@@ -91,7 +94,8 @@ def random_key(gateway: CommandGateway, client: Client, _: Args) -> None:
 
 
 def cluster(gateway: CommandGateway, client: Client, args: Args) -> None:
-    """Answer CLUSTER, whose subcommand COUNTKEYSINSLOT reads all keys of a shard."""
+    """Run CLUSTER. The subcommand COUNTKEYSINSLOT is handled here, since it has to read all keys of
+    a shard; the others are answered at once."""
     if not gateway.store.is_sharded or args[1].upper() != b"COUNTKEYSINSLOT" or len(args) != 3:
         gateway.reply(client, run_connection_command(gateway, client, "cluster", args))
         return

@@ -1,4 +1,5 @@
-"""MULTI, EXEC and WATCH: queued commands are one task for the executor."""
+"""MULTI, EXEC and WATCH. The gateway queues the commands of a transaction, and at EXEC sends them
+to the leader as one atomic task."""
 
 from __future__ import annotations
 
@@ -29,7 +30,8 @@ _COUNTING = "publish", "pubsub"
 QUEUED_MAX = 50_000
 _NO_WRITES = "select", "pubsub"
 QUEUED_BYTES_MAX = 8 << 20
-"""Maximum bytes of all queued commands with their scripts: they must fit one frame."""
+"""Maximal total size of the commands and scripts in one transaction, which must fit into one
+request frame."""
 
 
 def queue_command(gateway: CommandGateway, client: Client, command: Command, args: Args) -> None:
@@ -116,7 +118,8 @@ def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
 
 
 def _is_executed(gateway: CommandGateway, command: Command) -> bool:
-    """Return whether the executor runs a queued command. SELECT runs there and here."""
+    """Return whether a command queued by MULTI runs in the executor at the leader, rather than only
+    in this gateway. SELECT runs in both, except in cluster mode."""
     if command.name == "select":
         return gateway.store.nodes is None
     return command.run is not None or command.name in EVAL_COMMANDS or command.name in _COUNTING
@@ -135,7 +138,8 @@ def _merge_replies(
     queued: Sequence[tuple[Command, Args]],
     executed: Sequence[bytes],
 ) -> bytes:
-    """Return the reply to EXEC: those of the executor, and those of the commands that run here."""
+    """Return the reply to EXEC, in the order of the queued commands. It merges the replies from the
+    leader (`executed`) with those of the commands that this gateway runs itself."""
     remaining = iter(executed)
     merged: list[Reply] = []
     for command, args in queued:

@@ -1,4 +1,4 @@
-"""Responses of the store to the requests of one command."""
+"""Collection of the store's responses to the requests that one Redis command has made."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from engine.redis.internal_errors import report_exception
 from engine.redis.replies import EncodedReply
 
 ResponsesCallback = Callable[[list[Any] | EncodedReply], None]
-"""Receives all responses, or an error reply instead."""
+"""Callback that receives the list of the store's responses to a command's requests, or an error
+reply instead."""
 
 
 class ResponseReceiver(Protocol):

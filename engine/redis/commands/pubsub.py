@@ -35,11 +35,12 @@ if TYPE_CHECKING:
 UNREAD_BYTES_MAX = 32 << 20
 """Bytes of messages that a subscriber has not read, beyond which it is disconnected."""
 SUBSCRIPTIONS_MAX = 100_000
-"""Limit of one connection."""
+"""Maximal number of channels and patterns that one connection may subscribe to."""
 ALLOWED_IN_RESP2 = {
     "subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"
 }  # fmt: skip
-"""Commands of a subscriber whose protocol cannot tell replies from messages."""
+"""Commands that a RESP2 client may still send while it is subscribed. Others are refused, since
+RESP2 cannot tell their replies from published messages."""
 HELP = {
     "CHANNELS [<pattern>]": "Return the channels that have subscribers.",
     "NUMPAT": "Return the number of patterns that have subscribers.",
@@ -48,11 +49,13 @@ HELP = {
 }
 _PREFIXES = b"", b"p"
 _NOT_AT_THE_LEADER = b"-ERR This Redis command is not allowed from script\r\n"
-"""Reply of releases before 0.4 to PUBSUB in a task."""
+"""Error with which a leader of a release before 0.4 answers PUBSUB. The gateway then answers from
+its own subscribers."""
 
 
 class PubSub:
-    """Runs the commands in `commands`, which raise CommandError, and delivers messages."""
+    """Pub/sub in one gateway: it tracks the subscriptions of its clients and delivers messages to
+    them. `commands` maps each command name to its handler, which may raise CommandError."""
 
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway, store = gateway, gateway.store
@@ -148,7 +151,9 @@ class PubSub:
             self._stop_if_unused()
 
     def _after_change(self, client: Client) -> None:
-        """Hold back the output of a client until the leaders count its subscriptions."""
+        """Hold back a client's replies until the group leaders have recorded its changed
+        subscriptions. A PUBLISH that follows the confirmation then reports the right number of
+        subscribers."""
 
         def release() -> None:
             client.holds -= 1
@@ -186,8 +191,9 @@ class PubSub:
         return self._gateway.add_job(client, job)
 
     def complete_reply(self, args: Args, reply: bytes, resp3: bool) -> bytes:
-        """Correct the leader's reply to PUBLISH or PUBSUB with this gateway's subscribers, which a
-        new leader, or one of an earlier release, may not know."""
+        """Return the leader's reply to PUBLISH or PUBSUB, corrected for this gateway's own
+        subscribers. A newly elected leader, or one of an earlier release, may not know about them.
+        """
         if args[0].lower() == b"publish":
             own = sum([len(clients) for _, clients in self._receivers(args[1])])
             return b":%d\r\n" % own if reply.startswith(b":") and own > int(reply[1:]) else reply
@@ -204,7 +210,9 @@ class PubSub:
     # --- messages ---------------------------------------------------------------------------------
 
     def _receivers(self, channel: bytes) -> list[tuple[tuple[bytes, ...], dict[Client, None]]]:
-        """Return the subscribers of a channel, in groups whose messages begin alike."""
+        """Return the clients that receive a message on `channel`, grouped by subscription. Each
+        group comes with the first words of its message: `message`, or `pmessage` and the pattern.
+        """
         by_channel, by_pattern = self._subscribers
         found: list[tuple[tuple[bytes, ...], dict[Client, None]]] = []
         if channel in by_channel:

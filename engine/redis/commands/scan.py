@@ -1,9 +1,8 @@
 """Commands that iterate over many keys: SCAN, KEYS, DBSIZE.
 
-A cursor is a random number that stands for the key at which the scan continues. Only this gateway
-knows it, and forgets it after a while; in another gateway or process it is unknown. Keys are read
-in order, shard by shard, so a key that exists during the whole scan is returned exactly once, even
-if its shard moves.
+A cursor is a random number that stands for the key at which the scan continues. It is valid only in
+the gateway that issued it, and only for a while. Keys are read in order, shard by shard, so a key
+that exists during the whole scan is returned exactly once, even if its shard moves.
 """
 
 from __future__ import annotations
@@ -43,7 +42,8 @@ KEYS_PAGE_SIZE = 2000
 
 
 class ScanCommands:
-    """Runs the commands in `commands`. They raise CommandError."""
+    """SCAN, KEYS and DBSIZE in one gateway, with the open scan cursors. `commands` maps each
+    command name to its handler, which may raise CommandError."""
 
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway = gateway
@@ -154,7 +154,8 @@ class ScanCommands:
 
 
 def _matching(client: Client, pattern: bytes, page: KeyPage, kind: bytes | None) -> list[bytes]:
-    """Return the keys of a page that match, as the client's database names them."""
+    """Return the keys of a page that match the glob pattern and, if `kind` is given, have that
+    type. The prefix of the client's database is removed from them."""
     start, rows = len(key_prefix(client.database)), zip(page.keys, page.kinds, strict=True)
     keys = [key[start:] for key, own in rows if kind in (None, KIND_NAMES[own].encode())]
     return matching_keys(pattern, keys)

@@ -1,5 +1,8 @@
-"""EVAL, its variants and SCRIPT: the script cache, and the choice between a script that is known by
-its digest (`scripts`) and the Lua process."""
+"""EVAL, its variants, and SCRIPT, with the gateway's script cache.
+
+A well-known script that has a Python version (`scripts`) is recognized by its digest. Any other
+script runs in the Lua process.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ HELP = {
 
 
 class ScriptCache:
-    """Texts of scripts by digest. The least recently used ones make room for others."""
+    """Cache of script texts by SHA-1 digest. When it is full, the least recently used scripts are
+    dropped."""
 
     def __init__(self) -> None:
         self._texts: OrderedDict[str, bytes] = OrderedDict()
@@ -70,15 +74,16 @@ class ScriptCache:
 
 
 class ScriptCommands:
-    """Runs the script commands of a gateway's clients. The leader keeps no scripts for them: each
-    frame has the texts that it needs."""
+    """EVAL, its variants, and SCRIPT in one gateway. The leader has no script cache: each request
+    to it carries the texts of the scripts that it calls."""
 
     def __init__(self, gateway: CommandGateway) -> None:
         self._gateway, self.cache = gateway, ScriptCache()
 
     def resolve(self, command: Command, args: Args) -> tuple[Args, bytes | None]:
-        """Return the words of a command of `EVAL_COMMANDS` with the digest of its script, and the
-        text unless the script is a known one. Raises CommandError."""
+        """Prepare EVAL, EVALSHA or a variant for the leader. Return its arguments, with the
+        script's digest in place of the script, and the script's text. The text is None for a
+        well-known script that has a Python version. Raises CommandError."""
         by_digest = command.name.startswith("evalsha")
         digest = args[1].decode("latin-1").lower() if by_digest else script_digest(args[1])
         words = [args[0], digest.encode("latin-1"), *args[2:]]

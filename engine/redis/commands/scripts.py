@@ -19,9 +19,10 @@ Argv = Sequence[bytes]
 
 
 class Script(Record):
-    """A known script with one key. `run` is called with that key and `arguments` more arguments.
+    """Python version of a client library's Lua script. `run` is called with the script's one key,
+    and with `arguments` further arguments.
 
-    `line` is the line of the text whose command can fail; Redis names it in the error. With
+    `line` is the line of the Lua text whose command can fail; Redis names it in the error. With
     `disconnects`, a failure of the store closes the connection, because the library would misread
     an error reply.
     """
@@ -46,8 +47,8 @@ def script_digest(text: bytes) -> str:
 
 
 def find_known_script(digest: bytes, args: Sequence[bytes]) -> Script | None:
-    """Return the script that the words of EVAL or EVALSHA call, if it is a known one and has the
-    numbers of keys and arguments that its library uses."""
+    """Return the Python version of the script with this digest; None if there is none, or if the
+    call does not have the numbers of keys and arguments that the script's library uses."""
     script = SCRIPTS.get(digest.decode("latin-1"))
     if script is None or args[2] != b"1" or len(args) != 4 + script.arguments:
         return None
@@ -63,7 +64,8 @@ def release(space: Keyspace, key: bytes, argv: Argv) -> int:
 
 
 def make_extend(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
-    """Return `lock.extend` of redis-py; see `_expire` for `deletes`."""
+    """Return the Python version of the script behind redis-py's `lock.extend`. With `deletes`, a
+    time to live of 0 or less deletes the lock, as in redis-py before 8.2."""
 
     def extend(space: Keyspace, key: bytes, argv: Argv) -> int:
         """Add to the lock's time to live, or replace it: argv is the token, milliseconds, and "0"
@@ -81,7 +83,8 @@ def make_extend(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
 
 
 def make_reacquire(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
-    """Return `lock.reacquire` of redis-py; see `_expire` for `deletes`."""
+    """Return the Python version of the script behind redis-py's `lock.reacquire`. With `deletes`, a
+    time to live of 0 or less deletes the lock, as in redis-py before 8.2."""
 
     def reacquire(space: Keyspace, key: bytes, argv: Argv) -> int:
         """Replace the lock's time to live: argv is the token and milliseconds."""
@@ -127,8 +130,9 @@ def increment_existing(space: Keyspace, key: bytes, argv: Argv) -> int | None:
 
 
 def _counter_script(run: Callable[[Keyspace, bytes, Argv], Reply], line: int) -> Script:
-    """Return a script of django-redis. It takes every error reply for an overflow and repeats the
-    increment with GET and SET, which would lose the increments of other clients."""
+    """Return a counter script of django-redis, which closes the connection instead of replying with
+    a store error. The library treats every error reply as an overflow and repeats the increment
+    with GET and SET, which would lose the increments of other clients."""
     return Script(run, 1, line, disconnects=True)
 
 

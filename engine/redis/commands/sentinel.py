@@ -1,7 +1,8 @@
 """The part of Redis Sentinel that clients use to find their server.
 
-Every replica is a sentinel of the one service `SERVICE`, whose master is the leader of its group.
-The other replicas serve all commands too, so a client that stays at one loses only a hop.
+Every replica acts as a sentinel for one service, `SERVICE`, and names the leader of its group as
+the master. The other replicas serve all commands too, so a client that stays connected to one of
+them only pays for an extra network hop.
 
 A former leader may be paused, and a client that connected to it would hang. So it is listed as a
 replica that is down, until it has answered.
@@ -25,13 +26,16 @@ if TYPE_CHECKING:
 
 SERVICE = b"mymaster"
 SWITCH_CHANNEL, REPLICA_CHANNEL, UP_CHANNEL = b"+switch-master", b"+slave", b"-sdown"
-"""Channels of the events. node-redis does not subscribe to the first, so it needs the second."""
+"""Channels on which Sentinel events are published. A failover is announced on `+slave` too, because
+node-redis does not subscribe to `+switch-master`."""
 EVENT_CHANNELS = SWITCH_CHANNEL, REPLICA_CHANNEL, UP_CHANNEL
 ELECTION_WAIT: Nanos = 2 * SECOND
-"""Time without a leader during which a client waits for the next one. After that it gets no master
-at once, and asks another replica: this one may be cut off."""
+"""Time for which a client's SENTINEL request waits for a leader to be elected. Once there has been
+no leader for longer, clients are told at once that there is no master. They then ask another
+replica, in case this one is cut off."""
 ADDRESS_WAIT: Nanos = SECOND // 2
-"""Time after which this replica names itself, if the leader has given no address."""
+"""Time to wait for the leader's Redis address. After it, this replica names itself as the
+master."""
 POLL_INTERVAL: Nanos = SECOND // 50
 HELP = {
     "GET-MASTER-ADDR-BY-NAME <name>": "Return the host and the port of the leader.",
@@ -56,7 +60,7 @@ class Sentinel:
         self._is_reachable = False
         self._waiting: list[tuple[Client, Args]] = []
         self._master: ClusterNode | None = None
-        """Master that the subscribers know."""
+        """Node that subscribers of Sentinel events were last told is the master."""
         self._down: ClusterNode | None = None
         """Former master that is listed as down."""
         self._leader, self._changed_at = gateway.replica.raft.leader, gateway.store.clock()
@@ -81,7 +85,8 @@ class Sentinel:
         return self._poll_at if self._waiting else NEVER
 
     def poll(self, now: Nanos) -> None:
-        """Follow the leader, and answer the clients unless a master will soon be known."""
+        """Publish Sentinel events if the leader has changed, and answer the waiting clients. They
+        keep waiting for a short time while no master is known."""
         if self._down is not None and self._nodes.suspect is None:
             self._publish_replica(UP_CHANNEL, self._down)
             self._down = None
@@ -158,8 +163,8 @@ class Sentinel:
 
 
 def _address(node: ClusterNode, client: Client) -> list[bytes]:
-    """Return host and port. A node that listens at all addresses of this host has the one at which
-    the client has reached it."""
+    """Return the host and the port to report to a client for a node. If the node listens at a
+    wildcard address, report the host at which the client has reached this gateway."""
     host = client.local_address[0] if node.host in ANY_HOST else node.host
     return [host.encode(), b"%d" % node.port]
 

@@ -17,7 +17,8 @@ _INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 
 
 def syntax_error() -> CommandError:
-    """Return the shared error without the frames of its last use."""
+    """Return the shared "ERR syntax error" exception, after clearing the traceback from the last
+    time it was raised."""
     return SYNTAX_ERROR.with_traceback(None)
 
 
@@ -47,7 +48,8 @@ def parse_count(text: bytes) -> int:
 
 
 def parse_signed_count(text: bytes) -> int:
-    """Return an integer that can be negated. Raises CommandError."""
+    """Parse a count that may be negative. Raises CommandError unless it is a 64-bit integer whose
+    negation also fits in 64 bits."""
     number = parse_integer(text)
     if number == INT64_MIN:
         raise CommandError(
@@ -72,8 +74,8 @@ def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> float:
 
 
 def parse_timeout(text: bytes) -> int:
-    """Return the seconds of a blocking command as milliseconds, rounded up; 0 is no limit. Raises
-    CommandError."""
+    """Parse the timeout of a blocking command, given in seconds, and return it in milliseconds,
+    rounded up. 0 means no limit. Raises CommandError."""
     if len(text) < 16 and text.replace(b".", b"", 1).isdigit():
         return math.ceil(float(text) * 1000)
     seconds = parse_long_double(text, "ERR timeout is not a float or out of range")
@@ -92,16 +94,18 @@ def add_integers(old: int, by: int) -> int:
 
 
 def index_range(start: int, stop: int, length: int) -> tuple[int, int]:
-    """Return the ranks from `first` to before `last` for two inclusive indexes, which count from
-    the end if negative. An empty range is (0, 0)."""
+    """Convert the inclusive indexes `start` and `stop` of a Redis command into a half-open range
+    (first, last) within `length` elements. Negative indexes count from the end. An empty range is
+    (0, 0)."""
     first = max(start + length, 0) if start < 0 else start
     last = min(stop + length if stop < 0 else stop, length - 1) + 1
     return (first, last) if first < last else (0, 0)
 
 
 def timeout_at(position: int) -> Callable[[Args], int | None]:
-    """Return `find_timeout` for a command whose word at `position` is seconds. With invalid ones it
-    does not wait, and gets its error when it runs."""
+    """Return a `Command.find_timeout` function that reads a timeout in seconds from argument number
+    `position`. For an invalid timeout it returns None, so the command does not block, and reports
+    the error when it runs."""
 
     def find_timeout(args: Args) -> int | None:
         try:
@@ -113,8 +117,8 @@ def timeout_at(position: int) -> Callable[[Args], int | None]:
 
 
 def parse_choice(text: bytes, choices: tuple[bytes, bytes]) -> bool:
-    """Return whether a word is the second of two, in any case. Raises CommandError if it is
-    neither."""
+    """Parse a keyword that must be one of two `choices`, ignoring case. Return False for the first
+    and True for the second. Raises CommandError for any other word."""
     if (word := text.upper()) not in choices:
         raise syntax_error()
     return word == choices[1]
@@ -125,8 +129,11 @@ def parse_key_count(text: bytes) -> int:
 
 
 def parse_multi_pop(args: Args, position: int, ends: tuple[bytes, bytes]) -> tuple[Args, bool, int]:
-    """Return the keys, whether the second end is meant, and the count of a command like LMPOP,
-    whose word at `position` is the number of keys. Raises CommandError."""
+    """Parse the arguments of LMPOP, ZMPOP or a blocking variant, whose number of keys is at
+    `position`. `ends` are the two keywords for the end to pop from, such as LEFT and RIGHT.
+
+    Return the keys, whether the second keyword was given, and the COUNT. Raises CommandError.
+    """
     after = position + 1 + parse_key_count(args[position])
     if after >= len(args):
         raise syntax_error()

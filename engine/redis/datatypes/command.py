@@ -10,21 +10,23 @@ from engine.redis.datatypes.keyspace import Keyspace
 from engine.redis.replies import CommandError, Reply
 
 Args: TypeAlias = Sequence[bytes]
-"""Words of a command, with its name."""
+"""Words of a Redis command as the client sent them: the command's name, followed by its
+arguments."""
 CommandFunction: TypeAlias = Callable[[Keyspace, Args], Reply]
 
 
 class Command(Record):
-    """A command. `arity` is the number of words with the name; if negative, the minimum.
+    """Entry of the command table.
 
-    `flags` are those of COMMAND INFO, and `wakes` if it can end the wait of another client. Keys
-    are the words from `first_key` to `last_key` (negative: counted from the end), every `key_step`;
-    0 for no keys.
-
-    `find_keys` replaces these where the
-    arguments decide; it returns no keys if they are invalid. A command that may wait has
-    `find_timeout`, which returns milliseconds, 0 for no limit, or None if these words do not wait.
-    Commands with `sharded` are unknown unless the store is sharded.
+    * `arity` is the number of words, including the name. A negative arity is a minimum.
+    * `flags` are those of COMMAND INFO, plus `wakes` if the command can unblock another client.
+    * The keys are every `key_step`-th word from `first_key` to `last_key`. A negative `last_key`
+      counts from the end, and a `first_key` of 0 means no keys.
+    * `find_keys` is used instead if the keys' positions depend on the arguments. It returns no keys
+      if the arguments are invalid.
+    * `find_timeout` is set for a command that may block. It returns the timeout in milliseconds, 0
+      for no limit, or None if the command does not block with these arguments.
+    * A command with `sharded` exists only in a sharded store.
     """
 
     name: str
@@ -39,7 +41,8 @@ class Command(Record):
     sharded: bool = False
 
     def keys(self, args: Args) -> Args:
-        """Return the keys among words whose number fits the arity."""
+        """Return the keys among a command's words. The caller must have checked the number of
+        words."""
         if self.find_keys is not None:
             return self.find_keys(args)
         if not self.first_key:
@@ -56,8 +59,9 @@ def key_command(
 
 
 def counted_keys(position: int, leading: int = 0) -> Callable[[Args], Args]:
-    """Return `find_keys` for a command whose word at `position` is the number of keys that follow.
-    Its first `leading` arguments are keys too."""
+    """Return a `Command.find_keys` function for a command that has the number of its keys at
+    `position`, followed by those keys. Its first `leading` arguments are keys too, such as the
+    destination of ZUNIONSTORE."""
 
     def find_keys(args: Args) -> Args:
         count = int(args[position]) if args[position].isdigit() and len(args[position]) < 10 else 0
@@ -72,11 +76,14 @@ def wrong_argument_count(name: str) -> CommandError:
 
 
 class WouldBlockError(Exception):
-    """A blocking command has found nothing, and has changed nothing.
+    """Raised by a blocking command that has found nothing to return, and has changed nothing.
 
-    If it may wait, it runs again when one of `keys` is written and holds a container of `kind`,
-    with the words `args` if they are given. Otherwise `reply` is its reply. Commands with the
-    same keys and the same `condition`, if they have one, all find nothing if one of them does.
+    If the command may wait, it runs again when one of `keys` is written and holds a value of type
+    `kind`. It then uses `args` as its words, if they are given. If it may not wait, `reply` is its
+    reply.
+
+    `condition` saves needless retries: if one waiting command finds nothing, the others with the
+    same keys and the same non-empty `condition` are not tried.
     """
 
     def __init__(

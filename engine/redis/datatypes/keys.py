@@ -15,7 +15,7 @@ from engine.redis.datatypes.keyspace import Expiry, Keyspace
 from engine.redis.replies import OK, CommandError, Reply, SimpleString
 
 TIME_UNITS = {"EX": 1000, "PX": 1, "EXAT": 1000, "PXAT": 1}
-"""Milliseconds of the unit of each option of SET that gives an expiry."""
+"""For each expiry option of SET, the length of its time unit in milliseconds."""
 NO_SUCH_KEY = "ERR no such key"
 _NO_KEY, _NO_EXPIRY = -2, -1
 
@@ -98,7 +98,8 @@ def replace_container(
     items: tuple[list[bytes], list[bytes]],
     expiry: Expiry | None = None,
 ) -> None:
-    """Replace a key of any kind by a container with these rows and values, if there are any."""
+    """Replace a key of any type by a hash, list or other container of type `kind`. `items` are its
+    rows and their values. If there are none, the key is only deleted."""
     space.delete(key)
     if items[0]:
         container = space.create(key, kind)
@@ -111,7 +112,8 @@ def replace_container(
 
 
 def future_expiry(space: Keyspace, key: bytes) -> Expiry | None:
-    """Return the expiry of a key, which is not yet due: a key exists until an entry ends it."""
+    """Return a key's expiry, for copying it to a new value. An expiry that has already passed is
+    moved to 1 ms from now, because the key still exists until a log entry expires it."""
     expiry = space.expiry(key)
     if expiry is not None and expiry.at <= space.now:
         return Expiry(space.now + 1, expiry.is_absolute)
@@ -119,8 +121,8 @@ def future_expiry(space: Keyspace, key: bytes) -> Expiry | None:
 
 
 def to_expiry(number: int, unit: str, now: int, name: str) -> Expiry:
-    """Return the expiry that the command `name` gives in a unit of `TIME_UNITS`. Raises
-    CommandError."""
+    """Convert a command's time argument into an `Expiry`. `unit` is "EX", "PX", "EXAT" or "PXAT",
+    and `name` is the command's name, for the error message. Raises CommandError on overflow."""
     scaled, is_absolute = number * TIME_UNITS[unit], unit.endswith("AT")
     at = scaled if is_absolute else scaled + now
     if scaled < INT64_MIN or at > INT64_MAX:

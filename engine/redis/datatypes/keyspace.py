@@ -1,14 +1,19 @@
-"""Keys as commands see them: the state of a shard, with the changes of a batch on top.
+"""Keys as Redis commands see them: the state of a shard, with the uncommitted changes of a batch on
+top.
 
-Changed keys are kept in a dictionary. Changed rows are written into the state's own table instead,
-which finds ranks and ranges in C, and are taken out again by `suspend`. The caller must do that
-before anything else uses the state.
+A hash, list, set, sorted set or stream is a *container* of ordered *rows*. The *effects* of a batch
+are its changes, as they are written to the log.
 
-A removed range of rows takes a few bytes in the effects. Its rows leave the table only if the batch
-uses their container again.
+Changed keys are kept in a dictionary. Changed rows are written directly into the state's own table,
+because that table finds ranks and ranges in C. `suspend` takes them out again, and the caller must
+call it before anything else uses the state.
 
-Containers that the batch creates or unpacks are *drafts*, whose rows are in a table of the
-keyspace. Those that are small in the end are packed.
+Removing a range of rows takes only a few bytes in the effects. The rows themselves are removed from
+the table only if the batch uses their container again.
+
+A container that the batch creates, or unpacks from a key's value, is a *draft*: its rows are in a
+table that belongs to the keyspace. A draft that is small at the end of the batch is packed into its
+key's value.
 """
 
 from __future__ import annotations
@@ -54,42 +59,49 @@ from engine.sansio import Int64
 
 KEYS_MAX = 20_000
 CHANGES_MAX = 100_000
-"""Keys that one transaction may use and rows that it may change below format level 4: replicas of
-earlier releases send no heartbeats while they apply it."""
+"""Limits for one transaction below format level 4: the number of keys that it may use, and of rows
+that it may change. Replicas of earlier releases send no heartbeats while they apply a transaction,
+so it must be short."""
 BYTES_MAX = 8 << 20
 ROWS_READ_MAX = 2_000_000
 READ_BYTES_MAX = 64 << 20
-"""Limits of what one transaction writes and reads, which bound its time and memory. No reply has
-room for that many rows."""
+"""Limits for one transaction, which bound its time and memory: bytes written, rows read and bytes
+read. The limit on rows is higher than the number that fits into any reply."""
 PASSED_PER_READ = 16
-"""Number of rows or keys that a search passes for each one that counts as read."""
+"""Discount for searches: this many rows or keys that a search only skips over count as one row
+toward the transaction's read limit."""
 REPLY_ITEM_BYTES = 6
-"""Bytes that a string needs in a reply beside its content, at least."""
+"""Minimal number of bytes that RESP adds to each string in a reply."""
 RANGE_ROWS_MIN = 32
-"""Number of rows from which on their removal is written as a range."""
+"""Minimal number of consecutive rows whose removal is logged as one range, instead of row by
+row."""
 _PAGE_KEYS = 4096
 _ANY_LENGTH = 1 << 62
 WRITE_OVERHEAD, ROW_OVERHEAD = 48, 10
-"""Bytes that a key and a row need in the effects, beside their content."""
+"""Bytes that each written key and each changed row add to a log entry, in addition to their
+content."""
 ANY_SLOT, NO_SLOT = -1, -2
-"""Values of `Keyspace.slot`: the store is not sharded; the transaction has named no key."""
+"""Special values of `Keyspace.slot`. `ANY_SLOT` allows all keys, as in an unsharded store.
+`NO_SLOT` means that the transaction has declared no key, so its hash slot is not known yet."""
 _ABSENT = -1
 
 
 class AbortError(Exception):
-    """The transaction must have no effect, and gets this error as its only reply."""
+    """Aborts a transaction: all its changes are undone, and this error is its only reply."""
 
 
 class OtherShardError(Exception):
-    """A transaction without declared keys uses `key`, and belongs to the shard of that one."""
+    """Raised when a transaction that declared no keys accesses `key`. The transaction must be run
+    again in the shard of that key."""
 
     def __init__(self, key: bytes) -> None:
         self.key = key
 
 
 class Expiry(Record):
-    """Unix time in milliseconds at which a key expires. One that `is_absolute` was given as such,
-    and also passes while the store is down."""
+    """Expiry of a key: `at` is a Unix time in milliseconds. `is_absolute` is True if the client
+    gave a point in time, as with EXPIREAT. Such an expiry is not postponed by time during which the
+    store is down."""
 
     at: int
     is_absolute: bool
@@ -99,8 +111,12 @@ KEEP_EXPIRY = Expiry(-1, False)
 
 
 class _Entry(Record):
-    """State of a key. `value` is None for a string whose stored value is unchanged; a container
-    has its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while the key has its stored lease."""
+    """State of a key within a batch.
+
+    For a string, `value` is its new value, or None if the stored value is unchanged. For a
+    container, `value` is its ID or its packed rows. `expiry` is `KEEP_EXPIRY` while the key keeps
+    the lease with which it is stored.
+    """
 
     kind: int
     value: bytes | None
@@ -129,7 +145,9 @@ class _Removal:
 
 
 class Container:
-    """Rows of one container, in order; see `engine.kv.containers`. `len` is their number."""
+    """A Redis hash, list, set, sorted set or stream, as an ordered map from rows to values (see
+    `engine.kv.containers`). `len` returns the number of rows. The rank of a row is its position in
+    the order."""
 
     __slots__ = ("_id", "_name", "_space", "_table", "kind")
 
@@ -138,7 +156,8 @@ class Container:
         self._table = space.table_of(container)
 
     def _current(self) -> OrderedHashTable:
-        """Return the table, without the rows of a removed range."""
+        """Return the table that holds this container's rows, after carrying out any postponed
+        removal of a range of them."""
         if self._space.postponed:
             self._space.complete_removal(self._id)
         return self._table
@@ -164,14 +183,20 @@ class Container:
         return self._space.change_row(self._name, table, key, None) if key in table else None
 
     def remove_ranks(self, first: int, last: int) -> None:
-        """Remove the rows with the ranks from `first` to before `last`, except in a sorted set."""
+        """Remove the rows at positions `first` up to, but excluding, `last`. Do not use this for a
+        sorted set, which has two rows per member."""
         if not self.remove_as_range(first, last):
             for row in self.rows(first, last):
                 self.remove(row)
 
     def remove_as_range(self, first: int, last: int, value: bytes | None = None) -> bool:
-        """Remove a `RowRange` by its ranks, whose size then counts for no limit. Returns False if
-        the caller has to remove the rows one by one: they are few, or the store cannot do this."""
+        """Try to remove the rows at positions `first` up to, but excluding, `last` as one range.
+        With `value`, remove only the rows that have this value. The rows of a range do not count
+        toward the transaction's limits.
+
+        Return False if the caller has to remove them one by one instead, because they are few, or
+        because the container or the store's format level does not support ranges.
+        """
         space, table = self._space, self._current()
         if last - first < RANGE_ROWS_MIN or table is not space.state.row_table.records:
             return False
@@ -198,27 +223,34 @@ class Container:
     def rows(
         self, first: int, last: int, is_reply: bool = False, start: int = 0, length: int = -1
     ) -> list[bytes]:
-        """Return the rows with the ranks from `first` to before `last`, which must exist, or
-        `length` bytes of each from `start` on. `is_reply` lets a long reply be refused early."""
+        """Return the rows at positions `first` up to, but excluding, `last`, which must exist.
+        `start` and `length` select a slice of each row.
+
+        Set `is_reply` if the rows go into the reply, so that a reply that would be too long is
+        refused before it is built.
+        """
         self._space.count_read(max(0, last - first), 0)
         return self.column(first, last, is_reply, ID_BYTES + start, length)
 
     def values(self, first: int, last: int, is_reply: bool = False) -> list[bytes]:
-        """Return the values of the same rows as `rows`."""
+        """Return the values of the rows at positions `first` up to, but excluding, `last`. Set
+        `is_reply` if they go into the reply, so that its size limit is checked early."""
         self._space.count_read(max(0, last - first), 0)
         return self.column(first, last, is_reply, -1, -1)
 
     def items(
         self, first: int, last: int, is_reply: bool = False
     ) -> tuple[list[bytes], list[bytes]]:
-        """Return `rows` and `values`."""
+        """Return two lists: the rows at positions `first` up to, but excluding, `last`, and their
+        values."""
         return self.rows(first, last, is_reply), self.column(first, last, is_reply, -1, -1)
 
     def column(
         self, first: int, last: int, is_reply: bool, offset: int, length: int
     ) -> list[bytes]:
-        """Return a part of each of some rows that were counted as read already: see
-        `OrderedHashTable.column`."""
+        """Return a slice of each row at positions `first` up to, but excluding, `last`, or of its
+        value if `offset` is -1 (see `OrderedHashTable.column`). Only the bytes count toward the
+        read limit here; the caller must count the rows."""
         if last <= first:
             return []
         space, count = self._space, last - first
@@ -232,12 +264,14 @@ class Container:
         return found
 
     def find(self, first: int, last: int, value: bytes) -> list[int]:
-        """Return the ranks from `first` to before `last` whose rows have this value."""
+        """Return the positions of the rows that have this value, searching from position `first` up
+        to, but excluding, `last`."""
         self._space.count_read((last - first) // PASSED_PER_READ, 0)
         return self._current().find(self._id, first, last - first, value)
 
     def has_values_within(self, first: int, last: int, size: int) -> bool:
-        """Return whether the values of some rows have at most this size together."""
+        """Return whether the values of the rows at positions `first` up to, but excluding, `last`
+        total at most `size` bytes."""
         return (
             self._current().column(self._id, first, last - first, -1, _ANY_LENGTH, size)[1] <= size
         )
@@ -250,53 +284,69 @@ class Container:
 
 
 class Keyspace:
-    """Keys of one shard for a batch of transactions.
+    """Keys of one shard as a batch of Redis transactions sees and changes them.
 
-    `now` is the Unix time in milliseconds, and `time` the replicated one. IDs of new containers
-    begin at `next_id`. Methods that expect a kind of key raise `WRONG_TYPE`, and all raise
-    AbortError at a limit.
+    `now` is the Unix time in milliseconds, and `time` is the shard's replicated time. New
+    containers get IDs from `next_id` on.
+
+    Methods that expect a certain type of key raise `WRONG_TYPE` for another. All methods raise
+    AbortError when the transaction exceeds a limit.
     """
 
     def __init__(self, state: StoreState, now: int, time: int, next_id: int) -> None:
         self.state, self.now, self._time, self.next_id = state, now, time, next_id
         self.guards: dict[bytes, int] = {}
-        """Stored revision of each key that was used, by its name with the database."""
+        """Stored revision of each key that the batch has used, by its name including the database
+        prefix. The batch's writes are applied only if these revisions are still the same."""
         self.has_ranges: bool = state.level >= QUEUES_LEVEL
-        """Set if the effects may stand for many rows and keys by their ranges."""
+        """True if the store's format level lets a log entry refer to a whole range of rows or keys,
+        instead of listing each one."""
         self.has_due_key = False
-        """Set if a key was used whose time has come since the last entry. The next entry lets it
-        expire, which breaks the guards of a write; a read must wait for that entry."""
+        """True if the batch has used a key whose expiry time has passed, but that no log entry has
+        expired yet.
+
+        The next entry expires the key. A write that used it then fails its revision check and runs
+        again; a read has to wait for that entry.
+        """
         self._checks_expiry: bool = self._may_meet_expiry()
         self.postponed: dict[bytes, _Removal] = {}
-        """Removed ranges whose rows are still in the table, by container. Each is the first
-        change of its container, and leaves it some rows."""
+        """Removals of row ranges that have not been carried out in the table yet, by container ID.
+        A removal is postponed only if it is the batch's first change to the container, and does not
+        empty it."""
         self.removed_rows: Int64 = 0
-        """Number of rows of the other ranges, which `suspend` and `resume` move."""
+        """Number of rows that range removals have actually taken out of the table. `suspend` and
+        `resume` have to move each of them, so this measures their cost."""
         self._has_removals = False
         self.reply_room: Int64 = READ_BYTES_MAX
-        """Limit of the running command's reply: `TASK_BYTES_MAX` unless a script gets it."""
+        """Maximal size of the running command's reply. It is `TASK_BYTES_MAX` if the reply goes to
+        a client, and larger if it goes to a Lua script."""
         self.counts: list[tuple[Any, ...]] = []
         self.messages: list[tuple[bytes, bytes]] = []
         self.written: dict[bytes, _Entry] = {}
         self.awaited: Sequence[bytes] = ()
-        """Names that the running command has waited for; those of other kinds count as missing."""
+        """Keys on which the running command was blocked. If one of them now holds another type, it
+        counts as missing instead of causing WRONGTYPE."""
         self.size: Int64 = 0
-        """Bytes of the effects; what was written twice counts twice."""
+        """Estimated size in bytes of the batch's changes in the log. Data that was written twice
+        may count twice."""
         self._table: OrderedHashTable = state.row_table.records
         self._stored: dict[bytes, _Entry] = {}
         self._key_undo: list[tuple[bytes, _Entry | None]] = []
         self._row_undo: list[tuple[OrderedHashTable, bytes, Any]] = []
         """Table, key and old value of each changed row, or a `_Removal` in place of the value."""
         self._redo: list[tuple[bytes, Any]] | None = None
-        """Steps that `_undo_in_order` has undone, the last one first."""
+        """Row changes that `_undo_in_order` has undone, the latest first. `resume` applies them
+        again."""
         self._draft_table = OrderedHashTable()
         self._drafts: dict[bytes, int] = {}
-        """Size that each draft had when it was unpacked, by its ID."""
+        """Containers that this batch has created or unpacked, by ID, each with its packed size
+        before the batch (0 if it is new)."""
         self._suspended: dict[bytes, bytes | None] | None = None
         self._shrunk: set[bytes] = set()
         self._row_bytes, self._checked_revision = self._table.total_bytes, state.revision
         self._touched: bytes | None = None
-        """Container whose key the running command has rewritten last."""
+        """Key of the container whose rows the running command has changed last. It is already
+        marked as written, so further row changes need not mark it again."""
         self._size_before: Int64 = 0
         self._rows_read: Int64 = 0
         self._bytes_read: Int64 = 0
@@ -322,7 +372,8 @@ class Keyspace:
         return value
 
     def put(self, key: bytes, value: bytes, expiry: Expiry | None = KEEP_EXPIRY) -> None:
-        """Make a key of any kind a string. An expiry that has passed deletes it."""
+        """Set a key to a string value, whatever type it had before. If `expiry` has already passed,
+        the key is deleted instead."""
         name = self.prefix + key
         old = self._entry(name)
         self.check_value(len(value))
@@ -368,8 +419,12 @@ class Keyspace:
         return None
 
     def create(self, key: bytes, kind: int) -> Container:
-        """Return the container of a key, or a new one. Give it a row: one that stays empty is
-        deleted when the command ends, but counts as a change for WATCH."""
+        """Return the container of type `kind` at a key, creating an empty one if the key does not
+        exist.
+
+        The caller should add a row to a new container. One that stays empty is deleted when the
+        command ends, but still counts as a change for WATCH.
+        """
         found = self.container(key, kind)
         if found is not None:
             return found
@@ -409,7 +464,9 @@ class Keyspace:
         return found
 
     def _stored_keys(self, pattern: bytes, low: bytes, high: bytes) -> list[bytes]:
-        """Return the matching keys in a range of the state, and guard that range."""
+        """Return the stored keys from `low` up to `high` that match a glob pattern. Also record a
+        check on that range, so that the batch fails if the range changes before the batch is
+        applied."""
         state, found = self.state, []
         live = LiveRange(state, low, high)
         if self._checks_expiry and state.has_due_lease(self._time, self.now):
@@ -432,7 +489,7 @@ class Keyspace:
         return found
 
     def publish(self, channel: bytes, message: bytes) -> None:
-        """Publish a message together with the writes."""
+        """Queue a pub/sub message, which is published when the batch's writes are applied."""
         self._count_written(len(channel) + len(message) + ROW_OVERHEAD)
         self.messages.append((channel, message))
 
@@ -499,7 +556,8 @@ class Keyspace:
         return self._draft_table if container in self._drafts else self._table
 
     def _new_draft(self, size: int) -> bytes:
-        """Return the ID of a new draft, which no stored container has."""
+        """Allocate an unused ID for a container that this batch creates or unpacks, and return it.
+        `size` is its packed size before the batch."""
         while True:
             container = self.next_id.to_bytes(ID_BYTES)
             self.next_id += 1
@@ -508,14 +566,17 @@ class Keyspace:
                 return container
 
     def _unpack(self, packed: bytes) -> bytes:
-        """Return the ID of a new draft with these rows."""
+        """Unpack a small container that is stored inside its key's value into the batch's own
+        table, and return the ID that it gets there."""
         container, table = self._new_draft(len(packed)), self._draft_table
         for row, value in unpack_rows(packed).items():
             table[container + row] = value
         return container
 
     def _stored_form(self, draft: bytes) -> tuple[bytes, Sequence[bytes], Sequence[bytes]]:
-        """Return the value of a draft's key, and the rows that are not in it with their values."""
+        """Return how a container that this batch has created or unpacked is stored: the key's
+        value, and the separate rows with their values. A small container is packed into the key's
+        value, and has no separate rows. For a large one, the value is its ID."""
         table = self._draft_table
         keys, values, _ = table.scan(draft, table.count(draft, end_of_rows(draft)), 1 << 62)
         rows = [key[ID_BYTES:] for key in keys]
@@ -542,12 +603,14 @@ class Keyspace:
         return old
 
     def check_changes(self, count: int) -> None:
-        """Raise AbortError unless that many further rows may change below format level 4."""
+        """Raise AbortError if changing `count` more rows would exceed `CHANGES_MAX`, the limit for
+        a transaction below format level 4."""
         changes = len(self._row_undo) - self._rows_before + count
         _check_old("change", changes, CHANGES_MAX, "members (half as many of sorted sets)")
 
     def remove_range(self, name: bytes, rows: RowRange) -> None:
-        """Remove rows of the stored container at `name`."""
+        """Record the removal of a range of rows from the stored container at key `name`. The rows
+        stay in the table until `complete_removal` is called."""
         self._count_written(len(rows.start) + len(rows.end) + len(rows.value or b"") + ROW_OVERHEAD)
         self._write(name, self._entry(name))
         self._shrunk.add(name)
@@ -598,7 +661,8 @@ class Keyspace:
         return len(self._key_undo), len(self._row_undo), len(self.messages), self.size
 
     def roll_back(self, savepoint: tuple[int, ...]) -> None:
-        """Undo the changes since a savepoint. Keys that were read stay guarded."""
+        """Undo the changes since a savepoint. The keys that were read stay in `guards`, since the
+        reply may still depend on them."""
         keys, rows, messages, self.size = savepoint
         self._size_before = min(self._size_before, self.size)
         while len(self._key_undo) > keys:
@@ -623,7 +687,8 @@ class Keyspace:
         return [name for name, _ in self._key_undo[savepoint[0] :]]
 
     def kind_of_name(self, name: bytes) -> int | None:
-        """Return the kind of a key by its name with the database, between two transactions."""
+        """Return the type of a key, given its name including the database prefix; None if it does
+        not exist. Call this only between two transactions."""
         self.begin(0, ANY_SLOT)
         return self.kind(name)
 
@@ -634,9 +699,14 @@ class Keyspace:
         return None if name in self.written else self.guards[name]
 
     def growth(self) -> tuple[int, int]:
-        """Return the bytes and the leases that the changes add to the state. From format level 4
-        on, no other limit applies to these leases, so their memory counts among the bytes. Up to
-        the limit of leases EXPIRE is free, since it is a way to empty a full store."""
+        """Return the number of bytes and the number of leases that the batch's changes add to the
+        store.
+
+        From format level 4 on, the leases of expiring keys have no limit of their own, so their
+        memory is counted in the bytes and the number returned is 0. Adding an expiry to an existing
+        key is not counted while the store is below its limit of leases, since EXPIRE is a way to
+        empty a full store.
+        """
         state, size, leases, expires = self.state, self._row_growth, 0, 0
         if self._suspended is None:
             size = self._table.total_bytes - self._row_bytes
@@ -658,7 +728,9 @@ class Keyspace:
         return size, leases
 
     def suspend(self) -> dict[bytes, bytes | None]:
-        """Take the changed rows out of the state, and return those that differ from it."""
+        """Undo the batch's row changes in the shard's table, so that other code can use the
+        committed state. Return the changed rows with their new values, None for a removed row.
+        `resume` applies the changes again."""
         if self._suspended is None:
             table, self._suspended = self._table, {}
             self._row_growth = table.total_bytes - self._row_bytes
@@ -673,8 +745,12 @@ class Keyspace:
         return self._suspended
 
     def _undo_in_order(self, changed: dict[bytes, bytes | None]) -> None:
-        """Suspend changes among which are ranges. A row that has its stored value again counts as
-        changed too, since one of them may cover it in the state."""
+        """Undo the batch's row changes one by one, the latest first. `suspend` needs this when the
+        changes include range removals.
+
+        Every row that was written is added to `changed`, even if it has its stored value again,
+        since a removed range may cover it.
+        """
         table, undo = self._table, [step for step in self._row_undo if step[0] is self._table]
         for _, key, old in undo:
             if not isinstance(old, _Removal):
@@ -689,7 +765,8 @@ class Keyspace:
                 _set_row(table, key, old)
 
     def is_current(self) -> bool:
-        """Return whether all that was read is unchanged, after the state was used by others."""
+        """Return whether everything that this batch has read is still unchanged. Call it before
+        `resume`, since log entries may have been applied while the batch was suspended."""
         state, guards = self.state, (self.guards, self.guards.values())
         if state.row_table.records is not self._table:  # a snapshot was installed
             return False
@@ -697,7 +774,8 @@ class Keyspace:
         return checked == state.revision or guards_hold(state, guards, tuple(self.counts))
 
     def resume(self) -> None:
-        """Put the changed rows back into a state that `is_current`."""
+        """Apply the batch's row changes to the shard's table again after `suspend`. Call it only if
+        `is_current` is true."""
         rows, self._suspended, self._row_bytes = self._suspended, None, self._table.total_bytes
         redo, self._redo = self._redo, None
         self._checks_expiry = self._may_meet_expiry()

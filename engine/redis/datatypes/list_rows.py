@@ -1,8 +1,8 @@
-"""Rows of a list: where a new element goes, and how one is found.
+"""Storage of a Redis list as ordered rows: where a new element goes, and how an element is found.
 
-A row is a position and at most 8 bytes of a fraction, together a number of 128 bits. An element
-that is inserted gets the number halfway between its neighbours. If there is none, the rows around
-that place are spread out.
+The row of an element is a 128-bit sort key: a position of 8 bytes, followed by up to 8 bytes of a
+fraction. An inserted element gets the number halfway between those of its neighbours. If no such
+number is left, the nearby elements are renumbered with wider gaps.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def push(elements: Container, values: Sequence[bytes], *, right: bool) -> None:
 
 
 def insert(elements: Container, index: int, value: bytes) -> None:
-    """Add a value, which gets this index."""
+    """Insert a value into a list, so that it becomes the element at `index`."""
     length = len(elements)
     if index in (0, length):
         push(elements, (value,), right=index > 0)
@@ -47,9 +47,11 @@ def insert(elements: Container, index: int, value: bytes) -> None:
 
 
 def _find_room(elements: Container, index: int) -> tuple[int, int, int, int]:
-    """Return the ranks of the rows to spread out, the number below them, and their new distance.
+    """Choose which elements around `index` to renumber, to make room for an insertion.
 
-    The more rows move, the greater that distance must be, so that many move only rarely.
+    Return the range of their indexes (first, last), the sort key just below them, and the new gap
+    between sort keys. The more elements are renumbered, the wider the gap must be, so that large
+    renumberings stay rare.
     """
     length, reach = len(elements), 2
     while True:
@@ -75,9 +77,11 @@ def _row(number: int) -> bytes:
 
 
 def find(elements: Container, value: bytes, *, from_right: bool, limit: int = 0) -> Iterator[int]:
-    """Yield the index of each element with this value; with a limit, among that many.
+    """Yield the index of each element that equals `value`, searching from one end of the list. With
+    a `limit`, examine only that many elements.
 
-    Pages grow, so the work is proportional to the distance from the end at which the search begins.
+    The list is searched in pages of growing size, so the work is proportional to the distance from
+    that end.
     """
     length, done, size = len(elements), 0, _FIRST_PAGE_ROWS
     limit = min(limit or length, length)

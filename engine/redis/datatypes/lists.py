@@ -1,4 +1,4 @@
-"""Commands for lists, with those that wait for an element."""
+"""Commands for lists, including the blocking ones such as BLPOP."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ from engine.redis.replies import NULL_ARRAY, OK, CommandError, Reply
 
 _ENDS = (b"LEFT", b"RIGHT")
 _COPIED_MAX = 50_000
-"""Number of elements up to which LTRIM may copy those that stay, far below the limit of writes."""
+"""Maximal number of remaining elements for which LTRIM may rewrite the list instead of removing the
+other elements. It is far below a transaction's write limit."""
 
 # --- the ends -------------------------------------------------------------------------------------
 
@@ -59,7 +60,7 @@ def _pop(right: bool, space: Keyspace, args: Args) -> Reply:
 
 
 def _take(elements: Container, right: bool) -> bytes:
-    """Remove the element at one end. A list that exists has one."""
+    """Remove and return the element at one end of a list. A list that exists is never empty."""
     return elements.remove(elements.edge(last=right) or b"") or b""
 
 

@@ -1,5 +1,5 @@
-"""Numbers with a mantissa of 64 bits, as exact fractions: the `long double` of x86, in which Redis
-computes INCRBYFLOAT. With doubles, 0.1 + 0.2 would not be 0.3."""
+"""Emulation of the `long double` of x86, which has a mantissa of 64 bits, with exact fractions.
+Redis computes INCRBYFLOAT in that type; with ordinary doubles, 0.1 + 0.2 would not print as 0.3."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ _TEXT_BYTES_MAX = 5119
 _MANTISSA_BITS, _LEAST_BIT = 64, -16445
 _OVERFLOW = 1 << 16384
 _TENS_MAX, _TWOS_MAX = 11_000, 40_000
-"""Exponents beyond which no digits of an allowed length give a number in range."""
+"""Largest decimal and binary exponents that are parsed. Beyond them, no number of the allowed
+length is within the range of a `long double`."""
 _DECIMALS = 17
 
 

@@ -1,9 +1,13 @@
 """Cursors of HSCAN, SSCAN and ZSCAN, which need no state on the server.
 
-A cursor has the rank and a checksum of the row at which the scan continues. Other changes move that
-row, so it is searched for around its old rank. If it is not found, nothing tells how far the others
-have moved, and the scan begins again, which only repeats members. Its pages are then larger, so
-that it ends however busy the container is. A cursor has 53 bits up to 16 million members::
+A cursor holds the position and a checksum of the member at which the scan continues. Insertions and
+removals shift that member, so it is searched for around its old position.
+
+If it is not found, there is no way to know how far the other members have shifted. The scan then
+starts over, which can repeat members but misses none. Each restart uses larger pages, so the scan
+ends however often the container changes.
+
+For up to 16 million members, a cursor fits in 53 bits (the numbers are widths in bits)::
 
     cursor = rank restarts:2 checksum:27
 """
@@ -20,12 +24,15 @@ from engine.redis.datatypes.patterns import check_pattern, glob_matches
 from engine.redis.replies import CommandError
 
 WHOLE_MAX = 128
-"""Number of members up to which one reply has them all, as in Redis."""
+"""A hash, set or sorted set with at most this many members is returned in a single reply, as in
+Redis."""
 PAGE_ROWS_MIN = (1, 512, 8192, 65536)
-"""Least size of a page by the number of restarts. The last is also the greatest size."""
+"""Minimal number of members per page after 0, 1, 2 and 3 restarts of a scan. The last value is also
+the maximal page size."""
 PAGE_BYTES_MAX = 8 << 20
 DRIFT_MAX = 1024
-"""Distance, beyond one page, up to which a row that has moved is searched for."""
+"""How far the member at which a scan continues may have shifted and still be found: this many
+positions plus one page, in either direction."""
 _CHUNK_ROWS = 32
 _CHECKSUM_BITS, _RESTART_BITS = 27, 2
 _CHECKSUM_MASK = (1 << _CHECKSUM_BITS) - 1

@@ -25,8 +25,9 @@ def parse_sample_options(args: Args, option: bytes) -> tuple[int, bool]:
 def sample_rows(
     space: Keyspace, container: Container, first: int, last: int, count: int
 ) -> tuple[list[bytes], list[bytes]]:
-    """Return random rows with ranks from `first` to before `last`, and their values: up to `count`
-    different ones, or for a negative count exactly that many, which may repeat."""
+    """Return random rows of a container, chosen from positions `first` up to, but excluding,
+    `last`, and their values. A positive `count` returns up to that many different rows. A negative
+    one returns exactly `-count` rows, which may repeat."""
     length = last - first
     if count >= length:
         return container.items(first, last)

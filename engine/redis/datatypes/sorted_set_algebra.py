@@ -1,4 +1,5 @@
-"""Union, intersection and difference of sorted sets. A set counts as one whose scores are 1."""
+"""Union, intersection and difference of sorted sets. A plain set is treated as a sorted set in
+which every score is 1."""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ _PAGE_ROWS = 256
 
 
 class _Source:
-    """An operand, whose key may be missing."""
+    """Input set of ZUNION, ZINTER or ZDIFF, with its weight. A missing key is an empty set."""
 
     def __init__(self, space: Keyspace, container: Container | None) -> None:
         self.space = space
@@ -70,7 +71,8 @@ _AGGREGATES: dict[bytes, _Aggregate] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
 
 
 def _by_size(sources: list[_Source]) -> list[_Source]:
-    """Return the order in which Redis adds scores, on which their rounding depends."""
+    """Sort the input sets by size, the smallest first. Redis adds scores in this order, and the
+    rounding of the sum depends on it."""
     return sorted(sources, key=lambda source: source.size)
 
 
@@ -109,8 +111,8 @@ class _Request(Record):
 
 
 def _parse(space: Keyspace, args: Args, position: int, options: tuple[bytes, ...]) -> _Request:
-    """Read a command that allows these options, and whose word at `position` is the number of
-    keys. Raises CommandError."""
+    """Parse the arguments of ZUNION, ZINTER, ZDIFF or a variant. `position` is the index of the
+    number of keys, and `options` are the options that the command allows. Raises CommandError."""
     count = parse_integer(args[position])
     if count < 1:
         name = args[0].decode().lower()

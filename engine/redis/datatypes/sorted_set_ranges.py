@@ -30,9 +30,13 @@ _NO_LIMIT = -1
 def _select(
     space: Keyspace, words: Args, by: bytes | None, reverse: bool | None, stores: bool
 ) -> tuple[list[Any], bool]:
-    """Run the query of ZRANGE or a variant; `words` begin with the key. Returns the members, and
-    whether WITHSCORES was given. The members are names, pairs with WITHSCORES, or `Scored` with
-    `stores`. If `by` or `reverse` is None, the command's options set it."""
+    """Run the query of ZRANGE or a variant, and return the members and whether WITHSCORES was
+    given. `words` are the command's arguments from the key on.
+
+    The members are plain names by default, (name, score) pairs with WITHSCORES, and (name, packed
+    score) pairs if `stores` is set. If `by` or `reverse` is None, it is taken from the command's
+    options.
+    """
     with_scores, offset, limit, index = False, 0, _NO_LIMIT, 3
     while index < len(words):
         option = words[index].upper()

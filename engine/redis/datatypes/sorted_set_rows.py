@@ -1,7 +1,7 @@
-"""Rows of a sorted set, and ranges of them.
+"""Storage of a sorted set as ordered rows, and lookup of ranges in it.
 
-Of the rows of n members, the first n are in the order of the members and the others in the order of
-the scores. So every range by rank, score or member is a range of rows, which two searches find.
+A sorted set of n members has 2n rows. The first n are ordered by member, and the last n by score.
+So every range by rank, score or member is a run of consecutive rows, which two searches find.
 """
 
 from __future__ import annotations
@@ -28,13 +28,15 @@ from engine.redis.replies import CommandError
 
 SCORE_BYTES = 8
 MEMBER_START = len(BY_SCORE) + SCORE_BYTES
-"""Position of the member in a row by score."""
+"""Byte offset of the member's name in a row of the half that is ordered by score, after the tag and
+the packed score."""
 _AFTER_MEMBERS = BY_SCORE
 
 Scored: TypeAlias = tuple[bytes, bytes]
 """A member and its packed score."""
 FindRanks: TypeAlias = Callable[[Container], tuple[int, int]]
-"""Returns the rank of the first row of a range, and the rank after its last, which is not less."""
+"""Function that locates a range in a sorted set. It returns the half-open range of row positions
+(first, last), with first <= last."""
 
 
 def member_count(zset: Container) -> int:
@@ -42,7 +44,8 @@ def member_count(zset: Container) -> int:
 
 
 def read_names(zset: Container, first: int, last: int, is_reply: bool = False) -> list[bytes]:
-    """Return the members of a range of rows of either order, without their scores."""
+    """Return the names of the members in rows `first` up to, but excluding, `last`. The rows may
+    lie in the half that is ordered by member, or in the half ordered by score."""
     return zset.rows(first, last, is_reply, MEMBER_START if first >= member_count(zset) else 1)
 
 
@@ -56,14 +59,16 @@ def _read_columns(
 
 
 def read_members(zset: Container, first: int, last: int, is_reply: bool = False) -> list[Scored]:
-    """Return the members of a range of rows of either order."""
+    """Return (name, packed score) for each member in rows `first` up to, but excluding, `last` of a
+    sorted set."""
     return list(zip(*_read_columns(zset, first, last, is_reply), strict=True))
 
 
 def read_scores(
     zset: Container, first: int, last: int, is_reply: bool = False
 ) -> list[tuple[bytes, float]]:
-    """Return the same members as `read_members`, with unpacked scores."""
+    """Return (name, score as a float) for each member in rows `first` up to, but excluding, `last`
+    of a sorted set."""
     names, packed = _read_columns(zset, first, last, is_reply)
     return list(zip(names, unpack_many_scores(packed), strict=True))
 
@@ -71,7 +76,8 @@ def read_scores(
 def remove_members(
     zset: Container, first: int, last: int, members: Iterable[Scored] | None = None
 ) -> None:
-    """Remove the members of a range of rows of either order, which the caller may have read."""
+    """Remove the members in rows `first` up to, but excluding, `last` from a sorted set. If the
+    caller has already read them, it can pass them as `members` to save a second read."""
     if not zset.remove_as_range(first, last):
         for member, score in read_members(zset, first, last) if members is None else members:
             zset.remove(BY_MEMBER + member)
@@ -79,7 +85,8 @@ def remove_members(
 
 
 def store_members(space: Keyspace, key: bytes, members: list[Scored]) -> int:
-    """Replace a key of any kind by a sorted set, or delete it. Returns the number of members."""
+    """Replace a key of any type by a sorted set with these members, or delete the key if there are
+    none. Return the number of members."""
     rows = [BY_MEMBER + member for member, _ in members]
     rows += [BY_SCORE + score + member for member, score in members]
     values = [score for _, score in members] + [b""] * len(members)

@@ -33,14 +33,17 @@ from engine.redis.datatypes.streams import ReadOptions, parse_read, read_command
 from engine.redis.replies import NULL_ARRAY, CommandError, PairMap, Reply
 
 DELIVERY_BYTES = 2 << 20
-"""Bytes of entries and their rows after which XREADGROUP and XAUTOCLAIM deliver no more. A consumer
-gets the rest with its next call, whereas the limits of a transaction would refuse every call."""
+"""Size at which XREADGROUP and XAUTOCLAIM stop adding entries to a reply, counting the entries and
+their pending records. The consumer gets the rest with its next call. Without this cap, a large
+backlog would exceed the limits of a transaction, and every call would fail."""
 WOKEN_COUNT = 1000
-"""COUNT of an XREADGROUP that has none and has waited."""
+"""Maximal number of entries returned by an XREADGROUP without COUNT that had to block first."""
 _ROWS_BYTES = 150
-"""Bytes that the two rows of a pending entry need beside the names."""
+"""Size of the two rows that record one pending entry, not counting the names of the group and the
+consumer."""
 _NEW_ENTRIES = row_of(ID_MAX)
-"""The ID `>`; Redis takes the greatest ID for it too."""
+"""Internal value of the special ID `>`, which asks for new entries. As in Redis, it equals the
+greatest possible ID."""
 _AUTOCLAIM_COUNT, _AUTOCLAIM_COUNT_MAX, _ATTEMPTS_PER_CLAIM = 100, INT64_MAX // 16, 10
 _NUMBER_OPTIONS = b"IDLE", b"TIME", b"RETRYCOUNT"
 
@@ -112,7 +115,8 @@ def _parse_position(text: bytes) -> bytes:
 def _take(
     deliveries: Iterator[tuple[bytes, bytes | None]], group: Group, options: ReadOptions
 ) -> list[Reply]:
-    """Return the entries for one stream of a reply. Each is delivered as it is taken."""
+    """Return the entries of one stream for the reply to XREADGROUP, up to COUNT and the size limit.
+    Taking an entry from the iterator `deliveries` is what records it as delivered."""
     entries, room = list[Reply](), DELIVERY_BYTES // len(options.keys)
     for row, fields in islice(deliveries, options.limit or None):
         entries.append(format_entry(row, fields) if fields else [format_id(row), NULL_ARRAY])
@@ -122,7 +126,8 @@ def _take(
 
 
 def _deliver_new(group: Group, options: ReadOptions, now: int) -> Iterator[tuple[bytes, bytes]]:
-    """Advance a group entry by entry, and yield each; the caller saves the group."""
+    """Yield the entries that a consumer group has not delivered yet, and record each one as
+    delivered just before yielding it. The caller must call `group.save` afterwards."""
     counter = None
     for row, fields in group.new_entries():
         counter = counter or ReadCounter(group.stream)
@@ -173,7 +178,8 @@ def xpending(space: Keyspace, args: Args) -> Reply:
 
 
 def _idle_time(pending: Pending, now: int) -> int:
-    """Return the time since the last delivery, which another leader's clock may have given."""
+    """Return the milliseconds since a pending entry was last delivered. The result is never
+    negative, even if the delivery time came from the clock of another leader."""
     return max(now - pending.delivered, 0)
 
 
@@ -189,7 +195,8 @@ def _summarize_pending(group: Group) -> Reply:
 
 
 class _Claim(Record):
-    """Arguments of XCLAIM and XAUTOCLAIM. `deliveries` replaces the count unless it is negative."""
+    """Arguments of XCLAIM and XAUTOCLAIM. `deliveries` is RETRYCOUNT, which replaces the entry's
+    delivery count; it is negative if the option was not given."""
 
     consumer: bytes
     delivered: int
@@ -200,7 +207,8 @@ class _Claim(Record):
 
 
 def _claim(group: Group, claim: _Claim, row: bytes, old: Pending | None) -> bytes | None:
-    """Give an entry to the claiming consumer, and return its fields if the reply has them."""
+    """Make a pending entry belong to the claiming consumer. Return the entry's fields, or None with
+    JUSTID."""
     if (deliveries := claim.deliveries) < 0:
         deliveries = (1 if old is None else old.deliveries) + (not claim.just_id)
     group.set_pending(Pending(row, claim.delivered, deliveries, claim.consumer), old)

@@ -1,8 +1,8 @@
-"""Consumer groups in the rows of a stream; see `engine.kv.containers`.
+"""Storage of a stream's consumer groups in the stream's rows; see `engine.kv.containers`.
 
 An entry that was delivered and not yet acknowledged is *pending*. It has one row in the group's
-list and one in its consumer's, so both lists are counted and searched without a scan. IDs are rows
-here.
+list and one in its consumer's list, so both lists can be counted and searched without a scan. In
+this module, entry IDs are in their 16-byte stored form, called `row`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ PAGE_ROWS_MAX = 1024
 
 
 class Pending(Record):
-    """A pending entry, which `consumer` has got at the Unix time `delivered`, in milliseconds."""
+    """Stream entry that was delivered but not acknowledged. `row` is its ID, `delivered` the Unix
+    time in milliseconds at which `consumer` last received it, and `deliveries` how often it was
+    delivered."""
 
     row: bytes
     delivered: int
@@ -41,8 +43,9 @@ class Pending(Record):
 
 
 class Group:
-    """A consumer group. `last` is the last ID that it has delivered, and `read_count` the number of
-    entries that were ever added up to that one, if it is known."""
+    """Consumer group of a stream. `last` is the ID of the last entry that it has delivered.
+    `read_count` is Redis' `entries-read`: the number of entries ever added up to that ID, or
+    `UNKNOWN_READ_COUNT`."""
 
     __slots__ = ("last", "name", "read_count", "stream")
 
@@ -50,7 +53,7 @@ class Group:
         self.stream, self.name, self.last, self.read_count = stream, name, last, read_count
 
     def save(self) -> None:
-        """Write `last` and `read_count`."""
+        """Store the group's `last` and `read_count` in the stream."""
         self.stream.set(group_row(self.name), GROUP_VALUE.pack(self.last, self.read_count))
 
     def destroy(self) -> None:
@@ -76,7 +79,8 @@ class Group:
         return self.stream.get(consumer_row(self.name, consumer)) is not None
 
     def touch_consumer(self, consumer: bytes, now: int) -> None:
-        """Record that a consumer was seen, which creates it."""
+        """Set the time at which a consumer was last seen, creating the consumer if it does not
+        exist."""
         self.stream.set(consumer_row(self.name, consumer), CONSUMER_VALUE.pack(now))
 
     def remove_consumer(self, consumer: bytes) -> int:
@@ -100,7 +104,8 @@ class Group:
         return _count(self.stream, self._pending_prefix(consumer))
 
     def pending_bounds(self) -> tuple[bytes, bytes]:
-        """Return the first and the last pending ID of a group that has some."""
+        """Return the lowest and the highest ID among the group's pending entries. The group must
+        have at least one."""
         first, last = _ranks(self.stream, pending_row(self.name))
         (low,), (high,) = self.stream.rows(first, first + 1), self.stream.rows(last - 1, last)
         return low[-STREAM_ID_BYTES:], high[-STREAM_ID_BYTES:]
@@ -112,8 +117,9 @@ class Group:
     def scan_pending(
         self, start: bytes = b"", end: bytes | None = None, consumer: bytes | None = None
     ) -> Iterator[Pending]:
-        """Yield the pending entries from `start` up to and with `end`, of the group or of one
-        consumer. The caller may change or remove the one that it has got last."""
+        """Yield the pending entries with IDs from `start` to `end` inclusive, of the whole group or
+        of one consumer. During the iteration, the caller may change or remove the entry that was
+        yielded last."""
         stream, prefix = self.stream, self._pending_prefix(consumer)
         stop = _end_of(prefix) if end is None else prefix + end + b"\0"
         for key, value in _scan(stream, prefix + start, stop):
@@ -123,7 +129,8 @@ class Group:
             yield Pending(row, *unpack_pending(stored))
 
     def set_pending(self, pending: Pending, old: Pending | None) -> None:
-        """Write a pending entry, which was `old` until now."""
+        """Store a pending entry. `old` is its previous state, or None if it was not pending; it is
+        needed to move the entry from one consumer to another."""
         row, delivered, deliveries, consumer = pending
         self.stream.set(pending_row(self.name, row), pack_pending(delivered, deliveries, consumer))
         if old is None or old.consumer != consumer:
@@ -154,8 +161,9 @@ def all_groups(stream: Container) -> list[Group]:
 
 
 class ReadCounter:
-    """Numbers the entries of a stream from the first that it ever had. A gap that XDEL has left
-    makes that impossible; Redis gives up in the same cases."""
+    """Computes `entries-read` and `lag` for the consumer groups of a stream, by numbering its
+    entries from the first that was ever added. That is impossible across a gap left by XDEL; the
+    values are then unknown, in the same cases as in Redis."""
 
     def __init__(self, stream: Container) -> None:
         self._last, self._added, self._deleted = read_head(stream)
@@ -172,19 +180,21 @@ class ReadCounter:
         return UNKNOWN_READ_COUNT
 
     def _can_count_on(self, group: Group) -> bool:
-        """Return whether a group has a count, and no entry after its last one was removed."""
+        """Return whether a group's `read_count` can simply be incremented: it is known, and no
+        entry from the group's last delivered one on has been removed."""
         is_complete = group.last >= self._first and not self._has_gap_from(group.last)
         return is_complete and group.read_count != UNKNOWN_READ_COUNT
 
     def advance(self, group: Group, row: bytes) -> None:
-        """Move a group to its next entry."""
+        """Record that a group has delivered the entry with the ID `row`: update its last ID and its
+        `read_count`."""
         count = group.read_count + 1 if self._can_count_on(group) else self._number_of(row)
         group.last, group.read_count = row, as_int64(count)
 
     def lag(self, group: Group) -> int | None:
-        """Return the number of entries that a group has yet to deliver, or None where Redis has
-        none. It does not follow from `read_count`, which a client or release 0.4 may have set
-        wrongly."""
+        """Return the number of entries that a group has not delivered yet, or None in the cases
+        where Redis reports no lag. The entries are counted directly, because a client or release
+        0.4 may have set `read_count` wrongly."""
         is_numbered = self._can_count_on(group) or self._number_of(group.last) != UNKNOWN_READ_COUNT
         if self._length and not is_numbered:
             return None
@@ -192,7 +202,8 @@ class ReadCounter:
 
 
 def as_int64(count: int) -> int:
-    """Return a count as it overflows in Redis; clients can set it to the greatest integer."""
+    """Wrap a count around to a signed 64-bit integer, as it would overflow in Redis. This can
+    happen because clients may set a count to the greatest integer."""
     return (count - INT64_MIN) % (1 << 64) + INT64_MIN
 
 
@@ -224,8 +235,9 @@ def _items(stream: Container, prefix: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _scan(stream: Container, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows from `start` to before `end` with their values. Pages begin small and double,
-    so a caller that stops early has read less than twice the rows that it has used."""
+    """Yield the rows from `start` up to, but excluding, `end`, with their values. They are read in
+    pages that double in size, so a caller that stops early causes less than twice the reads that it
+    needed."""
     size = 1
     while (first := stream.rank(start)) < (last := min(first + size, stream.rank(end))):
         rows, values = stream.items(first, last)

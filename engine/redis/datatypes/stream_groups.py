@@ -46,8 +46,8 @@ def _require_stream(space: Keyspace, key: bytes) -> Container:
 
 
 def named_group(stream: Container, args: Args) -> Group:
-    """Return the group of a subcommand whose arguments begin with key and group. Raises
-    CommandError."""
+    """Return the consumer group that a subcommand of XGROUP or XINFO names after its key. Raises
+    CommandError (NOGROUP) if it does not exist."""
     if (group := find_group(stream, args[3])) is None:
         raise CommandError(
             f"NOGROUP No such consumer group {quoted(args[3])} for key name {quoted(args[2])}"

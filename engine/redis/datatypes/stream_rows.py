@@ -1,8 +1,11 @@
-"""Head and entries of a stream, and IDs in the arguments of commands.
+"""Storage of a stream's entries as ordered rows, and parsing of entry IDs in commands.
 
-An ID is one number here, with the milliseconds above the 64 bits of the sequence; its *row* is that
-number in 16 bytes. The head row has rank 0, so the entries have the ranks from 1 on, and a stream
-outlives them. The rows of consumer groups follow the entries.
+Here an ID is a single number: the milliseconds, shifted left by 64 bits, plus the sequence. Its
+*row* is that number in 16 bytes.
+
+The first row of a stream (rank 0) is its *head*, which holds the last ID and the counters. So a
+stream still exists when it has no entries. The entries follow from rank 1 on, and the rows of
+consumer groups come last.
 """
 
 from __future__ import annotations
@@ -26,7 +29,8 @@ _ID_TEXT_MAX = 127
 
 
 def parse_id(text: bytes, default_sequence: int = 0) -> int:
-    """Return an ID that is given in digits. Raises CommandError."""
+    """Parse an explicit entry ID, `MILLISECONDS-SEQUENCE` or only `MILLISECONDS`, and return it as
+    one number. Raises CommandError."""
     if len(text) <= _ID_TEXT_MAX and (match := _ID.fullmatch(text)):
         milliseconds, sequence = int(match[1]), int(match[2] or default_sequence)
         if milliseconds <= PART_MAX and sequence <= PART_MAX:
@@ -35,12 +39,14 @@ def parse_id(text: bytes, default_sequence: int = 0) -> int:
 
 
 def parse_row(text: bytes) -> bytes:
-    """Return the row of an ID that is given in digits. Raises CommandError."""
+    """Parse an explicit entry ID such as `1700000000000-0`, and return it in its 16-byte stored
+    form. Raises CommandError."""
     return row_of(parse_id(text))
 
 
 def parse_bound(text: bytes, *, is_end: bool) -> int:
-    """Return the first or the last ID of a range. Raises CommandError."""
+    """Parse the start or the end of a range of entry IDs, as in XRANGE, and return it as an
+    inclusive ID. It may be `-`, `+`, an ID, or `(` and an ID to exclude. Raises CommandError."""
     if text in (b"-", b"+"):
         return 0 if text == b"-" else ID_MAX
     is_exclusive = text[:1] == b"("

@@ -43,7 +43,8 @@ TRIM_ENTRIES_MAX = 10_000
 
 
 class _Trimming(Record):
-    """Keep `threshold` entries, or those from that ID on; remove at most `limit` unless it is 0."""
+    """Trimming options of XADD or XTRIM. `threshold` is the MINID if `by_id` is set, and otherwise
+    the MAXLEN. At most `limit` entries are removed; 0 means no limit."""
 
     by_id: bool
     threshold: int
@@ -96,7 +97,8 @@ def _parse_length(text: bytes, option: str = "MAXLEN") -> int:
 
 
 def _parse_new_id(text: bytes) -> int | None:
-    """Return the least ID that a word of XADD allows, or None if the clock decides."""
+    """Parse the ID argument of XADD. Return the lowest ID that it allows, or None for `*`, which
+    takes the ID from the clock."""
     if text == b"*":
         return None
     return parse_id(text[:-1] + b"0" if text.endswith(b"-*") else text)
@@ -295,7 +297,8 @@ def _read_timeout(args: Args) -> int | None:
 
 
 def read_command(name: str, arity: int, flag: str, run: CommandFunction) -> Command:
-    """Return a command whose arguments `parse_read` reads."""
+    """Return the command table entry for XREAD or XREADGROUP, whose keys and timeout are found with
+    `parse_read`."""
     flags = f"{flag} blocking movablekeys"
     return Command(name, arity, flags, run=run, find_keys=_read_keys, find_timeout=_read_timeout)
 

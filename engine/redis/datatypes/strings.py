@@ -19,7 +19,8 @@ from engine.redis.replies import OK, CommandError, Reply
 _EXPIRY_OPTIONS = dict.fromkeys(keys.TIME_UNITS, "expiry")
 _SET_OPTIONS = _EXPIRY_OPTIONS | {"KEEPTTL": "expiry", "NX": "if", "XX": "if", "GET": "get"}
 _GETEX_OPTIONS = _EXPIRY_OPTIONS | {"PERSIST": "expiry"}
-"""Group of each option. Those of one group exclude each other, but each may be repeated."""
+"""Options of SET and of GETEX, each mapped to the name of its group. Different options of one group
+exclude each other, but the same option may be repeated."""
 _REDIS_STRING_BYTES_MAX = 512 << 20
 
 

@@ -1,5 +1,6 @@
-"""Subcommands of commands on keys, such as XGROUP CREATE. Each is a command of its own, whose name
-is like `xgroup|create`, and whose key follows that name."""
+"""Helpers for subcommands that access keys, such as XGROUP CREATE. Each subcommand has its own
+entry in the command table, under a name like `xgroup|create`. Its key is the word after the
+subcommand."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Runs Redis commands at the leader of a shard, and replicates only their effects. In the order of
-reading:
+"""The executor: it runs Redis commands at the leader of a shard, and replicates only their
+*effects*, the resulting changes to keys. In the order of reading:
 
-* `requests`: what gateways send, and the answers;
-* `tasks` runs one command, transaction or script on a keyspace;
-* `shard_queue` runs the requests to one shard in batches; `waiters` are those that block;
-* `executor` connects the queues to the request handler of the replica;
-* `deliveries` puts back the elements of pops that no client has received;
-* `feeds` sends published messages to gateways, and `subscribers` counts their subscribers;
-* `figures` counts keys.
+* `requests` defines the frames that gateways send, and their answers.
+* `tasks` runs one *task*: a single command, a transaction or a script.
+* `shard_queue` queues the requests to one shard, and `batch` runs several of them together.
+  `waiters` tracks the blocking commands that wait for a key.
+* `executor` connects the queues to the request handler of the replica.
+* `deliveries` puts popped elements back if no client has received them.
+* `feeds` sends published messages to gateways, and `subscribers` counts their subscribers.
+* `figures` counts keys for INFO.
 """

@@ -1,4 +1,5 @@
-"""Requests to one shard that are run together: reads, or writes whose effects become one write."""
+"""Batch of requests to one shard that the leader runs together. It has either only reads, or writes
+whose changes are combined into one write to the log."""
 
 from __future__ import annotations
 
@@ -21,14 +22,18 @@ from engine.redis.executor.waiters import Waiters
 from engine.sansio import Nanos
 
 BATCH_BYTES = 1 << 20
-"""Bytes of effects and replies after which a batch takes no further task."""
+"""Total size of its changes and replies at which a batch stops accepting further commands."""
 
 _pack = msgpack.Packer().pack
 
 
 class Batch:
-    """Runs the requests of `queue` until it is empty, the batch is full, or `clock` has reached
-    `deadline`. `time` is the replicated one. `waiters` is None for reads."""
+    """Batch of Redis requests to one shard. It runs requests from `queue` until the queue is empty,
+    the batch is full, or `clock` reaches `deadline`.
+
+    `time` is the shard's replicated time. `waiters` holds the shard's blocked commands; it is None
+    for a batch of reads.
+    """
 
     def __init__(
         self,
@@ -44,9 +49,11 @@ class Batch:
         self.taken: list[Request] = []
         """Requests whose answers depend on this batch."""
         self.settled: list[Request] = []
-        """Requests that the session table has answered."""
+        """Requests that were answered without running, because the session table shows them to be
+        repeated or stale, or cannot accept their session."""
         self.rewritten: list[Request] = []
-        """Requests that have begun to wait with other words."""
+        """Blocking requests whose arguments changed when they began to wait, such as an XREAD whose
+        `$` was replaced by an ID. Their gateways must be sent the new arguments."""
         self._has_run = False
         self._latest: dict[bytes, Request] = {}
         """Last request of each session that this batch has answered."""
@@ -54,8 +61,9 @@ class Batch:
         self._steps = self._run()
 
     def advance(self) -> bool:
-        """Go on until the batch is complete, or has to wait for a script; return whether it is
-        complete. The state has its own rows again afterwards."""
+        """Run the batch until it is complete or has to wait for a Lua script, and return whether it
+        is complete. Either way, its uncommitted changes are taken out of the shard's state before
+        this returns."""
         try:
             next(self._steps)
         except StopIteration:
@@ -68,7 +76,12 @@ class Batch:
         self._steps.close()
 
     def effects(self, growth_counts: bool) -> commands.Command:
-        """Return the write for a complete batch. Elements are put back even beyond the quota."""
+        """Return the store command that applies a completed batch: its changes, the revisions that
+        they depend on, and the answers.
+
+        With `growth_counts`, the command states how many bytes it adds, for the quota check. Popped
+        elements that are put back are not counted, so they are restored even in a full store.
+        """
         space = self.space
         guards = list(space.guards), list(space.guards.values())
         answers = [(one.session, one.sequence, one.answer) for one in self.taken]
@@ -98,7 +111,8 @@ class Batch:
                 self._wait(waiters, self.taken.pop(), blocked)
 
     def _is_settled(self, request: Request) -> bool:
-        """Answer a request that must not run, and return whether it is one."""
+        """Check a write against the session table. If it must not run, for example because it is a
+        repetition, set its answer and return True."""
         state = self.space.state
         found = state.sessions.peek(request.session, request.sequence, self._time)
         latest = self._latest.get(request.session)
@@ -146,7 +160,9 @@ class Batch:
         request.has_pops, self._latest[request.session] = bool(pops), request
 
     def _put_back(self, waiters: Waiters, request: Request) -> None:
-        """Put back what the gateway has not passed on of the answer before a request."""
+        """Put back the elements that the session's previous request has popped, but that the
+        gateway could not write to their clients. The note `PASSED_ON` in `request` says which ones
+        it did write."""
         space, session, passed_on = self.space, request.session, request.scripts[PASSED_ON]
         sessions, latest = space.state.sessions, self._latest.get(session)
         if latest is not None:
@@ -170,7 +186,8 @@ class Batch:
         waiters.add(request, blocked.kind)
 
     def _serve_waiters(self, waiters: Waiters) -> Generator[None, None, None]:
-        """Run the commands that wait for the ready keys. No other task runs before they have."""
+        """Retry the blocked commands whose keys have been written, in the order of their arrival.
+        They run before any other command can take their elements."""
         space = self.space
         while waiters.ready:
             name = next(iter(waiters.ready))

@@ -1,12 +1,15 @@
-"""Elements that pops have taken, until a gateway confirms that it has passed them on.
+"""Tracking of popped elements until a gateway confirms that it has written them to their clients.
+Elements that are not confirmed are put back, so that they are not lost.
 
-The answer to a frame with pops lists them (`requests`), and the session table keeps that answer. So
-it survives elections, snapshots and moves without further data. The session's next frame replaces
-it, and says which replies the gateway has written to their clients. If no such frame comes, the
-leader makes one itself. The elements of all other replies are put back.
+The leader's answer to a frame lists the frame's pops (see `requests`), and the session table stores
+that answer. So the list survives elections, snapshots and shard moves without any extra data.
 
-A client that closes its end of the socket within a second of a pop that does not block counts as
-still reading, as `nc` does.
+The session's next frame replaces the stored answer, and says which replies the gateway has written
+to their clients. The elements of all other replies are put back. If no such frame comes, the leader
+creates one itself.
+
+A client that closes its end of the socket within a second of a non-blocking pop counts as still
+reading, since tools such as `nc` do that.
 """
 
 from __future__ import annotations
@@ -30,18 +33,22 @@ POPS = frozenset((
     "lpop", "rpop", "blpop", "brpop", "lmpop", "blmpop", "blmove", "brpoplpush",
     "zpopmin", "zpopmax", "bzpopmin", "bzpopmax", "zmpop", "bzmpop",
 ))  # fmt: skip
-"""Commands whose elements are put back, if their task has no other command."""
+"""Commands whose popped elements are put back if the client does not receive them. In a
+transaction, this applies only if all its commands are of this kind."""
 _POP_WORDS = frozenset(map(str.encode, POPS))
 SWEEPS_MAX = 6
-"""Sweeps after which the leader puts unconfirmed elements back. They are counted instead of the
-time, since a leader that was stalled has not read the confirmations yet."""
+"""Number of periodic checks (sweeps) after which the leader puts back popped elements that no
+gateway has confirmed. Sweeps are counted instead of time, because a leader that was stalled may not
+have read the confirmations yet."""
 
 Pop: TypeAlias = tuple[int, int, Sequence[Words]]
-"""Position of a task that has taken elements among the results, its database and its commands."""
+"""Record of a command or transaction that has popped elements: its position among the frame's
+results, its database, and its commands."""
 
 _NOTHING = frozenset({*NULLS, b"*0\r\n"})
 _WITH_POPS = re.compile(rb"\x93\x00[\x91-\x9f\xdc\xdd]")
-"""Beginning of the answer [OK, [result, …], pops]. Other answers have a revision after OK."""
+"""Pattern for the first bytes of a packed answer that lists pops: [OK, [result, …], pops]. Other
+answers in the session table have a revision number after OK."""
 _log = ThrottledLog(log_warning)
 
 
@@ -69,8 +76,8 @@ def _has_elements(reply: bytes) -> bool:
 
 
 def put_back(space: Keyspace, answer: bytes, passed_on: bytes) -> None:
-    """Put back the elements of an answer, the last one first. `passed_on` has a byte for each of
-    its pops; those with 0, or without a byte, are undone."""
+    """Put back the popped elements in a stored `answer` that did not reach their clients, the last
+    one first. `passed_on` has one byte per pop; a pop is undone if its byte is 0 or missing."""
     if not _WITH_POPS.match(answer):
         return
     _, results, pops = msgpack.unpackb(answer)
@@ -93,7 +100,8 @@ def put_back(space: Keyspace, answer: bytes, passed_on: bytes) -> None:
 
 
 def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
-    """Undo a pop whose reply has these strings. Raises the errors of a keyspace."""
+    """Undo one pop by putting its elements back. `words` is the pop command, and `strings` are the
+    strings and scores in its reply. Raises CommandError, AbortError or OtherShardError."""
     name = words[0].lower()
     if name in (b"blmove", b"brpoplpush"):
         source, target = (b"RIGHT", b"LEFT") if name == b"brpoplpush" else words[3:5]
@@ -137,7 +145,8 @@ def _strings_of(reply: bytes) -> Iterator[bytes]:
 
 
 def answers_with_pops(machine: KvStateMachine) -> list[tuple[bytes, int]]:
-    """Return the session and the sequence of each unconfirmed answer, the oldest first."""
+    """Return (session, sequence number) for each stored answer whose popped elements are not
+    confirmed yet, the oldest first."""
     rows = machine.sessions.rows
     found = [session for session, row in rows.items() if _WITH_POPS.match(row, ROW_HEAD_BYTES)]
     found.sort(key=lambda session: ROW_HEAD.unpack_from(rows[session])[1])
@@ -145,7 +154,8 @@ def answers_with_pops(machine: KvStateMachine) -> list[tuple[bytes, int]]:
 
 
 class Unconfirmed:
-    """Sessions of one shard whose last answer may have pops, the oldest first."""
+    """Sessions of one shard whose last answer may contain popped elements that the gateway has not
+    confirmed yet, the oldest first."""
 
     def __init__(self, machine: KvStateMachine) -> None:
         self.machine = machine
@@ -155,12 +165,15 @@ class Unconfirmed:
         return bool(self._sweeps)
 
     def renew(self, session: bytes) -> None:
-        """Note that a session has got an answer now, which may have pops."""
+        """Restart the wait for a session's confirmation, because the session has just been sent an
+        answer that may contain popped elements."""
         self._sweeps.pop(session, None)
         self._sweeps[session] = 0
 
     def sweep(self) -> Mapping[bytes, int]:
-        """Return the sessions whose gateways are silent, with their sequences, the latest first."""
+        """Count one periodic check for each session, and forget those that have been confirmed.
+        Return the sessions that have stayed unconfirmed for `SWEEPS_MAX` checks, each with its last
+        sequence number, the newest first."""
         rows, silent = self.machine.sessions.rows, {}
         for session, sweeps in reversed(list(self._sweeps.items())):
             self._sweeps[session] = sweeps + 1

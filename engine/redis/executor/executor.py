@@ -1,7 +1,9 @@
-"""Executor of a replica: it runs the frames of gateways while the replica leads its group.
+"""Executor of a replica: while the replica leads its group, it runs the Redis commands that
+gateways send.
 
-It has no state that must survive: a gateway repeats what was not answered, at whichever replica
-leads the shard then. Safety comes from the guards and sessions in the effects.
+None of its state needs to survive a crash or an election. A gateway resends each unanswered request
+to whichever replica then leads the shard. This is safe because the logged changes carry the
+revisions of the keys that were read, and the session that detects repetitions.
 """
 
 from __future__ import annotations
@@ -48,24 +50,31 @@ from engine.sansio import NEVER, SECOND, Link, Nanos, ReadState
 from engine.shards.group.group_state import REFUSED
 
 BATCH_TIME: Nanos = SECOND // 50
-"""Time after which the batches of one loop iteration take no further task."""
+"""Time budget for Redis commands in one iteration of the event loop. Once it is used up, batches
+start no further command."""
 SCRIPT_TIME: Nanos = SECOND // 200
-"""Further time for which the loop waits for a script."""
+"""Additional time, beyond `BATCH_TIME`, for which the event loop waits for a running Lua script."""
 SLOW_READ: Nanos = SECOND // 5
 SWEEP_INTERVAL: Nanos = SECOND // 2
 REPORT_TIME: Nanos = SECOND
-"""Time in which the gateways report their subscribers to a new leader."""
+"""Time that a new leader gives the gateways to report their subscribers. Until then it rejects
+PUBSUB, whose counts would be too low."""
 _UNKNOWN_ROOM = Shortage(1, "")
 _PLACEHOLDER = Link(EXECUTOR, -1), b""
-"""Stands for a request among the handler's writes, so that it builds an entry in its usual way."""
+"""Dummy write that is queued in the request handler so that it builds a log entry.
+`Executor.prepare` replaces it by the changes of the Redis commands."""
 _OWN = Link(EXECUTOR, -2)
-"""Link of the requests that the leader makes for a silent gateway. They get no answer."""
+"""Sender of the requests that the leader creates itself, to put back popped elements that a gateway
+never confirmed. No answer is sent for them."""
 
 
 class Executor:
-    """Implements `engine.kv.server.replicated_store.CommandExecutor`. The handler calls `step` in
-    every full iteration, at the latest at `wake_at`, and `prepare` for each entry while
-    `has_writes` is set."""
+    """Runs Redis commands at the leader. It implements
+    `engine.kv.server.replicated_store.CommandExecutor`.
+
+    The request handler calls `step` in every full iteration of the event loop, and no later than
+    `wake_at`. While `has_writes` is set, it also calls `prepare` for each log entry that it builds.
+    """
 
     def __init__(self, handler: KvRequestHandler) -> None:
         self._handler, self.lua = handler, LuaProcess()
@@ -76,7 +85,8 @@ class Executor:
         self._deliveries: dict[int, Unconfirmed] = {}
         self._unconfirmed: list[Request] = []
         self._slow_reads: dict[tuple[Link, int], Request] = {}
-        """Answered reads by link and number, so that their repetitions do not run too."""
+        """Slow reads that have been answered, by connection and request number. The gateway may
+        have resent them while they ran, and those copies must not run again."""
         self._is_confirming = self._has_deliveries = False
         self.sweep_interval = SWEEP_INTERVAL
         self._placeholders = self._term = self._next_id = 0
@@ -89,7 +99,8 @@ class Executor:
     # --- requests ---------------------------------------------------------------------------------
 
     def add(self, link: Link, frame: bytes) -> None:
-        """Take a frame of mode `EXECUTE`."""
+        """Accept a request frame of mode `EXECUTE` from a gateway, and queue, answer or reject
+        it."""
         handler, replica = self._handler, self._handler.replica
         request = unpack_request(link, frame, replica.environment.now())
         if request is None:
@@ -127,13 +138,15 @@ class Executor:
         return [self.lua.kill_script()]
 
     def _answer_again(self, read: Request, now: Nanos) -> None:
-        """Handle a repetition of a slow read. Those that were sent while it ran get no answer."""
+        """Handle a resent copy of a slow read that has been answered already. A copy that arrives
+        right after the answer was sent while the read ran, and is ignored. A later one gets the
+        answer again."""
         if now - read.renewed_at > SLOW_READ:
             read.renewed_at = now
             self._answer([read])
 
     def _has_read(self, request: Request) -> bool:
-        """Return whether a frame of reads repeats one that waits for a script."""
+        """Return whether a read request is a resent copy of one that is still queued or running."""
         queue = self._queue(shard_in(request.number))
         known = [*queue.reads, *(queue.running.taken if queue.running else ())]
         return any((one.link, one.number) == (request.link, request.number) for one in known)
@@ -144,8 +157,8 @@ class Executor:
             queue.drop_abandoned(self._handler.replica.environment.now(), link)
 
     def _check_leadership(self) -> str:
-        """Return why this replica cannot run commands, or "". Requests of an earlier term are
-        rejected."""
+        """Return the reason why this replica cannot run commands now; "" if it can. If it has lost
+        the leadership since the last call, also reject all requests that are still waiting."""
         handler, raft = self._handler, self._handler.replica.raft
         if raft.leader == raft.node_id and raft.term == self._term:
             return ""
@@ -182,7 +195,8 @@ class Executor:
     # --- the event loop ---------------------------------------------------------------------------
 
     def step(self, now: Nanos) -> list[RaftEvent]:
-        """Go on with the batches that wait for scripts, and start a round of reads."""
+        """Continue the batches that wait for Lua scripts, and do the periodic checks. If reads are
+        waiting, return the ReadIndex request that confirms them."""
         self.wake_at = NEVER
         if self._check_leadership():
             return []
@@ -241,7 +255,8 @@ class Executor:
             self._schedule(queue, now)
 
     def _schedule(self, queue: ShardQueue, now: Nanos) -> None:
-        """Make sure that the work of a queue goes on."""
+        """Arrange for a shard's remaining work to continue: set the next wakeup, release writes
+        that were held back, and request a log entry if the queue has writes."""
         if queue.running is not None or queue.reads:
             waits = bool(queue.entry_ticket) if queue.running is None else not self.lua.can_continue
             self.wake_at = min(self.wake_at, now + POLL_INTERVAL if waits else 0)
@@ -306,8 +321,9 @@ class Executor:
                     read.renewed_at, self._slow_reads[read.link, read.number] = now, read
 
     def _wait_for_expiry(self, queue: ShardQueue, batch: Batch) -> None:
-        """Take the reads out of a batch that has met a key whose time has come, to run them again
-        after the next entry. Those that have waited once keep their answers."""
+        """Handle a batch of reads that has used a key which is due to expire. Request a log entry,
+        which expires the key, and queue the reads to run again after it. Reads that have already
+        waited for such an entry keep their answers."""
         since = queue.entry_requested_at
         repeated = [read for read in batch.taken if read.renewed_at > since]
         if repeated:
@@ -317,8 +333,8 @@ class Executor:
             queue.entry_requested_at = self._handler.replica.environment.now()
 
     def prepare(self, batch: Frames) -> Frames:
-        """Run the waiting writes, and return the frames of the next entry: their effects, and then
-        the other writes of `batch`."""
+        """Run the queued Redis writes, and return the frames for the next log entry: first the
+        changes of those writes, then the other writes in `batch`."""
         others = [request for request in batch if request is not _PLACEHOLDER]
         self._placeholders, effects = 0, []
         now = self._handler.replica.environment.now()
@@ -361,7 +377,9 @@ class Executor:
         return queue, batch
 
     def on_applied(self, link: Link, answer: bytes) -> int:
-        """Handle the answer to effects, and return the number of frames that it has answered."""
+        """Handle the result of applying a batch's changes: answer its requests, or run them again
+        if they conflicted with another write. Return the number of requests that were answered
+        successfully."""
         queue, batch = self._take_proposed(link)
         is_answered = answer not in (b"", REFUSED)
         result: Sequence[Any] = msgpack.unpackb(answer)[1] if is_answered else [commands.INVALID]
@@ -401,14 +419,17 @@ class Executor:
                 deliveries.renew(request.session)
 
     def _usage(self, batch: Batch, what: str) -> tuple[int, int] | tuple[int, int, str]:
-        """Return the figures of a refusal: of the quota if `what` is "space", else of leases."""
+        """Return the usage and the limit to show in an out-of-space error: in bytes of the quota if
+        `what` is "space", and otherwise in leases."""
         if what == "space":
             return self._handler.admission.figures().in_refusal()
         state = batch.space.state
         return len(state.leases.rows), state.limits.leases
 
     def on_rejected(self, link: Link, reason: str, leader: int, *, unknown: bool) -> None:
-        """Handle effects that were not appended, or whose outcome is unknown."""
+        """Handle a batch whose changes were not appended to the log, or whose outcome is unknown.
+        Its requests and the others queued for its shard are rejected, so that the gateways resend
+        them."""
         queue, batch = self._take_proposed(link)
         requests = [*batch.taken, *queue.take_all()]
         queue.forget(requests)
@@ -434,7 +455,8 @@ class Executor:
             self._handler.answer_frames([request.origin], [answer], are_writes=False)
 
     def _refuse(self, requests: Sequence[Request]) -> None:
-        """Send the gateways to the group that serves the shard."""
+        """Refuse requests for a shard that this group does not serve, which redirects their
+        gateways to the group that does."""
         origins = _origins(requests)
         self._handler.answer_frames(origins, [REFUSED] * len(origins), are_writes=False)
 

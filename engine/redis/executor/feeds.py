@@ -1,4 +1,5 @@
-"""Feeds of published messages, for which gateways with subscribers wait: see `requests`."""
+"""Leader's side of pub/sub delivery. Each gateway with subscribers long-polls the leader for
+published messages, with a `FEED` request (see `requests`)."""
 
 from __future__ import annotations
 
@@ -12,15 +13,16 @@ from engine.sansio import Link
 
 
 class Feeds:
-    """Requests of kind `FEED`, at most one for each gateway."""
+    """Pending long polls for published messages (`FEED` requests), at most one per gateway."""
 
     def __init__(self, published: PublishedMessages) -> None:
         self._published, self.subscribers = published, Subscribers()
         self.waiting: dict[Link, Request] = {}
 
     def add(self, request: Request, applied_index: int) -> bool:
-        """Set the answer of a gateway's poll for messages, and return True; or keep the request
-        until there are messages, and return False."""
+        """Handle a gateway's poll for published messages. If it can be answered now, set
+        `request.answer` and return True. Otherwise keep it until there are messages, and return
+        False."""
         earlier = self.waiting.pop(request.link, None)
         is_repeated = earlier is not None and earlier.number == request.number
         reported = int.from_bytes(request.scripts.get(REPORTED, b"")[:8])

@@ -1,4 +1,4 @@
-"""Figures of the databases, for INFO."""
+"""Key counts and data size of the Redis databases, for INFO."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from engine.redis.databases import DATABASES, key_prefix, key_ranges
 
 
 class Figures(Record):
-    """Bytes of the data, and for each database the numbers of its keys and of those that expire."""
+    """Statistics for INFO. `size` is the size of the data in bytes. `databases` has a pair for each
+    database: the number of keys, and the number of keys with an expiry."""
 
     size: int
     databases: Sequence[Sequence[int]]
 
 
 def database_figures(machines: Iterable[KvStateMachine]) -> Figures:
-    """Return the figures of some shards together."""
+    """Return the data size and the key counts of each database, summed over the shards in
+    `machines`."""
     size, databases = 0, [[0, 0] for _ in range(DATABASES)]
     for machine in machines:
         size, left = size + machine.info().bytes, len(machine.key_table.records)

@@ -1,5 +1,5 @@
-"""Frames of mode `EXECUTE`, which gateways send to the executor, and their answers. Grammar, in
-msgpack::
+"""Request frames (of mode `EXECUTE`) that gateways send to the executor at the leader, and their
+answers. Grammar, in msgpack::
 
     frame   = [number, kind, session, sequence, [task, …], {digest: script, note: bytes, …}]
     task    = [database, resp3, slot, [[word, …], …], watched]
@@ -8,35 +8,39 @@ msgpack::
     pops    = [[position of a result, database, [[word, …], …]], …]
     result  = reply | [reply, …] | key:{"key": key} | nil
 
-A task is atomic. Its result is an encoded reply; one for each command of a transaction; the key
-that shows to which shard a task without keys belongs; or nil if the task was not run, because the
-batch was full. The tasks after such a one were not run either. Scripts are called by their digest.
+A *task* is a single command, a transaction or a script, and is atomic. Scripts are called by their
+digest. The result of a task is one of these:
 
-Session, sequence and failures are those of `engine.kv.commands`. So a frame runs at most once, and
-a repeated one gets the same results. The kinds are:
+* an encoded reply, or for a transaction a list with one reply per command;
+* a key, if the task declared no keys and then used this one: it must be sent to that key's shard;
+* nil if the task was not run, because the batch was full. Later tasks were not run either.
 
-* `WRITES`: the results are recorded in the log, together with the effects.
-* `READS`, without a session: nothing is written.
-* `WAITS`: one blocking command, which is answered when it finds something. The gateway repeats the
-  frame as long as it waits, and gets PENDING, with the words to use from then on if they have
-  changed. It ends the wait by sending the same sequence as `TIMED_OUT`, or as `WRITES` without a
-  task. That uses up the sequence, so no late copy of the frame can take an element.
-* `FEED`: `sequence` is 1 + the index of a log entry, or 0 for the latest one. The answer is
-  [OK, [index, complete, [[channel, message], …], reported]] with the messages after that entry and
-  up to `index`. It waits until there are some, or until the frame is repeated. `reported`, which
-  0.3 does not send, is false if the leader lacks the report that the note `REPORTED` names.
+Sessions, sequence numbers and failures are those of `engine.kv.commands`. So a frame runs at most
+once, and a repeated one gets the same results. The kinds of frame are:
+
+* `WRITES`: the results are recorded in the log, together with the changes.
+* `READS` has no session, and writes nothing.
+* `WAITS` has one blocking command, and is answered when that finds something. The gateway repeats
+  the frame while it waits. It gets PENDING each time, with new arguments for the command if they
+  have changed. To end the wait, it sends the same sequence number as `TIMED_OUT`, or as `WRITES`
+  without a task. That uses up the number, so no late copy of the frame can pop an element.
+* `FEED` polls for published messages. `sequence` is 1 + the index of a log entry, or 0 for the
+  latest entry. The answer is [OK, [index, complete, [[channel, message], …], reported]], with the
+  messages after that entry and up to `index`. It is sent when there are messages, or when the
+  frame is repeated. `reported` is false if the leader lacks the report of subscriptions that the
+  note `REPORTED` names; release 0.3 does not send it.
 * `KILL` ends a slow script. The answer is [OK, [whether there was one]].
-* `SUBSCRIPTIONS` has [whether it is a pattern, name, subscribers] in place of each task: all that
-  the gateway has, from `sequence` 1 on, and then the changes. The answer is [OK, [whether the
-  leader has all reports up to this one]].
+* `SUBSCRIPTIONS` reports a gateway's subscribers. In place of each task it has [whether it is a
+  pattern, name, subscribers]. From `sequence` 1 on, the reports list all subscriptions, and then
+  only changes. The answer is [OK, [whether the leader has all reports up to this one]].
 * `FIGURES`: the answer is [OK, [bytes, [[keys, keys that expire], … of each database]]].
 
-Notes stand among the scripts, where 0.3 ignores them:
+*Notes* are optional fields. They are sent in the map of scripts, where release 0.3 ignores them:
 
 * `CONFIRMS`: the gateway will confirm the answer, so the executor lists its pops (`deliveries`).
-* `PASSED_ON`, in a frame without tasks, has a byte for each pop in the answer to the sequence
-  before. Those with 0, or without a byte, are undone. Without this note, a frame confirms all.
-* `REPORTED` is the sequence of the gateway's last `SUBSCRIPTIONS`, big-endian.
+* `PASSED_ON`, in a frame without tasks, has one byte for each pop in the session's previous
+  answer. A pop is undone if its byte is 0 or missing. A frame without this note confirms all.
+* `REPORTED` is the sequence number of the gateway's last `SUBSCRIPTIONS`, big-endian.
 * `COUNTS_SUBSCRIBERS`: a new leader rejects the frame until the gateways have had time to report.
 """
 
@@ -53,7 +57,7 @@ from engine.sansio import SECOND, Link, Nanos
 
 WRITES, READS, WAITS, TIMED_OUT, FEED, KILL, SUBSCRIPTIONS, FIGURES = range(8)
 PENDING = 126
-"""Result code of a frame that the executor has, and will answer later."""
+"""Result code by which the executor says that it has received a frame and will answer it later."""
 CONFIRMS, PASSED_ON, REPORTED = b"confirms", b"passed on", b"reported"
 COUNTS_SUBSCRIBERS = b"counts subscribers"
 ABANDONED_AFTER: Nanos = 3 * SECOND
@@ -76,7 +80,8 @@ def pack_request(
 
 
 class Request:
-    """A frame at the executor. Requests are run in the order of their `ticket`."""
+    """Request frame from a gateway, decoded, with its state at the executor. Requests run in the
+    order of `ticket`, which numbers them as they arrive."""
 
     __slots__ = (
         "answer", "awaited", "condition", "has_pops", "kind", "link", "names", "number",
@@ -94,13 +99,16 @@ class Request:
         self.link, self.renewed_at, self.ticket = link, now, 0
         self.answer, self.has_pops = b"", False
         self.awaited: int | None = None
-        """Kind of container for which it waits now."""
+        """Type of value, such as a list or a stream, for which this blocking request is waiting;
+        None if it is not waiting."""
         self.condition = b""
-        """Equal for waiters that all find nothing if one of them does; empty if unknown."""
+        """Identifies what a blocked request waits for. If one request finds nothing, the others
+        with the same condition need not be tried. Empty if unknown."""
         self.names: Words = ()
-        """Names of the keys for which it waits or has waited."""
+        """Keys on which this request is or was blocked, including their database prefix."""
         self.words: Words | None = None
-        """Words of a waiting command that the gateway has to use from now on."""
+        """New arguments of a blocked command, if they have changed, as when XREAD's `$` is replaced
+        by an ID. The gateway must use them when it repeats the request."""
 
     @property
     def origin(self) -> tuple[Link, bytes]:

@@ -1,9 +1,11 @@
-"""Requests to one shard, from their arrival at the leader until their answer.
+"""Queue of the Redis requests to one shard, from their arrival at the leader until their answer.
 
-One batch runs at a time, and one batch of writes is in the log while the next one collects. It runs
-when the leader builds an entry, and its effects come first in that entry, so that no other write
-breaks their guards. Only a batch that has to wait for a slow script lets other writes pass. If they
-change what it has read, it runs again and holds back the shard's writes until it is complete.
+One batch runs at a time. While one batch of writes is being committed, the requests for the next
+one accumulate. That batch runs when the leader builds its next log entry. Its changes come first in
+the entry, so that no other write can change the keys that it has read.
+
+Other writes overtake a batch only while it waits for a slow script. If they change a key that it
+has read, it runs again, and this time the shard's other writes are held back until it is complete.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ from engine.sansio import Link, Nanos
 
 
 class ShardQueue:
-    """Requests to one shard. `link` names their effects to the request handler."""
+    """Queue of the Redis requests to one shard. `link` is the sender under which the queue's
+    changes are submitted to the request handler, so that their result finds its way back."""
 
     def __init__(self, shard: int, link: Link) -> None:
         self.shard, self.link = shard, link
@@ -28,20 +31,26 @@ class ShardQueue:
         self.reads: deque[Request] = deque()
         """Reads that a read-index round has confirmed."""
         self.entry_ticket = 0
-        """Ticket of `Deadlines` while the reads wait for an entry that lets a key expire."""
+        """While the reads wait for a log entry that expires a key: the ticket that
+        `Deadlines.request_entry` has returned for that entry. Otherwise 0."""
         self.entry_requested_at: Nanos = -1
-        """Time of the last such request. A read that has arrived by then needs no further entry."""
+        """Time at which a log entry was last requested to expire a key. A read that arrived before
+        then does not wait for another one."""
         self.waiters = Waiters()
         self.running: Batch | None = None
         self.complete: Batch | None = None
-        """Batch of writes that waits for the next entry, or for that entry to be applied."""
+        """Batch of writes that has finished running, and waits to be put into a log entry or for
+        that entry to be applied."""
         self.is_proposed = False
         self.is_contested = False
-        """Set if the last batch has lost against another write."""
+        """True if the last batch has to run again, because another write changed a key that it had
+        read."""
         self.shortages: dict[str, Shortage] = {}
-        """See `TaskRunner`; for the batch after one that the store has refused."""
+        """Remaining room for "space" or "leases", after the store has refused a batch for lack of
+        it. When the batch runs again, only the commands that exceed this room fail."""
         self.held: list[tuple[Link, bytes]] = []
-        """Frames of other writes that wait for a contested batch."""
+        """Writes of native clients to this shard that are held back, so that a batch that had a
+        conflict can finish without another."""
         self._known: dict[tuple[bytes, int], Request] = {}
         """Unanswered writes by session and sequence."""
         self._tickets = 0
@@ -55,7 +64,8 @@ class ShardQueue:
 
     @property
     def holds_writes(self) -> bool:
-        """Return whether other writes to the shard have to wait."""
+        """Return whether other writes to the shard must be held back, because a batch is running
+        again after a conflict and has not been proposed yet."""
         is_unproposed = self.running is not None or (self.complete and not self.is_proposed)
         return self.is_contested and bool(is_unproposed)
 
@@ -86,7 +96,8 @@ class ShardQueue:
         return known
 
     def add_own(self, request: Request) -> None:
-        """Add a write of the leader, unless a gateway has sent one with its sequence."""
+        """Queue a request that the leader has created on behalf of a silent gateway, unless the
+        gateway has sent one with the same session and sequence number."""
         if (request.session, request.sequence) not in self._known:
             self.add(request)
 
@@ -96,8 +107,9 @@ class ShardQueue:
             self._known.pop((request.session, request.sequence), None)
 
     def repeat(self, batch: Batch) -> None:
-        """Queue the requests of a batch that had no effect again. The waiters look at their keys
-        again too, since they may have seen its changes."""
+        """Put the requests of a batch that was not applied back at the front of the queue. After a
+        batch of writes, the blocked commands are queued again too, since they may have seen its
+        changes."""
         batch.cancel()
         if batch.queue is self.reads:
             self.reads.extendleft(reversed(batch.taken))
@@ -106,7 +118,9 @@ class ShardQueue:
             self.writes.extendleft(reversed(earlier))
 
     def drop_abandoned(self, now: Nanos, link: Link | None = None) -> None:
-        """Remove the waiters of a gateway that is gone, whose elements would be lost."""
+        """Remove the blocking commands whose gateway is gone, since elements popped for them would
+        reach no client. A gateway counts as gone if it is the disconnected `link`, or has stopped
+        repeating its request."""
         for request in list(self._known.values()):
             is_gone = request.link == link or now - request.renewed_at > ABANDONED_AFTER
             if is_gone and request.awaited is not None:
@@ -117,7 +131,8 @@ class ShardQueue:
                 self.forget([request])
 
     def take_all(self) -> list[Request]:
-        """Give up all requests whose effects are not proposed, and return them."""
+        """Remove and return all requests, except those whose changes have already been proposed to
+        Raft."""
         proposed = set(self.complete.taken) if self.complete and self.is_proposed else set()
         requests = [one for one in self._known.values() if one not in proposed] + list(self.reads)
         if self.running is not None:

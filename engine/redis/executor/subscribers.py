@@ -1,5 +1,6 @@
-"""Numbers of subscribers in the whole store, as the gateways report them to the leader of each
-group: see `requests`. They are not replicated: a new leader gets them anew."""
+"""Numbers of pub/sub subscribers in the whole store. Each gateway reports its own to the leader of
+every group (see `requests`). The numbers are not replicated: after an election, the gateways report
+them again."""
 
 from __future__ import annotations
 
@@ -18,7 +19,8 @@ CHANNELS, PATTERNS = 0, 1
 
 
 class _Reported:
-    """Subscriptions of one gateway after its report `sequence`."""
+    """Subscriber counts that one gateway has reported. `sequence` is the number of its last
+    report."""
 
     def __init__(self, now: Nanos) -> None:
         self.sequence, self.renewed_at = 0, now
@@ -26,7 +28,7 @@ class _Reported:
 
 
 class Subscribers:
-    """Sums of the reports of all gateways."""
+    """Numbers of subscribers per channel and pattern, summed over the reports of all gateways."""
 
     def __init__(self) -> None:
         self._gateways: dict[Link, _Reported] = {}
@@ -34,7 +36,8 @@ class Subscribers:
         self._globs: dict[bytes, re.Pattern[bytes]] = {}
 
     def count(self, channel: bytes) -> int:
-        """Return the number of messages that are sent for one that is published."""
+        """Return the number of subscriptions that match a channel, by name or by pattern. This is
+        the reply to PUBLISH."""
         count, by_pattern = self._totals[CHANNELS].get(channel, 0), self._totals[PATTERNS]
         for pattern, glob in self._globs.items():
             if glob.fullmatch(channel):
@@ -46,7 +49,9 @@ class Subscribers:
         return describe_subscribers(args, *self._totals)
 
     def add_report(self, report: Request) -> bool:
-        """Take a frame of kind `SUBSCRIPTIONS`, and return whether all before it are here."""
+        """Apply a gateway's report of its subscriber counts, a `SUBSCRIPTIONS` request. Return
+        False if it is invalid or an earlier report is missing; the gateway must then report
+        everything again."""
         if report.sequence == 1:
             self.forget(report.link)
             self._gateways[report.link] = _Reported(report.renewed_at)
@@ -61,7 +66,8 @@ class Subscribers:
         return known.sequence == report.sequence
 
     def renew(self, link: Link, sequence: int, now: Nanos) -> bool:
-        """Note that a gateway lives, and return whether its reports up to `sequence` are here."""
+        """Record that a gateway is still alive, and return whether its reports up to number
+        `sequence` have been received."""
         known = self._gateways.get(link) or _Reported(now)
         known.renewed_at = now
         return known.sequence >= sequence

@@ -1,6 +1,7 @@
-"""Runs tasks (`requests`) on a keyspace: single commands, transactions and scripts.
+"""Execution of tasks on a keyspace. A task is a single Redis command, a MULTI transaction or a
+script (see `requests`).
 
-A task is a generator, which yields while it waits for the Lua process.
+Each task runs as a generator, which yields while it waits for the Lua process.
 """
 
 from __future__ import annotations
@@ -37,17 +38,19 @@ _NOT_IN_SCRIPTS = "ERR This Redis command is not allowed from script"
 
 
 class Shortage(Record):
-    """Bytes or leases that the store has room for, and the error for a task that needs more."""
+    """Remaining capacity of a nearly full store: `room` is the number of bytes or leases that still
+    fit, and `error` is the reply to a command that needs more."""
 
     room: int
     error: str
 
 
 class TaskRunner:
-    """Runs the tasks of a batch, one after the other.
+    """Runs the commands, transactions and scripts of a batch, one after the other.
 
-    `count_subscribers` gives the reply to PUBLISH, and `describe` that to PUBSUB.
-    `shortages` has an item "space" or "leases" if the store has refused a batch for that reason.
+    `count_subscribers` computes the reply to PUBLISH, and `describe` the reply to PUBSUB.
+    `shortages` has the remaining room for "space" or "leases" if the store has refused the previous
+    batch for lack of it.
     """
 
     def __init__(
@@ -62,13 +65,18 @@ class TaskRunner:
         self._count_subscribers, self._describe = count_subscribers, describe
         space.reply_room = TASK_BYTES_MAX
         self.size = 0
-        """Bytes of the replies and of what failed tasks have left among the guards."""
+        """Bytes that this batch's log entry needs in addition to its changes: the replies, and the
+        revision checks that failed tasks leave behind."""
 
     def run(
         self, task: Task, scripts: Scripts, kind: int, awaited: Args = ()
     ) -> Generator[None, None, Result]:
-        """Run a task of a frame of this kind, which has waited for the names `awaited`. Raises
-        WouldBlockError if that kind may wait."""
+        """Run one command, transaction or script, and return its result. Yields while it waits for
+        the Lua process.
+
+        `kind` is the kind of the request frame, and `awaited` are the keys on which the command was
+        blocked, if any. Raises WouldBlockError if `kind` is `WAITS` and the command finds nothing.
+        """
         space, self.space.awaited = self.space, awaited
         savepoint, size = space.savepoint(), space.size
         before = space.growth() if self._shortages else (0, 0)
@@ -129,7 +137,8 @@ class TaskRunner:
     def _run_other(
         self, command: Command, args: Args, scripts: Scripts, resp3: bool
     ) -> Generator[None, None, Reply]:
-        """Run a command that is no function of the keyspace alone."""
+        """Run a command that has no `run` function in the command table: WATCH, a script, or a
+        command such as PUBLISH or SELECT."""
         space = self.space
         if command.name == "watch":
             return [space.revision_of(key) for key in args[1:]]

@@ -1,7 +1,9 @@
 """Blocking commands that wait for keys of one shard, in the order of their arrival.
 
-A push and the pop that it wakes are one log entry. A client whose last blocking command got an
-element first tries like an ordinary write, and takes its place in line one log entry later.
+A push and the blocked pop that it wakes are committed in the same log entry.
+
+If a client's previous blocking command got an element, its next one is first tried as an ordinary
+write. If that finds nothing, it joins the waiting line one log entry later.
 """
 
 from __future__ import annotations
@@ -13,7 +15,8 @@ from engine.redis.executor.requests import Request
 
 
 class Waiters:
-    """`ready` has the names of keys whose waiters may find something now."""
+    """Blocked requests of one shard, by the keys that they wait for. `ready` has the keys that were
+    written since, whose requests should be tried again."""
 
     def __init__(self) -> None:
         self._by_name: dict[bytes, dict[Request, None]] = {}
@@ -23,7 +26,7 @@ class Waiters:
         return bool(self._by_name)
 
     def add(self, request: Request, kind: int) -> None:
-        """Let a request wait until one of its `names` holds a container of a kind."""
+        """Block a request until one of the keys in `request.names` holds a value of type `kind`."""
         request.awaited = kind
         for name in request.names:
             self._by_name.setdefault(name, {})[request] = None

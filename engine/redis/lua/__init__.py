@@ -1,2 +1,5 @@
-"""Lua scripts: `process` sends `jobs` to the child process `worker`, where `sandbox` runs them with
-the globals of `sandbox.lua`."""
+"""Execution of Lua scripts in a child process.
+
+`process` is the replica's side, and exchanges the messages of `protocol` with the child, `worker`.
+In the child, `sandbox` runs the scripts with the globals that `sandbox.lua` defines.
+"""

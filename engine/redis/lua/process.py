@@ -1,8 +1,9 @@
 """The replica's side of the child process that runs Lua scripts (`worker`).
 
-The process starts with the first script and runs one at a time. Most of its commands are a round
-trip, which takes less time than an iteration of the replica's loop. So the loop waits for the
-process, but only briefly: a script that takes longer goes on in later iterations.
+The process starts with the first script, and runs one script at a time. Most `redis.call`s of a
+script are a round trip to the replica, which is quicker than an iteration of the replica's event
+loop. So the loop waits for the process, but only briefly: a script that takes longer continues in
+later iterations.
 """
 
 from __future__ import annotations
@@ -29,13 +30,16 @@ if TYPE_CHECKING:
     import subprocess
 
 TIMEOUT: Nanos = 30 * SECOND
-"""Wall-clock limit of a script, for a process that gets no CPU time."""
+"""Wall-clock time limit of a script. It matters only if the Lua process gets too little CPU time to
+reach its CPU limit."""
 KILLABLE_AFTER: Nanos = SECOND // 10
-"""Duration of a script before which SCRIPT KILL does nothing, so that it spares short ones."""
+"""Time for which a script must have run before SCRIPT KILL ends it. This keeps SCRIPT KILL from
+hitting a short script by accident."""
 PATIENCE_MS = 5
-"""Longest wait for one message, before the loop goes on."""
+"""Longest time, in milliseconds, for which the event loop blocks to wait for one message from the
+Lua process."""
 POLL_INTERVAL: Nanos = SECOND // 1000
-"""Time after which a caller should look again whether its script `can_continue`."""
+"""Interval at which a caller that waits for a script should check `LuaProcess.can_continue`."""
 TEXT_BYTES_MAX = 16 << 20
 WORKER = "engine.redis.lua.worker"
 INHERITED_VARIABLES = ("PYTHON", "HOME", "LD_LIBRARY_PATH")
@@ -50,19 +54,21 @@ CRASHED = "ERR the Lua process has failed (see the replica's log); nothing was e
 _pack = msgpack.Packer().pack
 
 Serve = Callable[[Sequence[bytes], bool, bool], bytes]
-"""Returns the encoded reply to a command of a script. Arguments: its words, whether the script has
-chosen RESP3, and whether it may only read."""
+"""Function that runs one `redis.call` of a script and returns the encoded reply. Its arguments are
+the command's words, whether the script has chosen RESP3, and whether the script is read-only."""
 
 
 def _serve_assumed(serve: Serve, commands: list[Sequence[bytes]]) -> bool:
-    """Run commands as long as they reply OK, and return whether all have."""
+    """Run the commands for which a script did not wait, because it assumed that they would reply
+    OK. Stop at the first other reply, and return whether all replied OK."""
     while commands and serve(commands[0], False, False) == ENCODED_OK:
         del commands[0]
     return not commands
 
 
 class _Child:
-    """A started process and its pipes, which cost less than a socket. Raises OSError."""
+    """Running Lua process, connected by pipes, which are cheaper than a socket. The constructor
+    starts it, and raises OSError if that fails."""
 
     def __init__(self) -> None:
         import subprocess
@@ -87,10 +93,11 @@ class _Child:
             self._descriptors = ours.pop_all()
         self.pipe = MessagePipe(own_input, output)
         self.has_turn = False
-        """Set from a message to the process until its next one has arrived."""
+        """True while the replica waits for the Lua process: a message was sent to it, and its next
+        message has not arrived yet."""
         self.digests: set[bytes] = set()
         self.text_bytes = 0
-        """Size of the scripts that the process has."""
+        """Approximate total size of the script texts that the Lua process has cached."""
 
     def send(self, message: bytes) -> None:
         self.has_turn = True
@@ -109,10 +116,11 @@ class LuaProcess:
         self._child: _Child | None = None
         self.is_busy = False
         self.wait_until: Nanos = 0
-        """Time at which `run` yields at the latest; the caller sets it before each step."""
+        """Time at which `run` stops waiting for the Lua process and yields to the event loop. The
+        caller sets it before each step of `run`."""
         self._started_at: Nanos = 0
         self._error = ""
-        """Why the process was killed."""
+        """Error reply that says why the replica has killed the Lua process; "" if it has not."""
         self._has_lupa = False
         self.counts = {"lua_starts": 0, "lua_failures": 0}
 
@@ -140,8 +148,12 @@ class LuaProcess:
     def run(
         self, call: LuaCall, serve: Serve, undo: Callable[[], None]
     ) -> Generator[None, None, EncodedReply]:
-        """Run a script and return its reply; yield while it takes too long. `undo` takes back its
-        commands, before it runs again. Raises AbortError. The generator may be closed."""
+        """Run a script and return its reply. This generator yields whenever the event loop should
+        continue meanwhile, and may be closed to abandon the script.
+
+        `serve` runs the script's commands. `undo` reverts them if the script has to be run again.
+        Raises AbortError.
+        """
         self.require_lupa()
         while self.is_busy:
             yield
@@ -170,7 +182,8 @@ class LuaProcess:
             self.is_busy = False
 
     def kill_script(self) -> bool:
-        """End a script that runs for long, and return whether there was one."""
+        """Kill the current script if it has been running for at least `KILLABLE_AFTER`, and return
+        whether one was killed."""
         is_slow = self.is_busy and monotonic_ns() >= self._started_at + KILLABLE_AFTER
         if not is_slow or self._child is None or not self._child.digests:
             return False
@@ -184,8 +197,9 @@ class LuaProcess:
             self._child = None
 
     def _idle_child(self) -> Generator[None, None, _Child]:
-        """Return a process that waits for a message. That of a script that was given up may still
-        be busy, or may have ended. Raises OSError."""
+        """Return a Lua process that is ready for a new script, starting one if necessary. If the
+        previous script was abandoned, first wait for its process to respond, and replace the
+        process if it has ended. Raises OSError."""
         child = self._child
         try:
             if child is not None and child.has_turn:
@@ -213,8 +227,8 @@ class LuaProcess:
         return START + packed
 
     def _receive(self, child: _Child, patience_ms: int) -> Any:
-        """Return the next message of the process, or None if the loop has to go on first. Raises
-        OSError."""
+        """Return the next message from the Lua process, waiting up to `patience_ms` for it. Return
+        None if none has arrived, or if `wait_until` has passed. Raises OSError."""
         now: Nanos = monotonic_ns()
         if now >= self._started_at + TIMEOUT:
             self._error = TIMED_OUT
@@ -232,8 +246,9 @@ class LuaProcess:
                 return message
 
     def _reap(self, problem: OSError) -> Generator[None, None, str]:
-        """Wait until the process has ended, since only its exit code shows the time limit, and
-        return the error for its script."""
+        """Kill the failed Lua process, wait for it to exit, and return the error reply for its
+        script. The wait is needed because only the exit code shows whether the script exceeded its
+        CPU limit."""
         if self._child is None:
             log_warning(f"script failed: the Lua process cannot be started: {problem.strerror}")
             return CRASHED

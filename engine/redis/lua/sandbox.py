@@ -1,4 +1,5 @@
-"""A Lua 5.1 interpreter for scripts: Python's side of `sandbox.lua`, which has their globals.
+"""Sandboxed Lua 5.1 interpreter for Redis scripts. This is the Python side; `sandbox.lua` defines
+the globals that scripts can use.
 
 Only the Lua process imports this module.
 """
@@ -26,7 +27,8 @@ REPLY_DEPTH_MAX = 100
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
 """Limits of `redis.log` in one run of a script."""
 ASSUMED_MAX, ASSUMED_BYTES_MAX = 16, 4096
-"""Number of commands whose replies are assumed before the next round trip, and the size of each."""
+"""Limits on the commands, such as SET, for which a script assumes the reply OK instead of waiting:
+their number before the next round trip to the replica, and the size of each in bytes."""
 ALWAYS_OK = {b"hmset", b"ltrim", b"mset", b"psetex", b"setex"}
 SHEBANG_FLAGS = {
     b"no-writes",
@@ -45,7 +47,7 @@ ABORT_REASONS = {
 
 
 class ScriptAbortedError(Exception):
-    """The transaction of a script must have no effect, and gets this error."""
+    """Aborts a script: all changes of its transaction are undone, and this error is the reply."""
 
 
 class Sandbox:
@@ -56,7 +58,8 @@ class Sandbox:
         self._ask = ask
         self._sources = [_read_source(name) for name in ("sandbox", "cjson", "bit", "cmsgpack")]
         self.assumed: list[tuple[bytes, ...]] = []
-        """Commands that have to be sent with the next message."""
+        """Commands for which the script has assumed the reply OK without waiting. They are sent to
+        the replica with the next message."""
         self._read_only = self._may_assume = False
         self._log_lines_left = 0
         self._interruption: Exception | None = None
@@ -118,8 +121,9 @@ class Sandbox:
         return compiled
 
     def _call(self, function: Any, call: LuaCall, seed: int, *, trace: bool) -> bytes | None:
-        """Run a script once. Returns None if it has failed in a tail call, whose line is known
-        only with `trace`."""
+        """Run a script once and return its encoded reply. Return None if it has failed in a tail
+        call: the error's line number is then unknown, and the script must be run again with
+        `trace`."""
         table, keys_end = self._runtime.table_from, 1 + int(call.words[0])
         keys, argv = table(call.words[1:keys_end]), table(call.words[keys_end:])
         self._interruption = None
@@ -136,10 +140,12 @@ class Sandbox:
     def _on_request(
         self, kind: bytes, first: Any, *words: Any
     ) -> bytes | tuple[bytes, bool] | None:
-        """Return the response to a request; None ends the script.
+        """Handle a request from the running script, such as `redis.call`, and return the response.
+        Returning None aborts the script.
 
-        lupa hangs if Lua's memory runs out while it converts the response. Where that may happen,
-        there is no limit until Lua calls `_limit_memory`, which a second result tells it to.
+        lupa hangs if Lua runs out of memory while it converts the response. When that could happen,
+        the memory limit is lifted, and a second return value tells Lua to restore it by calling
+        `_limit_memory`.
         """
         try:
             if kind != b"call":

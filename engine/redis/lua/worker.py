@@ -1,9 +1,9 @@
 """The child process that runs Lua scripts: `python -m engine.redis.lua.worker PARENT OUTPUT`.
 
-It receives scripts on its stdin, and sends their commands to the descriptor OUTPUT (`protocol`). It
-has no access to the store, so it can be killed at any moment without an effect. The kernel does so
-when a script exceeds its CPU time: some functions of Lua's library, such as `string.find`, cannot
-be interrupted otherwise.
+It receives scripts on its stdin, and writes their commands to the file descriptor OUTPUT (see
+`protocol`). It has no access to the store, so it can safely be killed at any moment. The operating
+system kills it when a script exceeds its CPU time, since some functions of Lua's library, such as
+`string.find`, cannot be interrupted in any other way.
 """
 
 from __future__ import annotations
@@ -23,18 +23,21 @@ from engine.runtime.child_setup import become_child
 from engine.runtime.system import limit_memory
 
 ADDRESS_SPACE_MAX = 1 << 30
-"""Limit of the whole process, which also holds the values that scripts read and write."""
+"""Limit on the address space of the whole Lua process. Besides Lua's own memory, it has to hold the
+values that scripts read and write."""
 
 
 class _ReplacedError(Exception):
-    """The replica has given up the running script. `message` starts the next one."""
+    """Raised when the replica abandons the running script by sending a new one. `message` is the
+    message that starts the new script."""
 
     def __init__(self, message: bytes) -> None:
         self.message = message
 
 
 def _run_script(sandbox: Sandbox, texts: dict[bytes, bytes], message: bytes) -> tuple[object, ...]:
-    """Run a script, and return its last message."""
+    """Run the script that a start message describes, and return the final message for the replica:
+    `DONE` with the reply, or `ABORT` with an error."""
     name, digest, text, resp3, words, forgets, may_assume = msgpack.unpackb(message[1:])
     if forgets:
         texts.clear()

@@ -39,21 +39,25 @@ OUTPUT_SOFT_LIMIT = 1 << 18
 OUTPUT_HARD_LIMIT = 64 << 20
 """Bytes of unsent replies after which the connection is closed."""
 BUFFERS_MAX = 512 << 20
-"""Limit of all buffers together; a connection whose buffers exceed it is closed."""
+"""Limit on the total size of all connections' buffers. While it is exceeded, a connection with
+large buffers is closed when they are next counted."""
 BULK_MAX = 16 << 20
 """Maximum bytes of an argument. The store has lower limits of its own."""
 SEND_BYTES = 1 << 18
 LAST_INPUT_BYTES = 48
-"""Enough for the names of a command and its subcommand."""
+"""Number of bytes of a client's latest input that are kept for CLIENT LIST: enough for the names of
+a command and its subcommand."""
 KEEPALIVE_IDLE = 15
 KEEPALIVE = keepalive_options(KEEPALIVE_IDLE, interval=5, count=3)
-"""TCP keepalive, in seconds: a waiting client whose host is dead leaves the line after 30."""
+"""Socket options for TCP keepalive. They detect a dead client host after 30 seconds, so that its
+blocking command stops waiting for elements."""
 USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
 RESERVED_DESCRIPTORS = 200
 """File descriptors that are left to the replica itself."""
 _TCP_INFO, _ESTABLISHED = struct.Struct("B51xI"), 1
-"""State of a connection, and the milliseconds since its last data has arrived."""
+"""Layout of two fields of the socket option `TCP_INFO`: the connection's state, and the
+milliseconds since data last arrived. `_ESTABLISHED` is the state of an open connection."""
 _ANNOUNCED = re.compile(
     r"(?P<host>\w[\w.-]{0,252}|\[[0-9a-fA-F:.]+\])(:(?P<port>\d{1,5}))?", re.ASCII
 )
@@ -79,28 +83,32 @@ class Client:
         self.auth_failures = 0
         """Number of wrong passwords."""
         self.busy = False
-        """A command that is not on the fast path is being executed."""
+        """True while a command that is not on the compiled fast path is being executed. Further
+        commands of the connection wait for it."""
         self.pipeline: Pipeline | None = None
         """Commands for the executor that are being collected or executed."""
         self.deferred: list[bytes] | None = None
-        """Next command, which has to wait for the pipeline."""
+        """Command that was postponed until the connection's earlier commands are answered."""
         self.was_served = False
-        """The last blocking command has got something, so the next one may not have to wait."""
+        """True if the client's last blocking command returned elements. Its next one is then first
+        tried without blocking, since it will probably find something too."""
         self.database = 0
         self.subscriptions: tuple[dict[bytes, None], dict[bytes, None]] = {}, {}
-        """Channels and patterns."""
+        """The channels and the patterns that the client is subscribed to, as two ordered sets."""
         self.holds: Int64 = 0
-        """Number of subscription changes that the leaders do not count yet. The output waits for
-        them, so that a PUBLISH after their confirmation has the right count."""
+        """Number of this client's subscription changes that the group leaders have not recorded
+        yet. Its replies are held back until this is 0, so that a PUBLISH that follows the
+        confirmation counts this subscriber correctly."""
         self.close_after_reply = False
         """The connection is no longer read from, and is closed once all replies are sent."""
         self.postponed_batch: CommandBatch | None = None
         """Fast-path commands whose responses did not fit one frame: requested again once the client
         has read more replies."""
         self.discard_input = False
-        """Commands that were received but not yet executed are dropped."""
+        """True if commands that were received but not yet executed are to be dropped, because the
+        connection is closing."""
         self.is_new = True
-        """No command was received yet."""
+        """True until the first command has been received on this connection."""
         self.sent_bytes: Int64 = 0
         """Bytes of replies that were written to the socket."""
         self.epoll_mask: Int64 = select.POLLIN
@@ -112,11 +120,11 @@ class Client:
         self.queue: list[tuple[Command, Sequence[bytes]]] | None = None
         """Commands queued since MULTI; None outside of a transaction."""
         self.queue_failed = False
-        """A command was refused while being queued, so EXEC will fail."""
+        """True if a command was refused after MULTI, so that EXEC will fail."""
         self.queued_bytes, self.queued_keys = 0, list[bytes]()
         self.queued_scripts: dict[bytes, bytes] = {}
         self.watched: dict[tuple[int, bytes], int] = {}
-        """Revisions by database and key."""
+        """Keys under WATCH, as (database, key), each with its revision at the time of the WATCH."""
 
     @property
     def subscription_count(self) -> int:
@@ -127,8 +135,9 @@ class Client:
         return self.stream.closed
 
     def has_left(self, silent_ms: Int64) -> bool:
-        """Return whether the client has closed its end, and has sent nothing for this long. The
-        kernel knows that before the input is read."""
+        """Return whether the client has closed its end of the connection, and has sent nothing for
+        `silent_ms` milliseconds. This asks the operating system, which knows of the close before
+        the remaining input has been read."""
         if not TCP_INFO:
             return self.close_after_reply and not silent_ms
         info: bytes = self.socket.getsockopt(socket.IPPROTO_TCP, TCP_INFO, _TCP_INFO.size)
@@ -315,7 +324,8 @@ class RespListener:
         return len(data)
 
     def count_buffers(self, client: Client) -> None:
-        """Take note of the memory of a connection, and close it if all have too much."""
+        """Update the total buffer size with this connection's current buffers. Close the connection
+        if the total exceeds `BUFFERS_MAX` and its own buffers are large."""
         if client.stream.closed:
             return
         size: Int64 = client.stream.memory_bytes
@@ -325,7 +335,8 @@ class RespListener:
             self.drop(client)
 
     def mark_writable(self, client: Client) -> None:
-        """Schedule the connection for `flush`: it has replies, or can continue."""
+        """Schedule a connection for the next `flush`, because it has replies to send or can
+        continue with its commands."""
         self._pending_writes[client] = None
 
     def flush(self) -> None:
@@ -375,7 +386,8 @@ class RespListener:
             self._epoll.modify(client.socket.fileno(), mask)
 
     def drop(self, client: Client, *, graceful: bool = False) -> None:
-        """Close the connection at once. `graceful` if it ended normally."""
+        """Close a connection at once. Set `graceful` if it ended normally, so that it is not
+        counted as dropped."""
         if client.stream.closed:
             return
         client.stream.closed = True
@@ -423,8 +435,8 @@ def parse_announced(text: str) -> tuple[str, int]:
 
 
 def is_unspecified(host: str) -> bool:
-    """Return whether this stands for all addresses of the machine, so that no client can connect to
-    it."""
+    """Return whether `host` is a wildcard address such as 0.0.0.0, which a server can listen at but
+    a client cannot connect to."""
     return ipaddress.ip_address(host).is_unspecified
 
 

@@ -26,7 +26,8 @@ HANDSHAKES_MAX = 256
 """Maximum number of handshakes in progress; beyond it, the oldest is aborted. Regular ones take
 milliseconds."""
 HANDSHAKE_STEPS_PER_LOOP = 4
-"""Handshake steps in one loop iteration."""
+"""Maximal number of TLS handshake steps in one iteration of the event loop, so that handshakes do
+not starve commands."""
 RECORD_BYTES_MAX = 1 << 14
 """Maximum plaintext bytes of a TLS record. A read of this size returns a whole record, so no
 decrypted data is left in the SSL object, where epoll cannot see it."""
@@ -35,8 +36,8 @@ HANDSHAKE_FIRST_BYTE = b"\x16"
 
 
 class TlsSocket(ssl.SSLSocket):
-    """A TLS socket that raises BlockingIOError like a plain one. `peer_closed`: the peer has ended
-    the connection."""
+    """TLS socket that raises BlockingIOError when it is not ready, like a plain non-blocking
+    socket. `peer_closed` is set once the peer has ended the connection."""
 
     peer_closed = False
 

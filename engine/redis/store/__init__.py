@@ -1,12 +1,13 @@
-"""The gateway's access to the store, plain or sharded: `store_access`. From the bottom up:
+"""The gateway's access to the store, sharded or not. `store_access` is the entry point. From the
+bottom up:
 
-* `forwarder` sends each `in_flight_frame` to the leader that serves its shard until it is answered,
-  over `group_connections`;
-* `store_part` sends native requests to one shard: those of plain commands (`request_buffers`,
-  `divided_batch`), and those that list keys;
-* `task_sender` sends the `jobs` of other commands to the executor of a shard, with the frames of
-  `task_frames` and the `task_sessions`; `divided_command` makes several jobs of one command;
-* `fallback` runs jobs here, while a group is below the format level of the executor;
-* `message_feeds` follows the published messages of all groups, which get
-  `subscriber_reports`.
+* `forwarder` sends each request frame (`in_flight_frame`) to the leader of its shard, and resends
+  it until it is answered. It uses the connections of `group_connections`.
+* `store_part` sends native requests to one shard: those of fast-path commands such as GET and SET
+  (`request_buffers`, `divided_batch`), and those that list keys.
+* `task_sender` sends all other commands, as `jobs`, to the executor at a shard's leader. It uses
+  `task_frames` and `task_sessions`. `divided_command` splits a command into several jobs.
+* `fallback` runs jobs in the gateway, while a group's format level is too low for the executor.
+* `message_feeds` fetches published messages from all groups, and `subscriber_reports` sends them
+  this gateway's subscriber counts.
 """

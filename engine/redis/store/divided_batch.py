@@ -1,9 +1,9 @@
-"""Plain commands, divided among the shards of their keys.
+"""Distribution of fast-path commands, such as GET and SET, among the shards of their keys.
 
-`engine.kernels.resp` puts the plain commands of a client into a `CommandBatch`, without looking at
+`engine.kernels.resp` puts a client's fast-path commands into a `CommandBatch`, without looking at
 the keys. Here each request of the batch goes to its shard, together with the requests of other
-clients to the same shard. Once a batch has all responses, it gets them in the original order and
-writes the replies, whether or not other clients still wait.
+clients to the same shard. Once all responses to a batch have arrived, they are put back into the
+original order and the replies are written, even if other clients are still waiting.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from engine.redis.replies import OUTAGES, CommandError, pack_error_reply
 from engine.redis.store.request_buffers import FRAME_BYTES, FRAME_REQUESTS_MAX
 
 RESPONSE_BYTES_MAX = 8 << 20
-"""Bytes of responses to a batch after which the others are discarded. They are requested again once
-the client has read these replies."""
+"""Limit on the total size of the responses to one client's batch of reads. Responses beyond it are
+discarded, and requested again once the client has read the earlier replies."""
 TRUNCATED: bytes = msgpack.packb((TOO_LARGE, "answer"))
 
 SubmitToShard = Callable[[int, int, ResponseReceiver, list[bytes]], None]
@@ -31,8 +31,8 @@ the responses, and the packed requests."""
 
 
 class DividedBatch:
-    """Responses to a batch, of which `missing` have not arrived yet. `error` is one of `OUTAGES` if
-    a shard has not answered."""
+    """Responses to one client's batch of commands, collected from several shards. `missing` is the
+    number that have not arrived yet. `error` is one of `OUTAGES` if a shard has not answered."""
 
     __slots__ = ("_batch", "error", "missing", "responses")
 
@@ -50,7 +50,8 @@ class DividedBatch:
 
 
 def _truncate(responses: list[bytes]) -> None:
-    """Discard the responses that exceed the limit, but not the first one."""
+    """Replace the responses beyond `RESPONSE_BYTES_MAX` by a marker, so that they are requested
+    again later. The first response is always kept."""
     size = 0
     for position, response in enumerate(responses):
         size += len(response)
@@ -60,15 +61,16 @@ def _truncate(responses: list[bytes]) -> None:
 
 
 class DividedBatches:
-    """Plain requests that are not sent yet. `find_shard` returns the shard of a key, or the error
-    that is the reply."""
+    """Unsent fast-path requests of all clients, sorted by shard. `find_shard` returns the shard of
+    a key, or the error to reply with, such as MOVED."""
 
     def __init__(self, find_shard: Callable[[bytes], int | CommandError]) -> None:
         self._find_shard = find_shard
         self._unsent: dict[tuple[int, int], _ShardRequests] = {}
         """Requests by shard and mode."""
         self._full: list[tuple[tuple[int, int], _ShardRequests]] = []
-        """Requests that fill a frame."""
+        """Groups of requests that already fill a frame and wait to be sent, each with its shard and
+        mode."""
         self._answered: list[DividedBatch] = []
 
     @property
@@ -77,7 +79,7 @@ class DividedBatches:
         return bool(self._unsent or self._full or self._answered)
 
     def add(self, batch: CommandBatch) -> None:
-        """Add the plain commands of a client."""
+        """Sort a client's batch of fast-path commands into the unsent requests of their shards."""
         divided, mode, unsent = DividedBatch(batch), batch.mode, self._unsent
         _, *requests = msgpack.unpackb(batch.frame(), use_list=False)
         if mode == WRITE:  # without the session and the sequence number
@@ -113,7 +115,8 @@ class DividedBatches:
 
 
 class _ShardRequests:
-    """Requests of several batches to one shard, and the receiver of the responses."""
+    """Requests of several clients that go to one shard in one frame. It also receives the
+    responses, and passes each to the batch of its client."""
 
     __slots__ = ("_answered", "_places", "_received", "_size", "packed")
 
@@ -143,7 +146,8 @@ class _ShardRequests:
             self._answered.append(batch)
 
     def on_error(self, reply: bytes) -> None:
-        """Handle the failure of all requests, which is reported once or for each of them."""
+        """Answer all remaining requests with an error reply. Further calls for the same frame do
+        nothing."""
         response = pack_error_reply(reply[1:-2].decode())
         while self._received < len(self._places):
             if reply in OUTAGES:

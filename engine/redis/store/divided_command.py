@@ -1,6 +1,9 @@
-"""Commands on many keys that are run in parts, so that the whole is not atomic: those whose keys
-are in several slots or too many for one log entry, and an MGET whose reply is too long for one
-frame."""
+"""Splitting of multi-key commands such as MGET and DEL into parts that run separately, so that the
+command as a whole is not atomic.
+
+A command is split if its keys are in several shards or are too many for one log entry, or if it is
+an MGET whose reply is too long for one frame.
+"""
 
 from __future__ import annotations
 
@@ -22,24 +25,28 @@ from engine.redis.replies import (
 from engine.redis.store.jobs import Job, Pipeline, Slot
 
 DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
-"""Names of the commands that can be divided. Their arguments are all keys."""
+"""Names of the commands that can be split into several commands with fewer keys. All their
+arguments are keys."""
 SHORT_MGET_KEYS = 8
 """Number of keys whose values are certain to fit one frame, within the default limits."""
 WHOLE_BYTES_MAX = 3 << 20
-"""Size of up to `KEYS_MAX` keys whose deletion is certain to fit one log entry."""
+"""Total size of its keys up to which a command need not be split. Deleting up to `KEYS_MAX` keys of
+this total size is certain to fit into one log entry."""
 PART_KEYS = 4096
 PARTLY_DELETED = encode_error("UNKNOWN some of the keys may have been deleted; repeat the command")
 _TOO_LONG = encode_error(TASK_REPLY_TOO_LONG)
 
 
 def is_too_long(keys: Sequence[bytes]) -> bool:
-    """Return whether a command needs several parts even if its keys are in one shard."""
+    """Return whether a command has so many keys, or such long ones, that it must be split even if
+    they are all in one shard."""
     return len(keys) > KEYS_MAX or sum(map(len, keys)) > WHOLE_BYTES_MAX
 
 
 def check_long_command(args: Sequence[bytes], size: int, limit: int) -> None:
-    """Raise CommandError for a command of `size` bytes, above the usual limit, unless it can be
-    divided. Such a one may name as many keys as KEYS returns."""
+    """Check a command whose `size` exceeds the usual `limit`, and raise CommandError unless it can
+    be split into parts. A command that can be split may be as large as a reply to KEYS, so that all
+    returned keys can be passed to DEL."""
     if args[0].lower().decode("latin-1") in DIVISIBLE and max(map(len, args)) < WHOLE_BYTES_MAX:
         limit = REPLY_BYTES_MAX
     if size > limit:
@@ -47,8 +54,8 @@ def check_long_command(args: Sequence[bytes], size: int, limit: int) -> None:
 
 
 class DividedCommand(Slot):
-    """Adds the jobs of a command of `DIVISIBLE` to a pipeline, and combines their results.
-    `find_shard` returns the shard of a key."""
+    """Multi-key command (one of `DIVISIBLE`) that runs as several jobs. It adds the jobs to a
+    pipeline, and combines their results into one reply. `find_shard` returns the shard of a key."""
 
     def __init__(
         self, pipeline: Pipeline, task: Task, is_write: bool, find_shard: Callable[[bytes], int]
@@ -59,8 +66,9 @@ class DividedCommand(Slot):
         self._is_mget = self._name.lower() == b"mget"
         self._values, self._total, self._error = [b""] * len(self._keys), 0, b""
         self._later: list[tuple[int, Sequence[int]]] = []
-        """Parts that wait, so that other clients get their turn, and no more is read than the reply
-        may have."""
+        """Parts of the command that have not been started, as (shard, positions of the keys). They
+        run one at a time, so that other clients get their turn, and reading stops once the reply is
+        too long."""
         positions: dict[int, list[int]] = {}
         for position, key in enumerate(self._keys):
             positions.setdefault(find_shard(key), []).append(position)

@@ -1,8 +1,9 @@
-"""Runs tasks at the gateway, for a group that is below the format level of the executor: during an
-upgrade from 0.2, whose replicas know neither effects nor containers.
+"""Execution of Redis commands in the gateway, for a group whose format level is too low for the
+executor at the leader. This happens during an upgrade from release 0.2, whose replicas can store
+only strings and cannot apply the executor's log entries.
 
-It reads the keys, runs the tasks on a copy of them, and writes the result as a transaction that
-succeeds only if they are unchanged. Otherwise it starts again.
+The gateway reads the keys, runs the commands on a copy of them, and writes the result in a
+transaction that succeeds only if the keys are unchanged. Otherwise it starts again.
 """
 
 from __future__ import annotations
@@ -40,27 +41,35 @@ from engine.redis.store.store_part import StorePart
 from engine.sansio import NEVER, SECOND, Nanos
 
 SHARED_TIME: Nanos = SECOND // 4
-"""Time of conflicts after which the first task goes on alone."""
+"""Time for which several commands are retried together after conflicts with other writers. After
+it, only the first one is retried, since it conflicts less often alone."""
 _FIRST_LEASE = (2 + int.from_bytes(os.urandom(8)) % ((ALL_SHARDS_LEASE >> 30) - 2)) << 30
 _LEASE_IDS = range(_FIRST_LEASE, _FIRST_LEASE - (1 << 30), -64)
-"""IDs of this process's leases. The store chooses the ID after the greatest that it has seen, so
-these descend, with gaps in case the first frames overtake each other."""
+"""IDs for the leases that this process grants. They descend, because the store gives its own next
+lease the ID after the greatest that it has seen. The gaps between them allow for the first frames
+arriving out of order."""
 
 _Call = tuple[int, Sequence[commands.Command]] | None
-"""Requests to the store with their mode, or None to wait for the Lua process."""
+"""What the steps of a `Fallback` yield: (`READ` or `WRITE`, requests) to call the store, or None to
+wait for the Lua process."""
 
 
 class _FailedError(Exception):
-    """The tasks cannot be completed together. They get `result` if it `is_final`, or if there is
-    only one."""
+    """Raised when the commands of a `Fallback` cannot be completed together. If `is_final` is set
+    or there is only one command, `result` is the reply. Otherwise the first command is retried
+    alone."""
 
     def __init__(self, result: bytes | None, *, is_final: bool = False) -> None:
         self.result, self.is_final = result, is_final
 
 
 class Fallback:
-    """Runs some of the first `tasks`; `on_done` gets None for the others. It is a
-    `engine.redis.store.forwarder.Sender`."""
+    """Runs commands in the gateway, for a group whose format level is too low for the executor.
+
+    It runs the first of `tasks`, and as many of the following ones as fit into one transaction.
+    `on_done` receives one result per task, with None for those that were not run. It implements
+    `engine.redis.store.forwarder.Sender`.
+    """
 
     _granted = 0
 
@@ -138,7 +147,8 @@ class Fallback:
                 undeclared = set()
 
     def _read(self, keys: Sequence[bytes]) -> Generator[_Call, Any, tuple[StoreState, bool]]:
-        """Return a state with these keys, and whether they were read at one moment."""
+        """Read keys from the store into a local state. Return that state, and whether all keys were
+        read at the same revision."""
         state, revisions = StoreState(0), set()
         state.limits, leases = self._part.limits, set()
         for start in range(0, len(keys), 2 * TXN_OPS_MAX):
@@ -166,7 +176,8 @@ class Fallback:
         return state, len(revisions) <= 1
 
     def _commit(self, space: Keyspace, is_atomic: bool) -> Generator[_Call, Any, bool]:
-        """Write the effects, and return whether the keys were unchanged."""
+        """Write the changes in `space` to the store, on condition that the keys that were read are
+        unchanged. Return False if they have changed."""
         table, grants, writes, unused = space.state.key_table, [], [], []
         for key, kind, value, ttl, *_ in space.writes():
             old, lease = table.head(key).lease, ttl
@@ -203,8 +214,12 @@ class Fallback:
 
 
 def _is_blind(task: Task, is_long: bool) -> bool:
-    """Return whether a task may write without guards on its keys. A long one has to, since it
-    takes several transactions; so the count of a long DEL may be out of date."""
+    """Return whether a command may be written without checking that its keys are unchanged, as a
+    plain SET may.
+
+    A long DEL (`is_long`) has to be written that way, since it takes several transactions. The
+    count in its reply may therefore be out of date.
+    """
     if task[4] is not None:
         return False
     name, *args = task[3][0]

@@ -1,9 +1,10 @@
-"""Sends the frames of a gateway to the leaders that serve their shards, until each is answered or
-times out. A plain store is one group with the one shard `UNSHARDED`.
+"""Forwarding of a gateway's request frames to the leaders that serve their shards, until each is
+answered or times out. An unsharded store is treated as one group with the single shard `UNSHARDED`.
 
 A frame that was refused, rejected or lost is sent again, to the group and the replica that are
-known by then: the sessions in it, which move with the shard, ensure that each write is applied only
-once. Frames for shards that this replica leads go directly to its own request handler.
+known by then. Each write is still applied only once, because it carries a session, and sessions
+move with their shard. Frames for shards that this replica leads go directly to its own request
+handler.
 """
 
 from __future__ import annotations
@@ -39,25 +40,31 @@ if TYPE_CHECKING:
 
 NO_LEADER_BACKOFF: Nanos = SECOND // 50
 CHECK_PAUSE: Nanos = SECOND // 200
-"""Shortest time between two checks of all frames, of which thousands may wait."""
+"""Minimal interval between two scans of all unanswered frames for retries and timeouts. A scan is
+costly, since thousands of frames may be waiting."""
 EXTENSIONS_MAX = 10
 SHORT_FRAME_BYTES = 1 << 12
-"""Size up to which frames for one executor share a message."""
+"""Frames for the executor up to this size are combined into one network message if they go to the
+same replica."""
 _FIRST_NUMBER = 1 << 40
-"""Above the numbers that the request buffer of a plain store gives to its frames."""
+"""Start of the forwarder's own frame numbers. It is high enough not to collide with the numbers
+that the fast path's request buffer gives to its frames in an unsharded store."""
 
 
 class Sender(Protocol):
-    """Holds requests back until they are due, and then adds them as frames."""
+    """Source of requests for a `Forwarder`. It collects requests until they are due, and then adds
+    them to the forwarder as frames."""
 
     def due_at(self, now: Nanos) -> Nanos:
-        """Return the time for `send_due`, or NEVER if it will call `Forwarder.wake` again."""
+        """Return the time at which `send_due` should be called. After returning NEVER, the sender
+        is not asked again until it calls `Forwarder.wake`."""
 
     def send_due(self, now: Nanos) -> None: ...
 
 
 class Forwarder:
-    """Frames in flight, and the senders that have further ones."""
+    """Sends request frames to the leaders of their shards, and resends them until they are answered
+    or time out. It also polls the `Sender`s that have further requests."""
 
     def __init__(self, replica: ReplicaProcess, connections: GroupConnections) -> None:
         self._replica, self._connections = replica, connections
@@ -90,7 +97,8 @@ class Forwarder:
         return self._last_number if is_plain else number_for(self._last_number, route.shard)
 
     def wake(self, sender: Sender) -> None:
-        """Note that a sender has requests."""
+        """Register a sender that has requests, so that its `send_due` is called when they are
+        due."""
         self._senders[sender] = None
 
     def add(self, frame: InFlightFrame, now: Nanos) -> None:
@@ -100,7 +108,8 @@ class Forwarder:
         self._unsent.append(frame)
 
     def retry(self, frame: InFlightFrame, at: Nanos) -> None:
-        """Send a frame again at this time, without waiting for its target any longer."""
+        """Stop waiting for the replica to which a frame was last sent, and send the frame again at
+        the time `at`."""
         frame.target, frame.retry_at = "", at
         self._check_at = min(self._check_at, at)
 
@@ -158,8 +167,9 @@ class Forwarder:
         self._check_at = min(self._check_at, max(check_at, now + CHECK_PAUSE))
 
     def _extend(self, frame: InFlightFrame, now: Nanos) -> bool:
-        """Give a frame more time if a long command has delayed it, and return whether it got some.
-        Its client would otherwise send that command again."""
+        """Extend the deadline of a frame if a long-running command has recently kept a replica
+        busy, and return whether it was extended. Failing the frame would only make its client send
+        that command again."""
         is_delayed = frame.target and now < self._replica.busy_at + 2 * SECOND
         if not is_delayed or frame.extensions == EXTENSIONS_MAX:
             return False
@@ -204,15 +214,16 @@ class Forwarder:
         return local
 
     def _back_off(self, frame: InFlightFrame, now: Nanos) -> None:
-        """Try again soon to find a leader. Thousands of frames may wait for long, so those do it
-        less often."""
+        """Retry a frame after a short pause, because no leader is known. Frames with a distant
+        deadline, such as blocking commands, pause longer, since there may be thousands of them."""
         frame.on_unreachable(now)
         may_wait_long = frame.deadline - now > FRAME_TIMEOUT + SECOND
         self.retry(frame, now + NO_LEADER_BACKOFF * (5 if may_wait_long else 1))
 
     def _try_other_group(self, frame: InFlightFrame) -> None:
-        """Turn to the next group that may hold the shard of a frame that a group could not answer:
-        an earlier owner serves it until the new one has taken it over."""
+        """Route a frame to the next group that may hold its shard, after the current group could
+        not answer. Earlier owners are candidates, since they serve a shard until the new owner has
+        taken it over."""
         state, route = self._connections.state, frame.route
         if state is None or route.is_fixed or frame.group != route.group:
             return  # the last: another frame has failed first
@@ -245,7 +256,8 @@ class Forwarder:
         return unknown
 
     def handle_message(self, server: str, message: object, now: Nanos) -> bool:
-        """Handle a message of a replica. Returns False if it is of no kind that is known here."""
+        """Handle a message from the replica at `server`. Return False if the forwarder does not
+        handle this kind of message."""
         if type(message) is ClientResponse:
             for response in message.frames:
                 self._on_response(response, now)

@@ -27,8 +27,9 @@ ENDPOINT_REFRESH_INTERVAL: Nanos = SECOND
 
 
 class GroupConnections:
-    """Connects to the client endpoints of all replicas of a sharded store but `replica`, which
-    needs no connection: its own endpoint always counts as connected."""
+    """Connections from a gateway to the client endpoints of all other replicas of a sharded store,
+    with the presumed leader of each group. The gateway's own `replica` needs no connection, and
+    always counts as connected."""
 
     def __init__(self, replica: ReplicaProcess, token: str | None) -> None:
         self._replica, self._token = replica, token
@@ -40,14 +41,15 @@ class GroupConnections:
         self._configuration = -1
         """Number of the configuration whose groups are connected."""
         self._lacks_keys = False
-        """Set while a server is not dialed, since this host's cluster file does not have it yet."""
+        """True while some replica cannot be connected to, because this host's cluster file does not
+        list it yet. The attempt is repeated periodically."""
         self._retry_at: Nanos = 0
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._dialers: dict[str, ReconnectingDialer] = {}
 
     @property
     def state(self) -> GroupState | None:
-        """Return the state of this replica's group; None for a plain store."""
+        """Return the state of this replica's group; None if the store is not sharded."""
         handler: ShardRequestHandler = self._replica.request_handler  # type: ignore[assignment]
         return handler.group_state
 
@@ -58,7 +60,8 @@ class GroupConnections:
 
     @property
     def active_groups(self) -> Set[int]:
-        """Return the groups that belong to the store, or this one while it knows none."""
+        """Return the numbers of the groups in the current configuration. If it has none yet, return
+        only this replica's group."""
         state = self.state
         return {NO_GROUP} if state is None else state.configuration.groups.keys() or {state.group}
 
@@ -68,7 +71,8 @@ class GroupConnections:
         return self.active_groups | self.groups.keys()
 
     def refresh(self, now: Nanos) -> None:
-        """Follow the configuration of this replica's group."""
+        """Open and close connections to match the configuration that this replica's group has
+        adopted."""
         state = self.state
         assert state is not None
         if state.registry is not None and not self.store:
@@ -104,7 +108,8 @@ class GroupConnections:
         self._lacks_keys = len(self._dialers) < len(wanted)
 
     def _expect_store(self, store: str) -> None:
-        """Name the store on all connections, so that a group of another one serves no request."""
+        """Send the store's identity on all connections, so that a replica that belongs to another
+        store refuses this gateway's requests."""
         self.store = store
         for server in self.connected:
             self.send(server, GetGroups(store))
@@ -170,7 +175,8 @@ class GroupConnections:
         return "" if cache is None else cache.choose_server()
 
     def guess_leader(self, now: Nanos) -> str:
-        """Return a replica to try if `leader_of` has none, or "". Here that has tried them all."""
+        """Return a replica to try when `leader_of` knows none. In a sharded store this is always
+        "", since `leader_of` already tries every connected replica."""
         return ""
 
     def on_sender_known(self, member: int, server: str) -> None:
@@ -180,8 +186,8 @@ class GroupConnections:
                 cache.addresses[member] = server
 
     def follow_redirect(self, server: str, leader: int) -> bool:
-        """Use the leader that `server` names, or the next replica of its group if it names none.
-        Returns whether the leader is known."""
+        """Switch to the leader that the replica at `server` has named, or to the next replica of
+        its group if it has named none. Return whether the leader's endpoint is known."""
         for cache in self.groups.values():
             if server not in cache.servers:
                 continue
@@ -198,9 +204,12 @@ class GroupConnections:
 
 
 class MemberConnections(GroupConnections):
-    """Connections within a plain store, whose leader this replica knows itself. They are opened
-    for the first client. `member_endpoints` returns the client endpoints that the operator has
-    listed; those of other members are the ones that they have announced."""
+    """Connections from a gateway to the other replicas of an unsharded store, whose leader this
+    replica knows from Raft. They are opened when the first Redis client connects.
+
+    `member_endpoints` returns the client endpoints that the operator has listed. For any other
+    member, the endpoint that it has announced is used.
+    """
 
     def __init__(
         self,
@@ -240,8 +249,8 @@ class MemberConnections(GroupConnections):
         return ""
 
     def guess_leader(self, now: Nanos) -> str:
-        """Return the member that the others name as their leader, or the next one to ask. A replica
-        that was removed from the group learns the leader in no other way."""
+        """Return the member that other replicas have named as their leader, or else the next member
+        to try. A replica that was removed from the group has no other way to find the leader."""
         if now >= self._read_at + ENDPOINT_REFRESH_INTERVAL:
             self.on_client_connected(now)
         return super().leader_of(NO_GROUP, now)

@@ -9,20 +9,23 @@ FRAME_TIMEOUT: Nanos = 5 * SECOND
 """Time after which a frame without a response fails."""
 RETRY_AFTER: Nanos = SECOND // 2
 RENEW_AFTER: Nanos = SECOND
-"""Time after which a frame is repeated that is expected to wait at the leader."""
+"""Interval at which a frame that is expected to wait at the leader, such as a blocking command, is
+sent again to keep it alive."""
 REFUSAL_BACKOFF: Nanos = SECOND // 500
-"""Delay after a second refusal in a row, which doubles with each further one: the shard is
-moving."""
+"""Base of the exponential backoff when groups repeatedly refuse requests for a shard, as they do
+while it moves. The first refusal is retried at once."""
 DOUBLINGS_MAX = 4
 
 
 class Route:
-    """Way to a shard, which `group` probably serves. With `is_fixed` it leads to that group."""
+    """Where to send requests for a shard: `group` is the group that probably serves it. With
+    `is_fixed`, requests always go to that group, even if the shard moves."""
 
     def __init__(self, shard: int, group: int, *, is_fixed: bool = False) -> None:
         self.shard, self.group, self.is_fixed = shard, group, is_fixed
         self.refusals = 0
-        """Refusals since the last response."""
+        """Number of times in a row that a group has refused requests because it does not serve the
+        shard."""
         self.attempts = 0
         """Number of times that another group was tried because one could not answer."""
 
@@ -33,11 +36,12 @@ class Route:
 
 
 class InFlightFrame:
-    """A frame without a response yet, which is sent (again) at `retry_at`.
+    """Request frame that has no response yet. It is sent, or sent again, at `retry_at`.
 
-    `target` is the replica of `group` that it was last sent to, and "" if that one will not
-    respond. `unrejected_sends` counts the sends that no replica has rejected: each may have been
-    executed. While `may_wait` is set, the lack of a response is no sign of a failure.
+    `target` is the replica to which it was last sent, or "" if no response is expected from there.
+    `unrejected_sends` counts the sends that no replica has rejected; each of them may have been
+    executed. While `may_wait` is set, the frame is expected to wait at the leader, so a missing
+    response does not indicate a failure.
     """
 
     __slots__ = (
@@ -53,7 +57,8 @@ class InFlightFrame:
 
     @property
     def ends_request(self) -> bool:
-        """Return whether the frame only confirms or cancels an earlier request."""
+        """Return whether the frame carries no new command, but only confirms or cancels an earlier
+        request."""
         return False
 
     def first_deadline(self, now: Nanos) -> Nanos:
@@ -61,7 +66,8 @@ class InFlightFrame:
         return now + FRAME_TIMEOUT
 
     def on_unreachable(self, now: Nanos) -> None:
-        """Note that no leader is there to take the frame; this may bring its deadline forward."""
+        """Handle the case that no leader can be reached for this frame. A subclass may shorten the
+        frame's deadline."""
 
     def refresh(self, now: Nanos) -> Nanos:
         """Bring `frame` up to date before it is sent, and return the time to send it again."""

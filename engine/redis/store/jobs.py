@@ -1,4 +1,5 @@
-"""Tasks for the executor as the gateway holds them, and the pipeline of a connection."""
+"""Jobs and pipelines in the gateway. A job is a command, transaction or script that is to be run by
+the executor at the leader. A pipeline holds the consecutive jobs of one connection."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ _tickets = count()
 
 
 def words_size(words: Sequence[bytes]) -> Int64:
-    """Return the bytes that words need in a frame, at most."""
+    """Return an upper bound on the bytes that a command's words take in a request frame."""
     size: Int64 = 16
     for word in words:
         size += len(word) + 5
@@ -26,21 +27,27 @@ def words_size(words: Sequence[bytes]) -> Int64:
 
 
 class Slot:
-    """Place of a reply among those of a connection; `reply` is None until it is known."""
+    """Placeholder for one reply in a connection's ordered list of replies. `reply` is None until
+    the reply is known."""
 
     __slots__ = ("end", "reply")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
         self.end: Int64 = 0
-        """Position after the reply in the output of the connection, once it is there."""
+        """Byte offset at which this reply ends in the connection's output; 0 until the reply has
+        been added to the output."""
 
 
 class Job(Slot):
-    """A task for the executor of `shard`, of about `size` bytes. Its result is its reply, unless
-    `on_result` takes it. `timeout` is that of a blocking command in milliseconds, or 0. While
-    that one `is_hopeful`, it travels like any other write, and waits only if it finds nothing.
-    `client` is set for a pop, whose elements are put back unless that client gets the reply."""
+    """Command, transaction or script (`task`) for the executor of `shard`, about `size` bytes long.
+
+    * Its result becomes its reply, unless `on_result` is set and handles the result instead.
+    * `timeout` is set for a blocking command: milliseconds, or 0 for no limit.
+    * With `is_hopeful`, a blocking command is first sent like an ordinary write, and blocks only if
+      that finds nothing.
+    * `client` is set for a pop, whose elements are put back unless that client gets the reply.
+    """
 
     __slots__ = (
         "client", "is_hopeful", "is_write", "on_result", "shard", "size", "task", "timeout",
@@ -54,15 +61,17 @@ class Job(Slot):
         self.timeout: int | None = None
 
     def was_passed_on(self) -> bool | None:
-        """Return whether the reply to a pop was written to the socket; None if it may still be."""
+        """Return True if the reply to this pop has been written to the client's socket, False if
+        the connection closed before that, and None if it is still undecided."""
         if 0 < self.end <= self.client.sent_bytes:
             return True
         return False if self.client.is_closed else None
 
 
 class Pipeline:
-    """Consecutive commands of a connection, which travel together. The next ones wait until all of
-    these are answered. Earlier pipelines have lower tickets, and go first."""
+    """Consecutive commands of one connection that are sent to the leaders together. The
+    connection's next commands wait until all of these are answered. `ticket` numbers the pipelines
+    as they are created, and older ones are sent first."""
 
     __slots__ = (
         "client", "in_flight", "is_closed", "pop", "scripts", "size", "slots", "started_at",
@@ -77,21 +86,23 @@ class Pipeline:
         self.size: Int64 = 0
         self.in_flight: Int64 = 0
         self.is_closed = False
-        """Set if it takes no further command."""
+        """True if no further command may be added to this pipeline."""
         self.wait: Share | None = None
         """Blocking command in flight."""
         self.pop: Job | None = None
-        """Last job that has only pops."""
+        """Last job of this pipeline that consists only of pop commands, if there is one."""
 
     def add(self, job: Job) -> None:
-        """Add a job, whose slot the caller adds."""
+        """Add a job to those to be sent. The caller must add the placeholder for its reply to
+        `slots`."""
         self.unsent.append(job)
         self.size += job.size
         if self.size >= BYTES_MAX or len(self.unsent) >= JOBS_MAX:
             self.is_closed = True
 
     def add_pop(self, job: Job) -> None:
-        """Note that a job has only pops."""
+        """Mark a job as consisting only of pop commands, so that its elements are put back if the
+        client does not receive the reply."""
         job.client, self.pop, self.scripts[CONFIRMS] = self.client, job, b""
 
     def add_reply(self, reply: bytes) -> None:

@@ -1,7 +1,8 @@
-"""Follows the published messages of all groups, while the gateway has subscribers.
+"""Fetching of published messages from all groups, while the gateway has subscribers.
 
-Each feed asks the leader of its group for the messages after a log entry. So a change of leader
-loses none and repeats none, unless the gateway falls behind by more than the replicas keep.
+The gateway runs one long poll, a *feed*, per group. Each poll asks the group's leader for the
+messages after a given log index. So a change of leader neither loses nor repeats a message, unless
+the gateway falls further behind than the replicas keep messages.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ from engine.redis.store.task_frames import TaskFrame
 from engine.sansio import NEVER, SECOND, Nanos
 
 LINGER: Nanos = 60 * SECOND
-"""Time for which the feeds go on without a subscriber: some programs subscribe for each job."""
+"""Time for which the gateway keeps polling for published messages after its last subscriber has
+left. Some programs subscribe anew for each job."""
 _LATEST, _EARLIEST = 0, 1
 
 
 class MessageFeeds:
-    """`on_messages` gets channels and texts in order, and `on_gap` is called if some are lost."""
+    """Long polls with which a gateway fetches the published messages of all groups. `on_messages`
+    is called with (channel, message) pairs in order, and `on_gap` if messages have been lost."""
 
     def __init__(
         self,
@@ -34,16 +37,19 @@ class MessageFeeds:
         self._forwarder, self._connections = forwarder, connections
         self._on_messages, self._on_gap = on_messages, on_gap
         self._sequences: dict[int, int] = {}
-        """Sequence of the request in flight, by group."""
+        """For each group that is being polled, the log position from which the pending poll asks
+        for messages."""
         self._frames: dict[int, TaskFrame] = {}
         self.reports = SubscriberReports(forwarder, self._note_report)
         self._paused: dict[int, int] = {}
-        """The same for groups that have left and did not answer."""
+        """For each group that is not being polled, for example because it has left and does not
+        answer, the log position at which to resume."""
         self._callbacks: list[Callable[[bytes], None]] = []
         self._needed_until: Nanos = 0
 
     def start(self, on_ready: Callable[[bytes], None], now: Nanos) -> None:
-        """Call `on_ready` with b"" once every message from then on will arrive, or with an error
+        """Start polling all groups for messages, unless that is running already. Call `on_ready`
+        with b"" once every message published from then on is certain to arrive, or with an error
         reply."""
         self._needed_until = NEVER
         self._callbacks.append(on_ready)
@@ -56,7 +62,8 @@ class MessageFeeds:
         self._report(b"")
 
     def stop(self, now: Nanos) -> None:
-        """Note that there is no subscriber."""
+        """Record that the gateway has no subscribers left. Polling ends after `LINGER`, unless a
+        client subscribes before then."""
         if not self._callbacks:
             self._needed_until = min(self._needed_until, now + LINGER)
 

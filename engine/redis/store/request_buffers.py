@@ -1,4 +1,4 @@
-"""Buffers in which the requests of the gateway become frames, with their limits."""
+"""Creation and limits of the buffers that collect a gateway's native requests into frames."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ SESSION_IDLE_SECONDS = 600.0
 
 
 def idle_seconds(session_timeout: Nanos) -> float:
-    """Return the idle time after which a session is no longer used, for a limit of the store."""
+    """Return the idle time in seconds after which the gateway stops using a session, given the
+    store's session timeout. It is at most a quarter of that timeout."""
     return min(SESSION_IDLE_SECONDS, session_timeout / SECOND / 4)
 
 

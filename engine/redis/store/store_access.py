@@ -1,5 +1,5 @@
-"""Access of a gateway to the store: each request goes to the shard of its keys, whichever group
-serves it. A plain store has the one shard `UNSHARDED`."""
+"""A gateway's access to the store: each request goes to the shard of its keys, whichever group
+serves it. An unsharded store is treated as having the single shard `UNSHARDED`."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from engine.replica.replica_process import ReplicaProcess
 
 WAIT_MAX: Nanos = 30 * SECOND
-"""Wait after which a job is refused. Clients that time out and repeat a slow script would otherwise
-build a backlog without a limit."""
+"""Time after which a command that is still queued behind slow scripts is refused with BUSY.
+Otherwise clients that time out and repeat a slow script would build an unlimited backlog."""
 BUSY = encode_error(
     f"BUSY commands have waited {WAIT_MAX // SECOND} s for slow scripts; nothing was executed"
 )
@@ -52,9 +52,10 @@ BUSY = encode_error(
 class StoreAccess:
     """Sends the requests of a gateway to the store.
 
-    `on_batch_done` receives the responses to plain commands, which `engine.kernels.resp` puts into
-    `buffer`. `on_returned` is called when no job of a pipeline is in flight any more. If `nodes` is
-    set, clients are sent to the nodes that serve their keys.
+    `on_batch_done` receives the responses to fast-path commands such as GET and SET, which
+    `engine.kernels.resp` puts into `buffer`. `on_returned` is called with a pipeline once none of
+    its jobs is in flight any more. If `nodes` is set, clients are redirected with MOVED to the
+    nodes that serve their keys.
     """
 
     def __init__(
@@ -91,7 +92,8 @@ class StoreAccess:
         return wake_at if self._watched is None else min(wake_at, self._watched.refresh_at)
 
     def watch_nodes(self, address: str) -> ClusterNodes:
-        """Follow the addresses of the other replicas from now on; this one has `address`."""
+        """Start to track the Redis addresses of the other replicas, and return the directory of
+        them. `address` is this replica's own Redis address."""
         if self._watched is None:
             self._watched = ClusterNodes(self._replica, self.connections, address)
         return self._watched
@@ -126,8 +128,9 @@ class StoreAccess:
     # --- plain commands ---------------------------------------------------------------------------
 
     def on_plain_commands(self) -> None:
-        """Send the plain commands that a client has put into the buffer. In a sharded store they
-        share no batch with those of others, which would otherwise wait for the slowest shard."""
+        """Send the fast-path commands that a client has put into the buffer. In a sharded store,
+        each client's commands form a batch of their own, so that a client does not wait for a slow
+        shard that only other clients use."""
         if not self.is_sharded:
             self.forwarder.wake(self._parts.get(UNSHARDED) or self.part(UNSHARDED))
             return
@@ -137,7 +140,8 @@ class StoreAccess:
                     self._plain.add(batch)
 
     def add_batch(self, batch: CommandBatch) -> None:
-        """Send plain commands whose responses were truncated again."""
+        """Resend fast-path commands whose responses were dropped because they did not fit into one
+        frame."""
         if self.is_sharded:
             self._plain.add(batch)
         else:
@@ -147,7 +151,8 @@ class StoreAccess:
         self.part(shard).submit(mode, owner, packed)
 
     def _finish_batches(self) -> None:
-        """Write the replies to plain commands, which lets their clients continue."""
+        """Write the replies for each batch of fast-path commands that has all its responses, which
+        lets its client continue."""
         for divided in self._plain.take_answered():
             self._on_batch_done(*divided.finish(), divided.error)
 
@@ -166,7 +171,9 @@ class StoreAccess:
         return shard
 
     def locate(self, database: int, keys: Sequence[bytes]) -> tuple[int, int]:
-        """Return the shard and the slot of a task with these keys. Raises CommandError."""
+        """Return the shard and the hash slot for a command with these keys. Raises CommandError if
+        the keys are in different slots (CROSSSLOT), or if the client must use another node (MOVED).
+        """
         if not self.is_sharded:
             return UNSHARDED, ANY_SLOT
         if not keys:
@@ -193,7 +200,8 @@ class StoreAccess:
         return part
 
     def scanned_parts(self) -> Sequence[StorePart]:
-        """Return the parts that commands for all keys cover."""
+        """Return the shards that commands such as SCAN and FLUSHDB cover: all shards, except in
+        cluster mode those that other nodes serve."""
         nodes, shards = self.nodes, range(self._shard_count) or (UNSHARDED,)
         return [self.part(one) for one in shards if nodes is None or nodes.owner_of(one) is None]
 
@@ -207,7 +215,9 @@ class StoreAccess:
 
     @property
     def owes_confirmations(self) -> bool:
-        """Return whether a leader would put back elements that clients may have received."""
+        """Return whether this gateway has popped elements whose delivery it has not yet confirmed
+        to the leader. If it stopped now, the leader would put them back, although clients may have
+        received them."""
         return any(sender.sessions.owes_confirmations for sender in self._senders.values())
 
     def send_jobs(self, pipeline: Pipeline) -> None:
@@ -256,8 +266,12 @@ class StoreAccess:
             self._on_returned(pipeline)
 
     def _unless_waiting(self, pipeline: Pipeline, job: Job, result: Result) -> Result:
-        """Return the result of a blocking command, or None if it has to wait (again). It outlasts
-        an outage, unless it may have changed something that is not put back."""
+        """Return the result of a blocking command, or None if the command must be sent again to
+        keep waiting.
+
+        It keeps waiting through a time without a leader, unless it may have made a change that will
+        not be undone automatically.
+        """
         is_hopeful, job.is_hopeful = job.is_hopeful, False
         pipeline.client.was_served = result not in NULLS and result not in OUTAGES
         if self.is_stopping and not pipeline.client.was_served:
@@ -282,8 +296,8 @@ class StoreAccess:
         return BUSY if result is None and is_late else result
 
     def kill_script(self, on_done: Callable[[bool], None]) -> None:
-        """End a slow script of a plain store, or one that commands of this gateway wait for.
-        `on_done` learns whether there was one."""
+        """Run SCRIPT KILL, and call `on_done` with whether a slow script was killed. In a sharded
+        store, only the shards in which this gateway has commands pending are tried."""
         busy = [sender for sender in self._senders.values() if sender.is_busy]
         senders = busy if self.is_sharded else [self._sender(UNSHARDED)]
         _kill_at_next(senders, on_done, self.lua.kill_script())

@@ -1,4 +1,4 @@
-"""Native requests to one state machine of the store: that of a plain store, or of one shard."""
+"""Sending of native key/value requests from the gateway to one shard, or to an unsharded store."""
 
 from __future__ import annotations
 
@@ -27,18 +27,20 @@ from engine.replica.batching import AdaptiveBatching
 from engine.sansio import NEVER, SECOND, Nanos
 
 ATOMIC_REQUESTS_MAX = 900
-"""Requests that are certain to share a frame, which the store executes atomically. More requests
-are split over several frames."""
+"""Number of requests that are certain to fit into one frame, which the store executes atomically.
+More requests are split over several frames."""
 
 BatchCallback = Callable[
     [list[Any], list[tuple[Any, Any]], list[tuple[Any, CommandBatch]], bytes], None
 ]
-"""Arguments: what `CommandBatch.on_response` or `fail` returned, and the reply if the batch failed.
-"""
+"""Callback for a finished batch of requests. Its arguments are the three lists that
+`CommandBatch.on_response` or `CommandBatch.fail` has returned, and the error reply, or b"" if the
+batch succeeded."""
 
 
 class _BatchFrame(InFlightFrame):
-    """Frame of a request buffer."""
+    """In-flight frame that carries a batch of native requests, such as those of fast-path GET and
+    SET commands."""
 
     __slots__ = ("_batch", "_part", "_result")
 
@@ -61,10 +63,12 @@ class _BatchFrame(InFlightFrame):
 
 
 class StorePart:
-    """Sends the requests in `buffer` to a shard, and knows what `probe` has found out about it.
+    """Sends the native requests in `buffer` to one shard, or to an unsharded store. It also caches
+    the shard's time, limits and format level, which `probe` reads.
 
-    A plain store has one frame of each mode in flight, and collects the next one meanwhile. Frames
-    for shards leave at once: each has only a few of the clients.
+    For an unsharded store, one frame of reads and one of writes are in flight at a time, while the
+    next ones fill up. Frames for a shard are sent at once, since each shard gets only a few of the
+    clients' requests.
     """
 
     def __init__(
@@ -78,7 +82,8 @@ class StorePart:
         self.forwarder, self.route = forwarder, forwarder.route_to(shard)
         self.buffer, self.on_batch_done, self.clock = buffer, on_batch_done, clock
         self.time, self.limits, self.level = 0, Limits(), FIRST_LEVEL
-        """Replicated time, with which new sessions begin, limits, and the group's format level."""
+        """Results of the last `probe`: the shard's replicated time (new sessions start at it), its
+        limits, and its group's format level."""
         self.probed_until: Nanos = 0
         self._probe_callbacks: list[Callable[[bytes], None]] = []
         self._batching = AdaptiveBatching(), AdaptiveBatching()
@@ -87,7 +92,8 @@ class StorePart:
     # --- requests ---------------------------------------------------------------------------------
 
     def submit(self, mode: int, owner: ResponseReceiver, packed: list[bytes]) -> None:
-        """Add requests to one frame: see `RequestBuffer.submit`."""
+        """Queue packed requests so that they are sent in the same frame. `owner` receives their
+        responses; see `RequestBuffer.submit`."""
 
         def proceed(error: bytes) -> None:
             if error:
@@ -103,7 +109,8 @@ class StorePart:
             proceed(b"")
 
     def probe(self, on_done: Callable[[bytes], None]) -> None:
-        """Read the time, the limits and the level. `on_done` gets an error reply, or b""."""
+        """Read the shard's replicated time, limits and format level into this object. Then call
+        `on_done` with b"", or with an error reply."""
         self._probe_callbacks.append(on_done)
         if len(self._probe_callbacks) == 1:
             level = commands.key_range(b"", None, 0, COUNT_ONLY | WITH_LEVEL)

@@ -1,5 +1,9 @@
-"""Reports of a gateway's subscriptions to the leaders of all groups, which count them for PUBLISH
-and PUBSUB. The feeds of messages keep them alive there, and find out when a leader lacks them."""
+"""Reporting of a gateway's subscriber counts to the leaders of all groups, which need them to
+answer PUBLISH and PUBSUB.
+
+The gateway's polls for published messages (`message_feeds`) keep these counts from expiring at a
+leader, and reveal when a leader lacks them.
+"""
 
 from __future__ import annotations
 
@@ -19,25 +23,28 @@ NAMES_MAX = 1000
 """Number of channels and patterns in one report."""
 
 Subscription = tuple[int, bytes]
-"""`CHANNELS` or `PATTERNS`, and a name."""
+"""A channel or a pattern that clients subscribe to: (`CHANNELS` or `PATTERNS`, its name)."""
 
 
 class _Group:
-    """State of the reports to one group. One is in flight at a time."""
+    """Progress of reporting this gateway's subscriber counts to one group. Only one report is in
+    flight at a time."""
 
     def __init__(self, route: Route) -> None:
         self.route, self.sequence = route, 0
         self.unreported: dict[Subscription, None] = {}
         self.changes = 0
-        """Number of the gateway's changes that the leader is known to have."""
+        """How many of this gateway's subscription changes the group's leader has acknowledged."""
         self.is_active = self.is_busy = False
-        """`is_active` is set while the group takes reports, and `is_busy` while one is sent."""
+        """`is_active` is True while the group answers and accepts reports. `is_busy` is True while
+        a report is in flight."""
         self.starts_anew = True
 
 
 class SubscriberReports:
-    """Implements `engine.redis.store.forwarder.Sender`. `on_reported` gets a group whose
-    `sequence_at` has changed."""
+    """Reports a gateway's subscriber counts to the leader of each group. It implements
+    `engine.redis.store.forwarder.Sender`. `on_reported` is called with a group's number whenever
+    `sequence_at` changes for that group."""
 
     def __init__(self, forwarder: Forwarder, on_reported: Callable[[int], None]) -> None:
         self._forwarder, self._on_reported = forwarder, on_reported
@@ -47,7 +54,8 @@ class SubscriberReports:
         self._callbacks: deque[tuple[int, Callable[[], None]]] = deque()
 
     def set_count(self, subscription: Subscription, count: int) -> None:
-        """Note the number of subscribers that a channel or a pattern has here."""
+        """Record how many clients of this gateway subscribe to a channel or a pattern, and schedule
+        a report to the groups."""
         self._counts[subscription], self._changes = count, self._changes + 1
         if not count:
             del self._counts[subscription]
@@ -57,16 +65,20 @@ class SubscriberReports:
         self._forwarder.wake(self)
 
     def when_reported(self, callback: Callable[[], None]) -> None:
-        """Call back once all groups that answer have the counts as they are now."""
+        """Call `callback` once every reachable group has acknowledged the current subscriber
+        counts."""
         self._callbacks.append((self._changes, callback))
         self._call_back()
 
     def sequence_at(self, group: int) -> int:
-        """Return the last report that the leader of a group must have."""
+        """Return the sequence number of the last report that a group has acknowledged, which its
+        leader should therefore have; 0 if there is none."""
         return self._groups[group].sequence if group in self._groups else 0
 
     def on_feed(self, route: Route, has_reports: bool | None) -> None:
-        """Handle the end of a feed's request: None if the group is silent or takes no reports."""
+        """Handle the end of a poll for published messages, whose answer shows whether the group's
+        leader has this gateway's subscriber counts. If `has_reports` is False, report them all
+        again. It is None if the group did not answer or does not accept reports."""
         group = self._groups.get(route.group) or self._groups.setdefault(route.group, _Group(route))
         if not (has_reports and group.is_active):
             group.is_active, group.starts_anew = has_reports is not None, True

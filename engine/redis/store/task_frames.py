@@ -26,18 +26,22 @@ from engine.sansio import NEVER, SECOND, Nanos
 
 NO_SESSION = b"", 0
 FIGURES_TIMEOUT: Nanos = SECOND // 2
-"""Time for which INFO waits for a group. Libraries send it before they use a connection."""
+"""Time for which INFO waits for a group's key counts. It is short because client libraries send
+INFO before they use a new connection."""
 PAUSE_MAX: Nanos = 2 * SECOND
-"""Pause of this process after which the leader may have put back the elements of an answer."""
+"""If this process was paused for longer than this, the leader may have put back the popped elements
+in an answer. The frame is then sent again, instead of trusting that answer."""
 TIMEOUT_GRACE: Nanos = SECOND // 2
-"""Time after its timeout at which a blocking command ends if no leader can be reached."""
+"""Time past its own timeout after which a blocking command ends even though no leader can be
+reached."""
 
 
 class TaskFrame(InFlightFrame):
-    """Frame of a `kind`, with a session and a sequence.
+    """In-flight request from a gateway to the executor at a leader. `kind` is one of the kinds in
+    `engine.redis.executor.requests`, and `session` is (session ID, sequence number).
 
-    `on_done` gets it with its `answer`, or with an error reply if there was none in time. A frame
-    that waits does so until `timeout_at`, also without a leader.
+    `on_done` is called with the frame once its `answer` is set, or with an error reply if no answer
+    came in time. A blocking command waits until `timeout_at`, even while there is no leader.
     """
 
     __slots__ = (
@@ -78,12 +82,14 @@ class TaskFrame(InFlightFrame):
             self.deadline = now
 
     def cancel(self, now: Nanos) -> None:
-        """End a wait without running the command. The frame has to be sent again."""
+        """Turn a blocking command's frame into one that cancels the wait without running the
+        command. The caller must send the frame again."""
         self._rewrite(WRITES, ())
         self.deadline = min(self.deadline, now + FRAME_TIMEOUT)
 
     def set_notes(self, notes: Scripts) -> None:
-        """Use other notes from now on, in a frame without tasks."""
+        """Replace the optional fields (notes, such as `REPORTED`) of a frame that has no commands.
+        They are used from its next send on."""
         self.frame = pack_request(self.number, self.kind, *self.session, (), notes)
 
     def _rewrite(self, kind: int, tasks: Sequence[Task]) -> None:

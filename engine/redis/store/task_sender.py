@@ -1,8 +1,8 @@
-"""Sends jobs to the executor of one shard.
+"""Sending of jobs from a gateway to the executor at the leader of one shard.
 
-One frame of writes and one of reads is in flight, with the jobs of all clients, while the next ones
-collect. So a frame needs one session, however many commands it has. A command that waits has a
-frame and a session of its own.
+At most one frame of writes and one of reads are in flight, each with the jobs of many clients,
+while the next jobs accumulate. So a frame needs only one session, however many commands it has. A
+blocking command gets a frame and a session of its own.
 """
 
 from __future__ import annotations
@@ -35,24 +35,28 @@ from engine.replica.batching import AdaptiveBatching
 from engine.sansio import NEVER, SECOND, Nanos
 
 LEVEL_GRACE: Nanos = 2 * SECOND
-"""Time for which a job waits for the format level that it needs: a new store is about to get it."""
+"""Time for which a command is retried if it needs a higher format level than the store has. A new
+store reaches that level shortly after it starts."""
 LEVEL_PAUSE: Nanos = SECOND // 50
 
 TASKS_MAX = 1 << 14
 
 ShareCallback = Callable[[Share, Sequence[Result]], None]
-"""Receives a result for each job of a share."""
+"""Callback that receives the jobs that one connection has sent to one shard (a `Share`), and one
+result for each of them."""
 
 
 class _Lane:
-    """Shares that wait for the next frame of a kind."""
+    """Queue of the jobs that wait for the next frame to a shard. There is one for reads and one for
+    writes."""
 
     def __init__(self, kind: int) -> None:
         self.kind, self.batching = kind, AdaptiveBatching()
         self.shares: list[Share] = []
         self.is_busy = False
         self.tasks_max = TASKS_MAX
-        """Limit of a frame. Much more than a batch can run would only be sent in vain."""
+        """Maximal number of jobs in the next frame. It adapts to how many the leader ran last time,
+        since jobs beyond what fits into its batch would be sent in vain."""
 
     def due_at(self, now: Nanos) -> Nanos:
         if self.is_busy or not self.shares:
@@ -60,7 +64,8 @@ class _Lane:
         return now if self.batching.should_send(len(self.shares), now) else self.batching.deadline
 
     def take(self) -> list[Share]:
-        """Return the shares of the next frame, the earliest first."""
+        """Remove and return the jobs for the next frame, grouped by connection, the oldest first,
+        up to `BYTES_MAX`."""
         self.shares.sort(key=attrgetter("pipeline.ticket"))
         count, size = 1, self.shares[0].size
         while count < len(self.shares) and (size := size + self.shares[count].size) <= BYTES_MAX:
@@ -70,7 +75,8 @@ class _Lane:
 
 
 class TaskSender:
-    """Implements `engine.redis.store.forwarder.Sender`."""
+    """Collects a gateway's jobs for one shard, and sends them in frames to the executor at its
+    leader. It implements `engine.redis.store.forwarder.Sender`."""
 
     def __init__(self, part: StorePart, lua: LuaProcess, on_done: ShareCallback) -> None:
         self._part, self._forwarder, self._lua, self._on_done = part, part.forwarder, lua, on_done
@@ -80,7 +86,7 @@ class TaskSender:
         self.sessions = TaskSessions(part)
         self._paused_until: Nanos = 0
         self._is_down = False
-        """Set from a frame that has got no response until a probe has got one."""
+        """True after a frame has gone unanswered, until a probe of the shard gets a response."""
 
     def add(self, share: Share) -> None:
         """Send jobs with the next frame."""
@@ -91,7 +97,8 @@ class TaskSender:
         self._forwarder.wake(self)
 
     def cancel(self, share: Share) -> None:
-        """End the wait of a blocking command. It may still get what it has taken by now."""
+        """Cancel a blocking command. If it has already popped elements at the leader, they are
+        still returned as its result."""
         if share in self._blocking:
             self._blocking.remove(share)
             self._on_done(share, [encode_reply(NULL_ARRAY, share.jobs[0].task[1])])
@@ -102,11 +109,13 @@ class TaskSender:
 
     @property
     def is_busy(self) -> bool:
-        """Return whether a frame may be running a script."""
+        """Return whether a frame of reads or writes is in flight, in which case a script of this
+        gateway may be running at the leader."""
         return self._writes.is_busy or self._reads.is_busy
 
     def kill_script(self, on_done: Callable[[bool], None]) -> None:
-        """End a slow script at the leader; `on_done` learns whether there was one."""
+        """Ask the shard's leader to kill a slow script, and call `on_done` with whether it has
+        killed one."""
 
         def on_answer(frame: TaskFrame, _: bytes, __: Nanos) -> None:
             on_done(bool(frame.results and frame.results[0]))
@@ -237,7 +246,8 @@ def _timeout_at(share: Share) -> Nanos:
 
 
 def _contents(shares: list[Share]) -> tuple[list[Task], dict[bytes, bytes]]:
-    """Return the tasks of shares, and their scripts."""
+    """Return what a frame carries for these jobs: the list of their tasks, and their script texts
+    by digest."""
     scripts: dict[bytes, bytes] = {}
     for share in shares:
         scripts |= share.pipeline.scripts

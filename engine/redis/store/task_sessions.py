@@ -1,8 +1,10 @@
-"""Sessions of the frames for one shard's executor, and the confirmation of their pops.
+"""Sessions for the frames that a gateway sends to one shard's executor, and the confirmation of
+popped elements.
 
-An answer with pops (`engine.redis.executor.deliveries`) is confirmed by the next frame of its
-session that reaches the log. Under load that is simply the next frame of writes. It leaves out one
-sequence, for an empty frame that confirms the answer if no other has done so in time.
+An answer that contains popped elements (`engine.redis.executor.deliveries`) is confirmed by the
+next frame of its session that reaches the log. Under load, that is simply the next frame of writes.
+That frame skips one sequence number. The skipped number is reserved for an empty frame, which is
+sent to confirm the answer if no other frame has done so in time.
 """
 
 from __future__ import annotations
@@ -20,12 +22,13 @@ from engine.redis.store.task_frames import TaskFrame
 from engine.sansio import NEVER, SECOND, Nanos
 
 CONFIRM_AFTER: Nanos = SECOND // 20
-"""Time for which a confirmation waits for another frame. An element is delivered twice if this
-gateway dies in that time."""
+"""Time for which the confirmation of a pop waits to travel with another frame, before it is sent
+alone. If this gateway dies during that time, the popped element is delivered twice."""
 
 
 class _Answer:
-    """Answer to a frame, whose `jobs` are pops that have elements."""
+    """Answer of the leader that contains popped elements and is not confirmed yet. `jobs` are the
+    pops in it that returned elements."""
 
     __slots__ = ("answered_at", "jobs", "renew_at", "sequence", "session")
 
@@ -35,23 +38,28 @@ class _Answer:
 
 
 class TaskSessions:
-    """Implements `engine.redis.store.forwarder.Sender`."""
+    """Pool of the sessions that a gateway uses for one shard. It also confirms to the leader which
+    popped elements have reached their clients. It implements `engine.redis.store.forwarder.Sender`.
+    """
 
     def __init__(self, part: StorePart) -> None:
         self._part, self._forwarder = part, part.forwarder
         self._free: list[tuple[bytes, int, Nanos]] = []
         """Unused sessions, each with its last sequence and the time of that request."""
         self._unwritten: list[_Answer] = []
-        """Answers whose replies may not have reached the sockets yet."""
+        """Answers with popped elements whose replies may not have been written to the clients'
+        sockets yet."""
         self._owed: dict[bytes, tuple[int, bytes | None, Nanos]] = {}
-        """Empty frames to send, by session: the sequence, the note `PASSED_ON` if something has to
-        be put back, and the time."""
+        """Confirmations that are still to be sent as empty frames, by session. Each is (sequence
+        number, value of `PASSED_ON` or None if nothing has to be put back, time at which to send
+        it)."""
         self._owed_in_flight = 0
         self._check_at: Nanos = NEVER
 
     @property
     def owes_confirmations(self) -> bool:
-        """Return whether the leader has yet to learn what became of an answer."""
+        """Return whether the leader has yet to be told if some popped elements reached their
+        clients."""
         return bool(self._unwritten or self._owed or self._owed_in_flight)
 
     def take(self, now: Nanos) -> tuple[bytes, int]:
@@ -66,7 +74,8 @@ class TaskSessions:
         return commands.new_session(self._part.time, os.urandom(8)), 1
 
     def forget_free(self) -> None:
-        """Use new sessions from now on."""
+        """Discard the pooled sessions, because the store has expired them. New sessions are used
+        from now on."""
         self._free.clear()
 
     def on_answered(self, frame: TaskFrame, pops: Sequence[Job], now: Nanos) -> None:
@@ -80,8 +89,9 @@ class TaskSessions:
             self._free.append((*frame.session, now))
 
     def on_lost(self, frame: TaskFrame, now: Nanos) -> None:
-        """End the session of a frame without an answer: no copy of it may run later, and what it
-        has taken is put back."""
+        """End the session of a frame that was never answered, by scheduling an empty frame with the
+        next sequence number. After that, no delayed copy of the lost frame can run, and any
+        elements that it has popped are put back."""
         self._owe(frame.session[0], frame.session[1] + 1, b"", now)
 
     def _owe(self, session: bytes, sequence: int, passed_on: bytes | None, at: Nanos) -> None:

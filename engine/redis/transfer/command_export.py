@@ -1,6 +1,7 @@
-"""Keys as commands for `redis-cli --pipe`.
+"""Export of a store's keys as Redis commands, for `redis-cli --pipe`.
 
-Each key is replaced, and each expiry is a Unix time, so loading them again has the same result.
+The commands replace each key, and give each expiry as a Unix time. So loading an export twice has
+the same result as loading it once.
 """
 
 from __future__ import annotations
@@ -19,14 +20,16 @@ from engine.redis.databases import DATABASES, key_prefix
 from engine.redis.transfer.connection import Command, encode_commands
 
 COMMAND_MEMBERS, COMMAND_BYTES = 1000, 1 << 19
-"""Size of a command with several members."""
+"""Maximal number of members, and of their bytes, in one exported command such as HSET. A larger
+value is exported as several commands."""
 _PLACEHOLDER = b"deleted", b""
 _DATABASES = {key_prefix(number): number for number in range(1, DATABASES)}
 _PREFIX_BYTES = len(key_prefix(1))
 
 
 class CommandFormatter:
-    """Formatter of the records of one export."""
+    """Callable that turns the key records of one export into Redis commands, encoded in RESP. It
+    remembers the selected database between calls."""
 
     def __init__(self) -> None:
         self._database: int | None = None
@@ -68,7 +71,8 @@ def _container_commands(key: bytes, kind: str, rows: Rows) -> Iterator[Command]:
 def _in_parts(
     head: Command, members: Iterable[tuple[bytes, ...]], tail: Command = ()
 ) -> Iterator[Command]:
-    """Yield commands that together have the words of all members."""
+    """Yield commands of the form `head`, members, `tail`. The members are spread over as many
+    commands as `COMMAND_MEMBERS` and `COMMAND_BYTES` require."""
     words: list[bytes] = []
     count = size = 0
     for member in members:
@@ -88,8 +92,11 @@ def _id(row: bytes) -> bytes:
 
 
 def _stream_commands(key: bytes, rows: Rows) -> Iterator[Command]:
-    """Yield the commands of a stream. XCLAIM ignores a pending entry that was deleted, so that is
-    added, and deleted again."""
+    """Yield the commands that recreate a stream with its consumer groups.
+
+    XCLAIM cannot make an entry pending if it has been deleted. Such an entry is therefore added
+    with placeholder fields, claimed, and deleted again.
+    """
     last_id, added, deleted_id = STREAM_HEAD.unpack(rows[b""])
     entries = [row for row in rows if b"" < row < CONSUMER_ROWS]
     missing = {one.entry_id for one in pending_in(rows)} - rows.keys()

@@ -1,8 +1,8 @@
-"""Connection to the Redis server of an import, with redis-py.
+"""Connection to the Redis server from which keys are imported, using redis-py.
 
-It is one bare connection that speaks RESP2, which every version knows. Nothing is retried, since a
-new connection would lack the selected database and the watched key. No message has the user or the
-password.
+It is a single connection that speaks RESP2, which every Redis version supports. Nothing is retried,
+since a new connection would lack the selected database and the watched key. Error messages never
+contain the user name or the password.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ def checked(reply: Any) -> Any:
 
 
 class RedisConnection(Closeable):
-    """Connection to the server of a URL. `password` counts if the URL has none. Raises UsageError
-    and ConnectionFailed."""
+    """Connection to the Redis server at a URL. `password` is used if the URL contains none. Raises
+    UsageError or ConnectionFailed."""
 
     def __init__(self, url: str, password: str | None, timeout: float | None) -> None:
         try:
@@ -105,7 +105,8 @@ class RedisConnection(Closeable):
             raise ConnectionFailed(f"The Redis at {self.name} cannot be read: {why}.") from None
 
     def pipeline(self, commands: Sequence[Command]) -> list[Any]:
-        """Return the replies to commands, of which each may be an `ErrorReply`."""
+        """Send commands in one round trip, and return their replies. An error reply is returned as
+        an `ErrorReply`, not raised."""
         replies = []
         with self._errors():
             self._connection.send_packed_command([encode_commands(commands)])
@@ -121,8 +122,9 @@ class RedisConnection(Closeable):
         return checked(self.pipeline([command])[0])
 
     def transactions(self, blocks: Sequence[Sequence[Command]]) -> list[Any]:
-        """Run each block atomically. Its result is the list of its replies, its first `ErrorReply`,
-        or None if a watched key has changed."""
+        """Run each list of commands in `blocks` as a MULTI/EXEC transaction, and return one result
+        per transaction: the list of its replies, its first `ErrorReply`, or None if a watched key
+        has changed."""
         commands = [one for block in blocks for one in ((b"MULTI",), *block, (b"EXEC",))]
         replies, results, end = self.pipeline(commands), [], 0
         for block in blocks:
@@ -146,7 +148,8 @@ class RedisConnection(Closeable):
 
 
 def _check_url(url: str) -> None:
-    """Raise ValueError for what redis-py would ignore, or pass on as an unknown argument."""
+    """Raise ValueError if a URL has parts that redis-py would silently ignore, or options that it
+    would pass on as unknown arguments."""
     parts = urlsplit(url)
     options = dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=True))
     known = {"db", *(_TLS_OPTIONS if parts.scheme == "rediss" else ())}

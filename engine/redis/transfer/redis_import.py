@@ -1,8 +1,9 @@
-"""Copies the keys of a Redis server into a store.
+"""Import of the keys of a Redis server into a store.
 
-Small keys are read many at a time, each in a transaction. A large container is read and written in
-pages, and replaces its key only if it has not changed meanwhile. Otherwise it is read with a single
-command, since the pages of a busy list would miss elements.
+Small keys are read many at a time, each in a transaction of its own. A large hash, list or other
+container is copied in pages, and the copy is kept only if the key has not changed in Redis
+meanwhile. If it has, it is read again with a single command, since paging through a busy list would
+miss elements.
 """
 
 from __future__ import annotations
@@ -22,11 +23,13 @@ from engine.redis.transfer.source import KeyChanged, KeyInfo, RedisSource
 
 ATTEMPTS = 3
 AT_ONCE_PAGES_MAX = 500
-"""Size of the largest container that is read with a single command, which blocks Redis."""
+"""Largest size, in pages, of a container that is read with a single command after it changed during
+a paged copy. Such a command blocks the Redis server while it runs."""
 
 
 class Omission(Record):
-    """Data that an import has left out: all or part of a key, a database, or the functions."""
+    """Data that an import could not copy, with the reason. It is a key or part of one, a whole
+    database (`key` is None), or the server's Redis functions (`database` is None too)."""
 
     database: int | None
     key: bytes | None
@@ -43,7 +46,8 @@ class Omission(Record):
 
 
 class RedisImport:
-    """Import of one server. `report` is called with everything that it leaves out."""
+    """Import of one Redis server into a store. `report` is called with an `Omission` for everything
+    that cannot be copied."""
 
     def __init__(
         self, store: Store, source: RedisSource, report: Callable[[Omission], None]
@@ -73,7 +77,8 @@ class RedisImport:
         self._report(Omission(self._database, key, reason))
 
     def _describe(self, keys: list[bytes]) -> Iterator[KeyInfo]:
-        """Yield those of the keys that exist and may fit into the store."""
+        """Yield the type and size of each of `keys` that still exists in Redis. A key that the
+        store cannot hold, for example because it is too large, is reported and skipped."""
         for found in self._source.describe(keys):
             name = key_prefix(self._database) + found.key
             try:
@@ -102,7 +107,9 @@ class RedisImport:
             self._copy_alone(key)
 
     def _copy_at_once(self, batch: list[KeyInfo]) -> list[bytes]:
-        """Copy keys with one command each, and return those that cannot be read so."""
+        """Copy keys by reading each one whole, in a single transaction. Return the keys for which
+        that failed: those that have vanished or changed their type, and streams with consumer
+        groups."""
         read, records = self._source.read(batch), []
         for record in filter(None, read):
             try:
@@ -132,7 +139,8 @@ class RedisImport:
         self._leave_out(key, "it changes faster than it can be read; stop its writers")
 
     def _copy_in_pages(self, found: KeyInfo) -> bool:
-        """Copy a container, and return False if it has changed."""
+        """Copy a large hash, list or other container page by page. Return False if it changed in
+        Redis meanwhile, so that it must be copied again."""
         expiring = 0
 
         def counted(pages: Iterable[Rows]) -> Iterator[Rows]:

@@ -1,4 +1,5 @@
-"""Redis server that is imported: what it is, its databases, and its keys with their expiries."""
+"""Reading from the Redis server that is being imported: checks of its role, and its databases, keys
+and expiries."""
 
 from __future__ import annotations
 
@@ -14,7 +15,8 @@ from engine.redis.transfer import source_rows
 from engine.redis.transfer.connection import Command, ErrorReply, RedisConnection, checked
 
 PAGE_MEMBERS, PAGE_BYTES = 2000, 4 << 20
-"""Size of the replies that are requested together; a key counts as one member."""
+"""Size of one page of an import, in members and in bytes: about this much is requested from Redis
+in one round trip. A string key counts as one member."""
 _LENGTHS = {
     "string": b"STRLEN",
     "hash": b"HLEN",
@@ -31,8 +33,9 @@ class KeyChanged(RefusedError):
 
 
 class KeyInfo(Record):
-    """Key with its number of members, and its size in bytes, which for a container is an estimate
-    or 0. `problem` says why it cannot be read."""
+    """Description of a key in Redis: its type, its number of members, and its size in bytes. For
+    types other than strings, the size is an estimate, or 0 if unknown. `problem` is the reason why
+    the key cannot be imported, or ""."""
 
     key: bytes
     kind: str
@@ -46,7 +49,8 @@ class KeyInfo(Record):
 
 
 class RedisSource:
-    """Reader of a server. Raises RefusedError if that has only some of the keys."""
+    """Reader of the keys of a Redis server. The constructor raises RefusedError if the server may
+    not have all keys: a Sentinel, a cluster node, or a replica that has lost its master."""
 
     def __init__(self, redis: RedisConnection) -> None:
         self._redis = redis
@@ -86,15 +90,17 @@ class RedisSource:
         return int(self._info.get("number_of_libraries", 0))
 
     def may_have_changed(self) -> bool:
-        """Return whether the server reports a write since the start. A save resets its counter."""
+        """Return whether the server may have been written to since the import began, according to
+        its counter of changes. A save resets that counter, so it counts as a change too."""
         now, names = self._read_info(), ("rdb_changes_since_last_save", "rdb_last_save_time")
         return any(now.get(name) != self._info.get(name) for name in names)
 
     # --- keys -------------------------------------------------------------------------------------
 
     def databases(self) -> Iterator[int]:
-        """Select each database to import in turn. The INFO of a store of 0.3 lists only the first
-        one."""
+        """Select each database to import in turn, and yield its number. Databases that INFO does
+        not list are tried too, because the source may be an engine store of release 0.3, whose INFO
+        lists only database 0."""
         listed = {int(name[2:]) for name in self._info if name[:2] == "db" and name[2:].isdigit()}
         if self._redis.database is None:
             numbers = sorted({*listed, *range(DATABASES)})
@@ -114,7 +120,7 @@ class RedisSource:
         return source_rows.scan_pages(self._redis, (b"SCAN",), PAGE_MEMBERS // 2)
 
     def describe(self, keys: Sequence[bytes]) -> list[KeyInfo]:
-        """Return those of the keys that still exist."""
+        """Return the type and the size of each of `keys` that still exists."""
         kinds = self._redis.pipeline([(b"TYPE", key) for key in keys])
         found, readable, commands = [], [], list[Command]()
         for key, reply in zip(keys, kinds, strict=True):
@@ -136,8 +142,9 @@ class RedisSource:
         return found
 
     def read(self, keys: Sequence[KeyInfo]) -> list[KeyRecord | None]:
-        """Read each key at one moment. The result is None for a key that is gone or has another
-        type, and for a stream with consumer groups."""
+        """Read each key atomically, with its expiry, and return a record for each. The record is
+        None if the key is gone or has changed its type, or if it is a stream with consumer groups.
+        """
         blocks = [
             [*self._read_expiry(one.key), *source_rows.read_all(one.key, one.kind)] for one in keys
         ]
@@ -159,16 +166,20 @@ class RedisSource:
         return [(b"PEXPIRETIME", key)] if self._has_expire_time else [(b"PTTL", key), (b"TIME",)]
 
     def _split_expiry(self, replies: list[Any]) -> tuple[int | None, list[Any]]:
-        """Return the Unix time in the first replies (0 for none, None without a key), and the other
-        replies."""
+        """Split the replies to the commands of `_read_expiry` off the front of `replies`. Return
+        the key's expiry and the remaining replies. The expiry is a Unix time in milliseconds, 0 if
+        the key does not expire, or None if it does not exist."""
         time, *others = replies
         start = 0 if self._has_expire_time else source_rows.unix_ms(others.pop(0))
         return start + time if time >= 0 else 0 if time == -1 else None, others
 
     def read_in_pages(self, found: KeyInfo) -> tuple[KeyRecord, Iterator[Rows]]:
-        """Return the record of a container, and an iterator over pages of its rows. The call and
-        the iterator raise KeyChanged if the key changes; for a stream, only if it or one of its
-        consumer groups is deleted."""
+        """Start to read a large hash, list or other container. Return its record without rows, and
+        an iterator over pages of its rows.
+
+        Both this call and the iterator raise KeyChanged if the key changes meanwhile. A stream may
+        change, unless it or one of its consumer groups is deleted.
+        """
         key, kind = found.key, found.kind
         watch: list[Command] = [] if kind == "stream" else [(b"WATCH", key)]
         replies = self._redis.pipeline([*watch, *self._read_expiry(key), (_LENGTHS[kind], key)])
@@ -192,11 +203,13 @@ class RedisSource:
             raise KeyChanged
 
     def unwatch(self) -> None:
-        """Forget the key of `read_in_pages`, if its pages were not read to the end."""
+        """Stop watching the key of `read_in_pages`. Call this if its pages were not read to the
+        end."""
         self._redis.pipeline([(b"UNWATCH",)])
 
     def count_expiring_fields(self, hashes: Sequence[tuple[bytes, Rows]]) -> list[int]:
-        """Return how many of these fields of each hash have an expiry, as from Redis 7.4 on."""
+        """Return, for each (key, fields) in `hashes`, how many of these fields have an expiry of
+        their own. Only Redis 7.4 and later support that."""
         if not self._has_field_expiry:
             return [0] * len(hashes)
         commands: list[Command] = [

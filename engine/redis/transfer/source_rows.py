@@ -1,4 +1,5 @@
-"""Reads the members of a container in Redis, as rows of the store."""
+"""Reading of hashes, lists, sets, sorted sets and streams from a Redis server, converted to the
+rows in which the store keeps them."""
 
 from __future__ import annotations
 
@@ -16,7 +17,8 @@ PENDING_PAGE = 2000
 
 
 def read_all(key: bytes, kind: str) -> list[Command]:
-    """Return the commands that read a key of any kind at once, but no consumer groups."""
+    """Return the Redis commands that read the whole value of a key of type `kind`. For a stream,
+    they do not read its consumer groups."""
     if kind == "stream":
         return [(b"XINFO", b"STREAM", key), (b"XRANGE", key, b"-", b"+")]
     if kind in ("list", "zset"):
@@ -35,7 +37,8 @@ def all_rows(kind: str, replies: Sequence[Any]) -> Rows | None:
 def read_pages(
     redis: RedisConnection, key: bytes, kind: str, length: int, step: int
 ) -> Iterator[Rows]:
-    """Yield the rows of a container other than a stream. If it changes, some may be missing."""
+    """Yield the rows of a hash, list, set or sorted set in pages of about `step` members. If the
+    key changes meanwhile, some members may be missed."""
     if kind in ("list", "zset"):
         for first in range(0, length, step):
             yield _rows(kind, redis.call(*_read_range(key, kind, first, first + step - 1)), first)
@@ -83,10 +86,12 @@ def unix_ms(time_reply: Sequence[bytes]) -> int:
 
 
 def read_stream(redis: RedisConnection, key: bytes, step: int) -> Iterator[Rows]:
-    """Yield the rows of a stream, up to the ID that is its last one now.
+    """Yield the rows of a stream and its consumer groups in pages, up to the entry that is its last
+    when the call begins.
 
-    The groups are read first. So an entry that one delivers meanwhile is delivered again by its
-    copy, and one that is pending is missing only if it was acknowledged.
+    The groups are read first. So an entry that a group delivers during the import is delivered
+    again by the imported group, rather than lost. A pending entry can be missing from the copy only
+    if it was acknowledged meanwhile.
     """
     (replies,) = redis.transactions([[(b"XINFO", b"STREAM", key), (b"XINFO", b"GROUPS", key)]])
     info, groups = checked(replies)
@@ -100,7 +105,8 @@ def read_stream(redis: RedisConnection, key: bytes, step: int) -> Iterator[Rows]
 
 
 def _stream_head(info: dict[bytes, Any]) -> Rows:
-    """Return the head row. Before Redis 7, a stream has no counters."""
+    """Return a stream's first row, which holds its last ID and its counters, from the reply to
+    XINFO STREAM. Redis before 7 has no such counters, so defaults are used."""
     added = info.get(b"entries-added", info[b"length"])
     deleted_id = _id(info.get(b"max-deleted-entry-id", b"0-0"))
     return {b"": STREAM_HEAD.pack(_id(info[b"last-generated-id"]), added, deleted_id)}
@@ -128,8 +134,9 @@ def _read_group(
 def _id_pages(
     redis: RedisConnection, command: Command, last_id: bytes, option: Command, step: int
 ) -> Iterator[tuple[list[Any], int]]:
-    """Yield the pages of XRANGE or XPENDING, each with its Unix time. Before Redis 6.2, a range
-    cannot exclude its start."""
+    """Yield the pages of XRANGE or XPENDING up to `last_id`, each with the server's Unix time in
+    milliseconds. The first ID of each page is computed here, since Redis before 6.2 has no
+    exclusive ranges."""
     first = 0
     while first <= int.from_bytes(last_id):
         ids = first.to_bytes(STREAM_ID.size), last_id
