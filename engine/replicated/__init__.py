@@ -11,17 +11,22 @@
     with Replicas(Counter, "data"), connect(Counter, "data") as counter:
         counter.add(5)
 
-The object is the state machine of a replica of the store, so sessions, retries, linearizable reads,
-snapshots, members, keys and the supervisor are the store's.
+An object of the class is the state machine of a replica of the key/value store. So it gets the
+store's sessions, retries, linearizable reads, snapshots, membership changes, access keys and
+supervisor.
 
-`definition.py` finds and checks a class, and `fingerprint.py` the code on which its commands
-depend; `last_digest.py` checks a replay, and `outside_state.py` what no snapshot has, with
-`reachable_state.py` and `harmless_variables.py`. `values.py` encodes values, with `ropes.py` and
-`time_zones.py`, and `calls.py` calls and their outcomes. In a replica, `request_handler.py` runs
-`state_machine.py`, and `query_rounds.py` its queries, in `query_process.py`; `comparison.py`
-compares the digests of `trail.py` by `messages.py`, and `repair.py` replaces a state that differs.
-`client.py`, `aio.py` and `replicas.py` are for programs, `text_values.py` for the shell, and
-`model.py` for the linearizability checker.
+* For programs: `client.py`, `aio.py` and `replicas.py`. `text_values.py` parses arguments from the
+  shell, and `model.py` is for the linearizability checker.
+* `definition.py` finds and checks a class, and `fingerprint.py` detects changes to the code of its
+  commands. `last_digest.py` checks that replaying the log gives the same results as before.
+* `outside_state.py` detects state that a snapshot would miss, such as global variables, with the
+  help of `reachable_state.py` and `harmless_variables.py`.
+* `values.py` encodes values, with the help of `ropes.py` and `time_zones.py`. `calls.py` encodes
+  calls and their outcomes.
+* In a replica, `request_handler.py` drives `state_machine.py`. `query_rounds.py` schedules the
+  queries, which run in `query_process.py`.
+* `comparison.py` compares the replicas' checksums (`trail.py`, `messages.py`), and `repair.py`
+  replaces the state of a replica that differs from the majority.
 """
 
 from __future__ import annotations

@@ -29,15 +29,18 @@ BATCH_COMMANDS, BATCH_BYTES = 1024, 1 << 18
 NOT_SENT = "The commands before this one were not answered in time: nothing was done."
 
 QueuedCommand = tuple[bytes, bytes, "asyncio.Future[Outcome]", Nanos]
-"""Name, arguments, future, and the time of the call."""
+"""Command that waits to be sent: its name, its encoded arguments, the future for its outcome, and
+the time of the call."""
 Queues = dict[asyncio.AbstractEventLoop, "CommandQueue"]
 
 
 class CommandQueue:
-    """Commands of one event loop, until it has none. One request is in flight at a time, since a
-    second one could overtake it when it is repeated or carried out only in part.
+    """Queue that sends the commands of one event loop in batches. It removes itself from `queues`
+    when it runs empty.
 
-    It is the `Waiter` of that request.
+    Only one request is in flight at a time. A second one could overtake the first if that is
+    repeated, or carried out only in part. The queue is the `Waiter` that the store's client
+    notifies when the request ends.
     """
 
     def __init__(self, store: AsyncStore, loop: asyncio.AbstractEventLoop, queues: Queues) -> None:
@@ -46,13 +49,16 @@ class CommandQueue:
         self._batch: list[QueuedCommand] = []
         self._request: PendingRequest
         self._singles = 0
-        """Number of commands to send one by one, since their request was refused."""
+        """Number of commands still to be sent one per request. After a batch is refused, its
+        commands are retried alone, so that only the one at fault fails."""
         self._answered_at: Nanos = 0
-        """Time of the last answer. Waiting for commands that make progress is no timeout."""
+        """Time of the last answer. The timeout counts from then, so queued commands do not time out
+        while those ahead of them make progress."""
         loop.call_soon(self._send)
 
     def _take_batch(self, overdue: Nanos) -> list[QueuedCommand]:
-        """Return the next commands, and fail those that were called before `overdue`."""
+        """Remove and return the commands for the next request. Commands that were called before the
+        time `overdue` fail with ConnectionFailed instead."""
         batch: list[QueuedCommand] = []
         waiting, size, count = self.waiting, 0, 1 if self._singles else BATCH_COMMANDS
         self._singles = max(0, self._singles - 1)
@@ -92,13 +98,14 @@ class CommandQueue:
         return self._loop
 
     def done(self) -> bool:
-        """Return whether the request is to be abandoned, because of cancelled commands."""
+        """Return whether to abandon the request because its commands were cancelled. Before it is
+        first sent, one cancelled command is enough; afterwards, all must be cancelled."""
         test = all if self._request.send_count else any
         return test([future.done() for _, _, future, _ in self._batch])
 
     def set_result(self, _: None) -> None:
-        """Hand out the outcomes of the request, which has ended, and queue the other commands
-        again."""
+        """Handle the end of the request: pass each outcome to its command's future, and queue the
+        commands that were not run again."""
         request, batch, count = self._request, self._batch, 0
         if self._loop.is_closed():
             del self._queues[self._loop]
@@ -138,11 +145,12 @@ def connect_async(
     token: str | None = None,
     via: Mapping[str, str] | None = None,
 ) -> Any:
-    """Return a client as `connect` does, whose methods are coroutines.
+    """Return an asyncio client of a replicated class. It is like that of `connect`, but its methods
+    are coroutines.
 
-    The commands of one client and event loop share requests, and run in the order of their calls,
-    also through a change of leader. A command whose task is cancelled is not sent from then on; if
-    it was sent before, its outcome is unknown.
+    Commands of one client and event loop are batched into shared requests. They run in the order in
+    which they were called, even across a change of leader. If a command's task is cancelled, the
+    command is not sent any more; if it was sent already, its outcome is unknown.
     """
     definition = definition_of(cls)
     store = AsyncStore(checked_cluster(cluster), timeout=timeout, token=token, via=via)
@@ -150,7 +158,8 @@ def connect_async(
 
 
 class _Caller:
-    """The calls of one client. A copy by `pickle` has none of its queued commands."""
+    """Sends the calls of one asyncio client. A copy made by `pickle` starts without the queued
+    commands."""
 
     def __init__(self, definition: ReplicatedClass, store: AsyncStore) -> None:
         self._definition, self._store, self._queues = definition, store, Queues()
@@ -176,5 +185,5 @@ class _Caller:
 
 
 async def in_thread(function: Callable[[], object]) -> None:
-    """Call a function that blocks, while the event loop continues."""
+    """Run a blocking function in a thread, so that the event loop keeps running."""
     await asyncio.to_thread(function)

@@ -1,18 +1,20 @@
-r"""Calls of a replicated class and their outcomes, as clients, replicas and the model see them.
+r"""Encoding of the calls to a replicated class and of their outcomes, shared by clients, replicas
+and the linearizability model.
 
-In the frames of `engine.kv.commands`, with values of `engine.replicated.values`::
+They travel in the frames of `engine.kv.commands`, with values of `engine.replicated.values`::
 
     commands  = [session, sequence, 31, [method, …], [arguments, …]]
-    query     = [GET, "\0call\0" method "\0" arguments]     so keys that may only read can send it
+    query     = [GET, "\0call\0" method "\0" arguments]     so that read-only keys can send it
     method    = Class.name, in UTF-8
     arguments = value of [keywords, argument, …], `EXTENDED` also if it has a foreign time zone
     answer    = [OK, revision, [[exception, result], …]]
 
-The commands of one request are run in order, until their results reach the limit of a frame; the
-client sends the others again. `revision` is the number of commands so far. `exception` is "", or
-"?" for a method that the replicas lack, or the name of an exception's class; then `result` is the
-value of [module, text, place, args, attributes], with nil for the last two if they cannot be
-encoded.
+The commands of one request run in order, until their results reach the size limit of a frame. The
+client sends the remaining ones again. `revision` is the number of commands so far.
+
+`exception` is "" on success, "?" for a method that the replicas lack, or the name of an exception's
+class. After an exception, `result` is the value of [module, text, source location, args,
+attributes], with nil for the last two if they cannot be encoded.
 """
 
 from __future__ import annotations
@@ -36,12 +38,14 @@ RESULT_BYTES_MAX = 1 << 20
 ZONE_BYTES = ZONE_MARK.encode()
 
 Outcome = tuple[str, bytes]
-"""The fields `exception` and `result` of an answer."""
+"""Outcome of a call: the name of the exception that it raised ("" if none), and its encoded result
+or exception."""
 
 
 class MethodFailed(EngineError):
     """A command or query has run, but its result or exception cannot be sent to the client, or it
-    has left a state that is not allowed. What a command has changed stays changed."""
+    has left the object in a state that is not allowed. Changes that a command has made are not
+    undone."""
 
 
 def pack_arguments(
@@ -65,8 +69,12 @@ def run_method(
     results: list[Any] | None = None,
     bytes_max: int = RESULT_BYTES_MAX,
 ) -> Outcome:
-    """Call a method with encoded arguments, and return the outcome. Never raises. A result that is
-    no number or text is also appended to `results`, whether or not it can be encoded."""
+    """Call a method of `instance` with encoded arguments, and return its encoded outcome. An
+    exception is returned as the outcome, never raised.
+
+    If `results` is given, a result other than a number, string or None is also appended to it,
+    whether or not it can be encoded.
+    """
     codec, part = definition.codec, "An argument"
     try:
         keywords, *arguments = codec.unpack(data, True)
@@ -86,8 +94,12 @@ def run_method(
 def run_in_program(
     definition: ReplicatedClass, instance: Any, method: str, data: bytes, expected: str = ""
 ) -> Outcome:
-    """Call a method outside of a replica, and drop what it prints or logs. KeyboardInterrupt and
-    MemoryError are raised instead of returned, unless that exception is `expected`."""
+    """Call a method locally rather than in a replica, as the linearizability checker does, and
+    return its outcome. What the method prints or logs is discarded.
+
+    KeyboardInterrupt and MemoryError are raised instead of returned, unless `expected` names that
+    exception.
+    """
     with without_output():
         outcome = run_method(definition, instance, method, data)
     for kind in (KeyboardInterrupt, MemoryError):

@@ -1,4 +1,5 @@
-"""Blocking client of a replicated class: a `Store` behind the methods of the class."""
+"""Blocking client of a replicated class. It has the methods of the class, and sends their calls
+through a `Store` client."""
 
 from __future__ import annotations
 
@@ -24,7 +25,8 @@ _STORE_REFUSAL = commands.REFUSED, refusal(f"operation {CALL}")
 
 
 def checked_cluster(cluster: Cluster) -> str | Sequence[str]:
-    """Return a cluster as the store's clients take it. Raises UsageError or NotFoundError."""
+    """Validate the `cluster` argument of `connect`, and return it in the form that `Store` accepts:
+    a path or a list of endpoints. Raises UsageError or NotFoundError."""
     found: Any = cluster
     if isinstance(cluster, str | bytes | os.PathLike):
         found = as_path(cluster, "cluster")
@@ -52,13 +54,15 @@ def wire_name(definition: ReplicatedClass, method: str) -> bytes:
 
 
 def prepare_commands(names: Sequence[bytes], arguments: Sequence[bytes]) -> PreparedRequest:
-    """Return the request of commands. Its result is the revision, and the outcomes of the first
-    commands; the others were not run."""
+    """Return a store request that runs several commands in order. Its result is the revision and
+    the list of outcomes. That list may be shorter than `names`; the remaining commands were then
+    not run."""
     return CheckedRequest(WRITE, (CALL, names, arguments), True, _decode, None)
 
 
 def prepare_call(definition: ReplicatedClass, method: str, arguments: bytes) -> PreparedRequest:
-    """Return the request of one command or query; see `prepare_commands` for its result."""
+    """Return the store request for one command or query. Its result is the revision and a list with
+    the call's outcome."""
     name = wire_name(definition, method)
     if definition.methods[method] == COMMAND:
         return prepare_commands([name], [arguments])
@@ -77,9 +81,12 @@ def _decode(answer: tuple[Any, ...], attempts: int) -> tuple[int, Sequence[Outco
 
 
 class Proxy:
-    """Object with the commands and queries of a class as its methods. `close` closes it, unless the
-    class has a method of that name; a `with` block always does. A copy by `pickle`, also of one
-    method, opens its own connections."""
+    """Client object that has the commands and queries of a replicated class as its methods.
+
+    Close it with a `with` block or with `close`. If the class has a command or query named `close`,
+    that name calls the class's method instead. A copy made by `pickle`, of the client or of one of
+    its methods, opens its own connections.
+    """
 
     def __init__(
         self, definition: ReplicatedClass, call: Callable[..., Any], close: Callable[[], None]
@@ -113,14 +120,17 @@ def connect(
     token: str | None = None,
     via: Mapping[str, str] | None = None,
 ) -> Any:
-    """Return a client whose methods are the commands and queries of a class. Threads may share it.
+    """Return a client of a replicated class, whose methods are the class's commands and queries.
+    Threads may share it. The arguments after `cls` are those of `engine.kv.client.Store`.
 
-    The other arguments are those of `engine.kv.client.Store`. A call raises what the method has
-    raised, OutcomeUnknown if a command may have been carried out, MethodFailed, or another
-    EngineError if nothing was done.
+    A call raises the exception that the method has raised on the replicas, or one of these:
 
-    A `with` block closes the client. A process pool can take the client or one of its methods; the
-    copy opens its own connections.
+    * OutcomeUnknown if a command may or may not have been carried out;
+    * MethodFailed if the method has run, but for example its result cannot be sent;
+    * another EngineError if nothing was done.
+
+    A `with` block closes the client. The client, or one of its methods, can be passed to a process
+    pool; the copy opens its own connections.
     """
     definition = definition_of(cls)
     store = Store(checked_cluster(cluster), timeout=timeout, token=token, via=via)

@@ -1,14 +1,17 @@
-"""The leader's comparison of the replicas' digests, which finds the state of the majority.
+"""The leader's comparison of the replicas' digests, which finds the state that the majority has.
+
+A digest is a running checksum over the commands' outcomes, so replicas that differ after one
+command differ after all later ones.
 
 | the digests show | consequence |
 |---|---|
 | a majority agrees with the leader | the others are repaired (`engine.replicated.repair`) |
-| a majority agrees against it | it hands the leadership to one of them |
+| a majority agrees on another state | the leader hands the leadership to one of that majority |
 | no majority can agree | the class is not deterministic, and the group halts |
 | a difference, but none of the above yet | calls wait, so all replicas reach the same command |
 
-A digest is a running checksum, so replicas that differ after one command differ after all later
-ones. A follower of release 0.3 answers only a digest that differs from its own, with its trail.
+A follower of release 0.3 replies only if the leader's digest differs from its own. It then sends
+its *trail*, the checksums of its latest commands.
 """
 
 from __future__ import annotations
@@ -25,32 +28,36 @@ if TYPE_CHECKING:
     from engine.replicated.state_machine import ClassStateMachine
 
 ROUNDS_PER_PROBE = 64
-"""Longest interval at which a follower that has not answered gets a message of this release."""
+"""Maximal number of comparison rounds between two `GetClassDigest` requests to a follower that has
+never answered one. Such a follower may run release 0.3, which does not know that request."""
 
 
 class FollowerDigests:
-    """The leader's record of one follower's state."""
+    """What the leader knows about one follower's digest, the running checksum of its state, and
+    whether it agrees with the leader's."""
 
     def __init__(self) -> None:
         self.is_upgraded = False
-        """Set if its release is later than 0.3."""
+        """True once the follower has shown that it runs a release later than 0.3."""
         self.rounds = 0
         self.latest = -1, 0
-        """Revision and digest of its last report."""
+        """Revision and digest in the follower's last report."""
         self.agreed_at = -1
         self.differs_at: int | None = None
         self.difference = ""
-        """First difference between the trails of follower and leader."""
+        """Description of the first command at which the follower's checksums differ from the
+        leader's; "" if none is known."""
 
 
 class DigestComparison:
-    """Comparison of one leader in one term."""
+    """Comparison of the followers' state checksums (digests) with the leader's own, during one term
+    of that leader."""
 
     def __init__(self, leader: int, membership: Membership) -> None:
         self._leader, self._membership = leader, membership
         self._followers: dict[int, FollowerDigests] = {}
         self.has_difference = False
-        """False if no follower is known to differ."""
+        """True if some follower has reported a digest that differs from the leader's."""
 
     def follower(self, member: int) -> FollowerDigests:
         return self._followers.setdefault(member, FollowerDigests())
@@ -59,7 +66,8 @@ class DigestComparison:
         return {member: self.follower(member) for member in self._membership.peers}
 
     def on_connect(self, member: int) -> None:
-        """Ask for the release of a follower again: it may have been restarted."""
+        """Forget which release a follower runs when it reconnects, since it may have been restarted
+        with another one."""
         self.follower(member).is_upgraded, self.follower(member).rounds = False, 0
 
     @property
@@ -67,7 +75,8 @@ class DigestComparison:
         return all(one.is_upgraded for one in self._peers().values())
 
     def requests(self, machine: ClassStateMachine) -> Iterator[tuple[int, object]]:
-        """Yield the messages of one round, with their receivers."""
+        """Yield (member, message) for each message that the leader sends in one round of comparing
+        digests."""
         is_disputed = self.is_disputed
         for member, one in self._peers().items():
             rounds = one.rounds = one.rounds + 1
@@ -94,7 +103,9 @@ class DigestComparison:
         self.has_difference = any(one.differs_at is not None for one in self._peers().values())
 
     def on_trail(self, machine: ClassStateMachine, member: int, trail: CommandTrail) -> str:
-        """Record the trail of a follower. Return where it differs, if that is new."""
+        """Compare a follower's trail, the checksums of its latest commands, with the leader's.
+        Return a description of the first difference, or "" if there is none or it was reported
+        before."""
         theirs = dict(enumerate(trail.rows, trail.last - len(trail.rows) + 1))
         if (revision := min(trail.last, machine.revision)) in theirs:
             self.on_digest(machine, member, revision, theirs[revision][0])
@@ -106,25 +117,31 @@ class DigestComparison:
         return one.difference
 
     def _is_confirmed(self, revision: int) -> bool:
-        """Return whether a majority agrees with the leader up to a command."""
+        """Return whether a majority is known to have the same digest as the leader up to command
+        number `revision`."""
         return self._membership.has_quorum(
             lambda member: member == self._leader or self.follower(member).agreed_at >= revision
         )
 
     @property
     def is_disputed(self) -> bool:
-        """Return whether a follower differs, and no majority has confirmed the leader since."""
+        """Return whether it is open which state is the right one: a follower's digest differs from
+        the leader's, and no majority has confirmed the leader's state since."""
         if not self.has_difference:
             return False
         found = [one.differs_at for one in self._peers().values() if one.differs_at is not None]
         return bool(found) and not self._is_confirmed(max(found))
 
     def may_resume(self, revision: int) -> bool:
-        """Return whether a halt after a command can end; a replica of 0.3 would stay halted."""
+        """Return whether a group that has halted at command number `revision` may resume. A
+        majority must agree with the leader, and no replica may run release 0.3, which would stay
+        halted."""
         return self.are_all_upgraded and self._is_confirmed(revision)
 
     def successor(self, revision: int) -> int:
-        """Return a voter of a majority that agrees against the leader after a command, or 0."""
+        """Return a voter that should take over as leader, because it belongs to a majority whose
+        digest after command number `revision` differs from the leader's. Return 0 if there is none.
+        """
         peers = self._peers()
         for member, one in sorted(peers.items(), key=lambda item: not item[1].is_upgraded):
             same = {other for other in peers if peers[other].latest == one.latest}
@@ -135,7 +152,9 @@ class DigestComparison:
         return 0
 
     def hopeless_difference(self, machine: ClassStateMachine) -> str:
-        """Return where replicas differ, if no majority can agree on the last command."""
+        """If the replicas' digests after the last command differ so that no majority can agree,
+        even counting those that have not reported yet, return a description of the difference.
+        Otherwise return ""."""
         peers = self._peers()
         votes = {member: one.latest for member, one in peers.items()}
         votes[self._leader] = machine.revision, machine.digest

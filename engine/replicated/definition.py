@@ -1,5 +1,6 @@
-"""Definition of a replicated class: the marks of its methods, its checks, and how a process finds
-it by name. Code is never sent: every replica imports the class."""
+"""Definition of a replicated class: the decorators `command` and `query`, the checks of a class,
+and importing it by name. Code is never sent over the network: every replica imports the class
+itself."""
 
 from __future__ import annotations
 
@@ -38,17 +39,19 @@ def command(method: Method) -> Method:
     * dataclasses, named tuples, enums and plain objects of classes that the class's module defines
       or imports.
 
-    Values keep their types, except that a `bytearray` is sent as bytes, and NumPy's integers,
-    floats, bools and strings in arguments as Python's.
+    Values keep their types, with two exceptions: a `bytearray` is sent as bytes, and NumPy's
+    integers, floats, bools and strings in arguments become the corresponding Python types.
 
-    An object with several references to it costs its size once, and stays shared in a snapshot. In
-    arguments and results it arrives as separate copies, unless those would exceed the size limit or
-    the value is many hundred levels deep. No value may contain itself.
+    An object that is referenced several times is stored only once in a snapshot, and is still
+    shared after the snapshot is loaded. In arguments and results it arrives as separate copies,
+    unless the copies would exceed the size limit or the value is nested many hundred levels deep.
+    No value may contain itself.
 
-    A time keeps its zone if that is a `ZoneInfo`, a `datetime.timezone`, a zone of pytz, or
-    dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. In others, such as `tzlocal` and your own
-    subclasses of `tzinfo`, it keeps only its offset from UTC, with a warning. A `time` in a zone of
-    pytz or dateutil whose offset depends on the date has no offset, and becomes naive.
+    A `datetime` or `time` keeps its zone if that is a `ZoneInfo`, a `datetime.timezone`, a zone of
+    pytz, or dateutil's `gettz(NAME)`, `tzutc` or `tzoffset`. In any other zone, such as `tzlocal`
+    or your own subclass of `tzinfo`, it keeps only its offset from UTC, and a warning is issued. A
+    `time` in a zone of pytz or dateutil whose offset depends on the date has no offset, and becomes
+    naive.
     """
     return _mark(method, COMMAND)
 
@@ -56,18 +59,20 @@ def command(method: Method) -> Method:
 def query(method: Method) -> Method:
     """Mark a method that only reads the object. Its result is linearizable.
 
-    The leader runs it in a forked process, on a copy of the object that it keeps up to date by
-    running the commands there too. The copy can take as much memory as the object. It has the open
-    files of your code, but not its threads, nor connections that a command has opened.
+    The leader runs queries in a forked process, on a copy of the object. It keeps the copy up to
+    date by running the commands there too. The copy can take as much memory as the object. The
+    forked process has the files that your code has opened, but not its threads, nor connections
+    that a command has opened.
 
-    A query may take up to a minute. It delays other queries, but no command and no heartbeat. One
-    that never returns is ended within eight seconds after its client has given up.
+    A query may take up to a minute. It delays other queries, but no command and no heartbeat. A
+    query that never returns is killed within eight seconds after its client has given up.
 
     A query must not change the object. Reading a missing key of a `defaultdict` is a change (use
-    `get`), and so is the first read of a `functools.cached_property` (use `@property`). The call
-    raises MethodFailed if the change is noticed, which is certain only for a small object, or for a
-    change of an attribute's own value or length. Otherwise other queries may see the change for a
-    second. Commands, snapshots and backups never see it.
+    `get`), and so is the first read of a `functools.cached_property` (use `@property`).
+
+    If a change is detected, the call raises MethodFailed. Detection is certain only if the object
+    is small, or if the value or the length of one of its attributes has changed. Other queries may
+    see an undetected change for a second. Commands, snapshots and backups never see it.
     """
     return _mark(method, QUERY)
 
@@ -85,7 +90,8 @@ def _mark(method: Method, kind: str) -> Method:
 
 
 def marked_methods(cls: type) -> dict[str, str]:
-    """Return `COMMAND` or `QUERY` by name. A method that overrides a marked one is marked too."""
+    """Return a map from the name of each `@command` or `@query` method of a class to `COMMAND` or
+    `QUERY`. A method that overrides a marked one inherits the mark."""
     return {
         name: kind
         for base in reversed(cls.__mro__)
@@ -95,7 +101,9 @@ def marked_methods(cls: type) -> dict[str, str]:
 
 
 class ReplicatedClass:
-    """A checked class: `methods` has `COMMAND` or `QUERY` by name. Raises UsageError."""
+    """A user's class that has been checked for use as a replicated class, with the codecs for its
+    values. `methods` maps each marked method's name to `COMMAND` or `QUERY`. The constructor raises
+    UsageError if the class is not valid."""
 
     def __init__(self, cls: type) -> None:
         if not isinstance(cls, type):
@@ -131,7 +139,8 @@ class ReplicatedClass:
         return instance
 
     def state_problem(self, instance: Any) -> str:
-        """Return which attribute of an object cannot be encoded, or ""."""
+        """Return a message that names the first attribute of an object that cannot be encoded; ""
+        if all can."""
         for name, value in attributes_of(instance).items():
             try:
                 self.codec.save(value)
@@ -157,7 +166,9 @@ class ReplicatedClass:
 
 
 def definition_of(cls: type) -> ReplicatedClass:
-    """Return the checked class, for a program that uses its replicas. Raises UsageError."""
+    """Check a class that a program passes to `connect` or `Replicas`, and return its
+    `ReplicatedClass`. Raises UsageError if it is not valid, or if the call happens while a replica
+    imports the class's file."""
     if _importing:
         raise UsageError(
             f"The file of {_importing[-1]} uses the replicas when it is imported, which each of "
@@ -211,8 +222,8 @@ def _package_advice(file: str, name: str) -> str:
 
 
 def _module_name(path: str) -> str:
-    """Return the name under which the modules beside a file import it, unless another module has
-    that name."""
+    """Return the module name under which to import a Python file. It is the file's plain name, by
+    which the modules next to it import it, unless another module already has that name."""
     folder, file = os.path.split(os.path.abspath(path))
     if folder not in sys.path:
         sys.path.append(folder)

@@ -3,17 +3,18 @@
 A replica replays its log, so a command must do tomorrow what it did today. The fingerprint has a
 checksum for each *part* that the commands and the special methods can reach by name: methods, class
 attributes, and the functions, classes, constants and imports of the user's own modules. It is taken
-from the syntax tree, without comments, docstrings, annotations and layout. Where names do not tell
-what is reached, it takes too much:
+from the syntax tree, without comments, docstrings, annotations and layout.
+
+Where names do not show what is reached, the fingerprint errs on the side of including too much:
 
 * every class whose objects may arrive as arguments;
-* the whole of a module that a function imports, and of those that this one imports;
-* with a variable, every statement that may fill it at import, as a decorator does with a registry.
+* the whole of a module that a function imports, and of the modules that this one imports;
+* for a variable, every statement that may fill it at import, as a decorator fills a registry.
 
-What it still misses is left to `engine.replicated.last_digest`.
+Changes that it still misses are left to `engine.replicated.last_digest` to detect.
 
-A class may take over the data of another if it has all its parts unchanged. So queries may change,
-and commands may be added.
+New code may take over the data of old code if it has all the old parts unchanged. So queries may
+change, and commands may be added.
 """
 
 from __future__ import annotations
@@ -37,23 +38,26 @@ from engine.replicated.definition import COMMAND, ReplicatedClass, marked_method
 from engine.replicated.values import is_own_file, is_own_module
 
 VERSION = 2
-"""Highest version of a binding. Release 0.3 refuses 2, which a group adopts when it first needs
-`EXTENDED` arguments, or resumes after a halt."""
+"""Highest version of the log entry that binds a group to its class's fingerprint. A group switches
+to version 2 when it first needs `EXTENDED` arguments, or resumes after a halt. Release 0.3 refuses
+version 2."""
 SHOWN_MAX = 5
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _IGNORED_FIELDS = ("annotation", "returns", "type_comment", "kind", "ctx")
 _FOR_PEOPLE = ("__repr__", "__str__")
 _CONSTANTS = (NoneType, Number, str, bytes, tuple, frozenset, type, FunctionType, ModuleType)
 _WHOLE = "*"
-"""Name of the place that is a whole module."""
+"""Special name that stands for a whole module in a `Place`, instead of one definition in it."""
 
 Place = tuple[str, str]
-"""Module, and a name in it: `LIMIT`, or `Counter.add` in the replicated class and its bases."""
+"""Location of a definition: (module, name). The name is a global such as `LIMIT`, or a member such
+as `Counter.add` of the replicated class or one of its bases."""
 
 
 class Fingerprint(Record):
-    """Name of a class, its commands, and the checksums of their parts by name. The name is "" for
-    data that no class has taken over yet."""
+    """Fingerprint of a replicated class: its name, the names of its commands, and a checksum for
+    each piece of code that they depend on (`parts`). `name` is "" for data that is not bound to a
+    class yet."""
 
     name: str = ""
     commands: tuple[str, ...] = ()
@@ -64,7 +68,8 @@ class Fingerprint(Record):
         return json.dumps(self._asdict(), sort_keys=True).encode()
 
     def changes_since(self, earlier: Fingerprint) -> str:
-        """Return why this class cannot take over the data of an earlier one, or ""."""
+        """Return the reason why this code cannot take over data written by the code with the
+        fingerprint `earlier`; "" if it can."""
         if earlier.name not in ("", self.name):
             return f"it was created by the class {earlier.name}"
         changed = {name for name, part in earlier.parts.items() if self.parts.get(name) != part}
@@ -74,7 +79,8 @@ class Fingerprint(Record):
 
 
 def decode_fingerprint(data: bytes) -> Fingerprint | None:
-    """Return the fingerprint of `Fingerprint.encode`, or None for any other data."""
+    """Decode the result of `Fingerprint.encode`. Return None if the data is not a fingerprint, or
+    has an unknown version."""
     try:
         read = json.loads(data)
         found = Fingerprint(str(read["name"]), tuple(read["commands"]), dict(read["parts"]))
@@ -84,15 +90,17 @@ def decode_fingerprint(data: bytes) -> Fingerprint | None:
 
 
 class ReachedCode:
-    """The parts of a class: `statements` has those of each place that was reached. Raises
-    UsageError if the source cannot be read."""
+    """The user's code on which the commands of a class depend, found by following names through the
+    source. `statements` has the statements of each definition that was reached. Raises UsageError
+    if the source cannot be read."""
 
     def __init__(self, definition: ReplicatedClass) -> None:
         self._definition, self._home = definition, definition.cls.__module__
         self._modules: dict[str, dict[str, list[ast.AST]]] = {}
         self._paths: dict[str, str] = {}
         self._members: dict[str, list[Place]] = {}
-        """Places of the methods and attributes of the class and its bases, by their names."""
+        """For each method or attribute name, where it is defined in the class and its bases, as
+        (module, `Class.name`)."""
         self._commands = sorted(n for n, kind in definition.methods.items() if kind == COMMAND)
         for base in definition.cls.__mro__:
             if is_own_module(base.__module__, self._home):
@@ -108,8 +116,9 @@ class ReachedCode:
         self.statements = self._reach([*pending, *self._value_classes()])
 
     def _reach(self, places: Iterable[Place]) -> dict[Place, list[ast.AST]]:
-        """Find all definitions that these refer to, directly or not. Returns the statements that
-        define or fill each of them, including the given ones, by (module, name)."""
+        """Find all definitions that `places` refer to, directly or indirectly. Return the
+        statements that define or fill each one, by (module, name). `places` themselves are
+        included."""
         reached, pending = {}, list(places)
         for place in pending:
             if place not in reached and (found := self._names(place[0]).get(place[1])):
@@ -124,8 +133,9 @@ class ReachedCode:
         return reached
 
     def _value_classes(self) -> Iterator[Place]:
-        """Yield the classes of values in the module of the class, and in the user's modules that it
-        imports or takes a class from."""
+        """Yield (module, name) of the user's classes whose objects may be passed as arguments, such
+        as dataclasses and enums. They are searched for in the replicated class's module, and in the
+        user's modules that it imports or imports a class from."""
         modules = [self._home]
         for module in modules:
             for value in [*vars(sys.modules[module]).values()]:
@@ -293,7 +303,8 @@ def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.AST]]:
 
 
 def _mutable_variables(reached: dict[Place, list[ast.AST]]) -> Iterator[Place]:
-    """Yield the variables in this code that hold a mutable object, or that it declares `global`."""
+    """Yield the global variables among the `reached` definitions that can change: they hold a
+    mutable object, or some reached function declares them `global`."""
     nodes = _walk([*reached.values()])
     rebound = {name for node in nodes if isinstance(node, ast.Global) for name in node.names}
     for (module, name), statements in reached.items():
@@ -328,7 +339,9 @@ def _name_set_by(node: ast.AST) -> str:
 
 
 def _fields(node: ast.AST) -> Iterator[tuple[str, Any]]:
-    """Yield the fields that matter. Empty ones are left out, since each Python has more."""
+    """Yield the fields of a syntax node that affect behaviour, so no docstrings or annotations.
+    Empty fields are left out too, since each Python version adds new ones, which would change the
+    checksum."""
     for name, value in ast.iter_fields(node):
         if name == "body" and isinstance(node, _DEFINITIONS) and ast.get_docstring(node):
             value = value[1:]
@@ -359,7 +372,8 @@ def _checksum(tree: Any) -> str:
 
 
 def imported_module(node: ast.ImportFrom, package: str) -> str:
-    """Return the full name after `from`, or "" if it leads out of the package."""
+    """Return the absolute name of the module in a `from … import` statement in `package`; "" if a
+    relative import leads beyond the top-level package."""
     try:
         return resolve_name("." * node.level + (node.module or ""), package)
     except ImportError:
@@ -367,7 +381,8 @@ def imported_module(node: ast.ImportFrom, package: str) -> str:
 
 
 def own_imports(node: ast.AST, package: str, home: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and the path of each own module that a node of a package imports."""
+    """If `node` is an import statement in `package`, yield the name and the path of each module
+    that it imports from the user's own code, as opposed to libraries."""
     if not isinstance(node, ast.Import | ast.ImportFrom):
         return
     prefix = f"{imported_module(node, package)}." if isinstance(node, ast.ImportFrom) else ""

@@ -1,13 +1,14 @@
-"""Variables outside of the object whose loss changes no result, recognized by the user's source.
+"""Recognition of variables outside of the replicated object that a snapshot may safely omit,
+because losing them changes no result. Three patterns are recognized in the user's source:
 
 * A *lazy constant* is built by one block under a guard such as `if words is None`. The block uses
   no argument and no attribute of `self`. Every other use follows the guard, and only reads.
-* A *memo table* is the same for each key: its guard is such as `if key not in table`, its block may
-  use the key, and the table is read only at that key.
+* A *memo table* holds one lazy constant per key. Its guard is such as `if key not in table`, its
+  block may use the key, and the table is read only at that key.
 * A *statistic* is a number that is only incremented, printed and logged.
 
-Uses are found by name, and a use of an unknown form counts as a change. So a doubt costs snapshots,
-and no data.
+Uses are found by name, and a use of an unknown form counts as a change. So an unclear case prevents
+snapshots, but never loses data.
 """
 
 from __future__ import annotations
@@ -23,17 +24,20 @@ _FUNCTIONS = ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda
 _EXITS = ast.Return, ast.Raise, ast.Yield, ast.YieldFrom
 _LOG_CALLS = {"print", "debug", "info", "warning", "error", "exception", "critical", "log"}
 _SCALAR_CALLS = {"len", "bool", "str", "repr", "any", "all", "join", "index", "count", "translate"}
-"""Functions and methods that read a container, and return no part of it."""
+"""Names of functions and methods that only read a container, and whose result contains none of its
+items."""
 _COPYING_CALLS = {
     *("sorted", "list", "tuple", "set", "frozenset", "dict", "min", "max", "sum", "enumerate"),
     *("zip", "reversed", "keys", "values", "items", "copy", "union", "intersection", "difference"),
     *("isdisjoint", "issubset", "issuperset"),
 }
-"""Functions and methods that read a container, and may return its items."""
+"""Names of functions and methods that only read a container, but whose result may contain its
+items."""
 
 
 class _Build(Record):
-    """Block that runs only while `variable`, or its item `key`, is missing."""
+    """Lazy initialization found in the user's code. `block` runs only while `variable`, or its item
+    `key`, is missing. `guard` is the statement that checks this, and `test` its condition."""
 
     guard: ast.stmt
     test: ast.AST
@@ -46,7 +50,9 @@ class _Build(Record):
 
 
 class UserCode:
-    """The user's modules, whose `sources` are given by name, and parsed when they are needed."""
+    """Analysis of the user's source code that decides whether a variable is only a cache or a
+    statistic. `sources` has the text of each module by name; a module is parsed when it is first
+    needed."""
 
     def __init__(self, sources: Mapping[str, str]) -> None:
         self._sources = sources
@@ -54,7 +60,9 @@ class UserCode:
         self._parents: dict[ast.AST, ast.AST] = {}
 
     def is_harmless(self, name: str, depth: int) -> bool:
-        """Return whether a variable may be lost. Its value has `depth` levels that can change."""
+        """Return whether losing the variable `name` cannot change any result, because it is a lazy
+        constant, a memo table or a statistic. `depth` is the number of mutable levels in its value:
+        0 for a number, 1 for a list of numbers."""
         uses = [use for use in self._mentions(name) if self._function_of(use)]
         if not uses:
             return False
@@ -63,7 +71,7 @@ class UserCode:
     # --- syntax trees -----------------------------------------------------------------------------
 
     def _nodes_near(self, name: str) -> Iterator[ast.AST]:
-        """Yield all nodes of the modules whose text has a name."""
+        """Yield all syntax nodes of the modules whose source mentions `name`."""
         for module, text in self._sources.items():
             if not re.search(rf"\b{re.escape(name)}\b", text):
                 continue
@@ -77,7 +85,7 @@ class UserCode:
         return [node for node in self._nodes_near(name) if _name_of(node) == name]
 
     def _ancestors(self, node: ast.AST) -> Iterator[ast.AST]:
-        """Yield a node and all that enclose it, from the inside."""
+        """Yield a syntax node and the nodes that enclose it, the innermost first."""
         while node in self._parents:
             yield node
             node = self._parents[node]
@@ -121,7 +129,9 @@ class UserCode:
         return True
 
     def _build_at(self, node: ast.AST) -> _Build | None:
-        """Return the block of a guard: an `if`, an early return, or a failed look-up."""
+        """Return the lazy initialization that starts at `node`; None if there is none. Three forms
+        are recognized: `if missing: build`, `if present: return` followed by the build, and `try:
+        return … except: build`."""
         after = self._siblings(node)[1] if isinstance(node, ast.If | ast.Try) else []
         match node:
             case ast.If(test, body, []):
@@ -139,7 +149,9 @@ class UserCode:
         return None
 
     def _builds_alone(self, build: _Build, name: str) -> bool:
-        """Return whether a block builds a variable, and shares nothing else with its function."""
+        """Return whether a lazy initialization computes the variable `name` in isolation. Its block
+        must use no argument or local variable of the surrounding function except the key, and must
+        not be left early."""
         function, inside = self._function_of(build.guard), _nodes(build.block)
         if function is None or name not in map(_name_of, inside):
             return False
@@ -164,19 +176,22 @@ class UserCode:
         return True
 
     def _is_fixed(self, key: ast.expr, guard: ast.stmt) -> bool:
-        """Return whether a key consists of variables that stay the same from its guard on."""
+        """Return whether the key of a memo table is a variable, or a tuple of variables, that is
+        not reassigned in or after the `guard` statement."""
         parts = key.elts if isinstance(key, ast.Tuple) else [key]
         assigned = _assigned(_nodes([guard, *self._siblings(guard)[1]]))
         return all(isinstance(one, ast.Name) and one.id not in assigned for one in parts)
 
     def _is_flag_of(self, build: _Build) -> bool:
-        """Return whether the variable of a guard, such as `is_loaded`, is set only by its block."""
+        """Return whether the variable that a lazy initialization tests is a flag such as
+        `is_loaded`, which only that initialization sets."""
         uses = filter(self._function_of, self._mentions(build.variable) if build.variable else ())
         writes = [use for use in uses if _is_written(use)]
         return bool(writes) and all(map(build.contains, writes))
 
     def _is_owner(self, local: ast.Name, name: str) -> bool:
-        """Return whether a local variable serves only to find a class attribute."""
+        """Return whether a use of `self` or `cls` serves only to reach a class attribute, as in
+        `type(self).table`, rather than to read the object's state."""
         parent = self._parents[local]
         if isinstance(parent, ast.Call):
             return local.id == "self" and _name_of(parent.func) == "type"
@@ -189,7 +204,8 @@ class UserCode:
         return False
 
     def _follows(self, use: ast.AST, guards: list[ast.stmt], key: ast.expr | None) -> bool:
-        """Return whether a guard has run before a use, in its function or in one that it calls."""
+        """Return whether one of the lazy initializations `guards` is certain to have run before
+        `use`. It may be earlier in the same function, or in a function that is called earlier."""
         builders = {
             function.name
             for guard in guards
@@ -220,8 +236,9 @@ class UserCode:
         return targets is not None and all(self._only_reads(*one, (*path, node)) for one in targets)
 
     def _next_uses(self, node: ast.AST, depth: int) -> list[tuple[ast.AST, int]] | None:
-        """Return the expressions that get a value or a part of it, each with its depth, or None
-        if they are unknown."""
+        """Return the expressions to which the value of `node`, or a part of it, flows next, each
+        with its number of mutable levels. Return None if the value is used in a way that cannot be
+        followed."""
         parent, function = self._parents[node], self._function_of(node)
         match parent:
             case ast.Compare() | ast.If() | ast.UnaryOp() | ast.FormattedValue() | ast.Expr():
@@ -251,7 +268,8 @@ class UserCode:
         return parent if isinstance(parent, ast.Call) and parent.func is node else None
 
     def _loads(self, function: ast.AST, names: set[str]) -> list[ast.Name]:
-        """Return the uses of the values of local variables, which `+=` is too."""
+        """Return the syntax nodes in a function that read one of the local variables `names`. An
+        augmented assignment such as `+=` counts as a read."""
         found = (one for one in ast.walk(function) if isinstance(one, ast.Name) and one.id in names)
         return [
             one
@@ -261,21 +279,24 @@ class UserCode:
 
 
 def _result_of(call: ast.Call, depth: int) -> list[tuple[ast.AST, int]] | None:
-    """Return the further uses of a container that a call gets, or None if it may change it."""
+    """Follow a container that is passed to a call. Return the expressions that still refer to its
+    items afterwards, each with its number of mutable levels, or None if the call may change the
+    container."""
     if _name_of(call.func) in _SCALAR_CALLS:
         return []
     return _copy(call, depth) if _name_of(call.func) in _COPYING_CALLS else None
 
 
 def _copy(node: ast.AST, depth: int) -> list[tuple[ast.AST, int]]:
-    """Return a shallow copy as a further use, unless its items cannot change. It may have them in
-    pairs, which is one more level."""
+    """Return `node`, which makes a shallow copy of a container, as an expression to follow further;
+    return no expression if the container's items are immutable. The copy counts as one level
+    deeper, since calls such as `zip` wrap the items in pairs."""
     return [(node, depth + 1)] if depth > 1 else []
 
 
 def _condition(test: ast.expr) -> tuple[str, ast.expr | None, bool]:
-    """Return the variable and the key that a test is about, and whether it holds if they are
-    missing."""
+    """Analyze a condition such as `words is None` or `key in table`. Return the variable that it
+    tests, the key (or None), and whether it is true when the value is missing."""
     match test:
         case ast.UnaryOp(ast.Not(), operand):
             variable, key, is_missing = _condition(operand)

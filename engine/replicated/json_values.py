@@ -1,7 +1,8 @@
 """Values of a replicated class as JSON, for histories and `--json`.
 
-None, booleans, numbers, texts, lists and dicts with texts as keys are themselves. Any other value
-is `{"$python": its repr, for people, "$base64": its encoding}`.
+None, booleans, numbers, strings, lists, and dicts with string keys are written as plain JSON. Any
+other value becomes `{"$python": its repr, "$base64": its encoding}`. The repr is only for human
+readers.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ REPR_CHARS_MAX = 200
 
 
 def to_json(codec: ValueCodec, value: Any) -> Any:
-    """Return a value that `json` can write, and `from_json` restores. Raises UnsupportedValue."""
+    """Convert a value into a form that `json` can write and `from_json` can restore. Raises
+    UnsupportedValue."""
     if type(value) not in ATOMS and (data := codec.pack(value)).startswith(EXTENDED):
         # JSON and `repr` would repeat its shared objects, or exceed the limit of recursion.
         return {"$python": f"<{type(value).__name__}>", ENCODED: b64encode(data).decode()}
@@ -38,7 +40,8 @@ def _to_json(codec: ValueCodec, value: Any) -> Any:
 
 
 def from_json(codec: ValueCodec, value: Any) -> Any:
-    """Return the value of `to_json`. Raises UnsupportedValue, ValueError or TypeError."""
+    """Restore a value that `to_json` has converted. Raises UnsupportedValue, ValueError or
+    TypeError."""
     if type(value) is list:
         return [from_json(codec, item) for item in value]
     if type(value) is not dict:

@@ -1,8 +1,12 @@
-"""File `digest` of a replica: the revision and the digest after the last command that it has run.
+"""File `digest` of a replica: the revision and the running checksum (digest) after the last command
+that it has run.
 
-A replay must arrive at the same digest. This finds changes that the fingerprint cannot see, such as
-those of a library, or of a module that is imported by a computed name. The file has two 64-bit
-numbers, little-endian. It is not synced: an earlier content, or none, only checks less.
+When the replica replays its log after a restart, it must arrive at the same digest. This detects
+code changes that the fingerprint cannot see, such as those in a library, or in a module that is
+imported by a computed name.
+
+The file has two 64-bit numbers, little-endian. It is not synced, since outdated or missing content
+only means that less is checked.
 """
 
 from __future__ import annotations
@@ -18,7 +22,8 @@ _RECORD = Struct("<QQ")
 
 
 class LastDigest:
-    """The file in a replica's folder. The replica also runs if it cannot be written."""
+    """File in a replica's folder that records the checksum after the last command, to detect a
+    replay that gives other results. If the file cannot be written, the replica runs without it."""
 
     def __init__(self, folder: str, name: str, *, is_new: bool) -> None:
         self._path, self._name = os.path.join(folder, DIGEST_FILE), name
@@ -31,8 +36,9 @@ class LastDigest:
                 self.revision, self._digest = _RECORD.unpack(data)
 
     def advance(self, before: int, revision: int, digest: int) -> None:
-        """Check or record the digest after an entry that led from the revision `before` to
-        `revision`. Raises RefusedError."""
+        """Handle an applied log entry that has moved the revision from `before` to `revision`. If a
+        replay has just reached the recorded revision, raise RefusedError unless `digest` equals the
+        recorded one. Beyond that revision, record the new digest."""
         if before < self.revision <= revision and digest != self._digest:
             raise RefusedError(
                 f"{self._name} gives other results or another object for its first {revision} "
@@ -44,8 +50,9 @@ class LastDigest:
             self._write(revision, digest)
 
     def forget(self) -> None:
-        """Clear the recorded digest, so that no replay is refused. A repair needs that, and so does
-        saving a halted object."""
+        """Clear the recorded digest, so that the next replay is not checked against it. This is
+        needed when the replica's state is repaired, and so that the object of a halted group can
+        still be saved."""
         self._write(0, 0)
 
     def _write(self, revision: int, digest: int) -> None:

@@ -1,6 +1,8 @@
-"""Messages by which the replicas of a class compare their digests, and repair one that differs.
+"""Messages with which the replicas of a class compare their digests (running checksums), and repair
+a replica that differs.
 
-Release 0.3 knows only `CommandTrail`, and `StateDigest` of the store, with a revision as its index.
+Release 0.3 knows only `CommandTrail` and the store's `StateDigest`, whose index field then holds a
+revision.
 """
 
 # No `from __future__ import annotations` here: the codec needs the types.
@@ -10,8 +12,9 @@ from engine.wire.codec import register_message
 
 @register_message(229)
 class CommandTrail(Record):
-    """Rows of `engine.replicated.trail` up to command `last`: the reply to a `StateDigest` from a
-    replica that differs from it."""
+    """Checksums of a replica's latest commands, up to command number `last` (see
+    `engine.replicated.trail`). A follower sends them in reply to a `StateDigest` that differs from
+    its own digest."""
 
     last: int
     rows: tuple[tuple[int, str, int, int, int], ...]
@@ -19,16 +22,19 @@ class CommandTrail(Record):
 
 @register_message(76)
 class GetClassDigest(Record):
-    """Request of the leader. `needs_repair` is set if a majority agrees with the leader, and the
-    last report of the receiver does not."""
+    """Request of the leader for a follower's digest, answered with `ClassDigest`. `needs_repair`
+    orders the follower to fetch the leader's state, because it differs from the majority."""
 
     needs_repair: bool
 
 
 @register_message(77)
 class ClassDigest(Record):
-    """Digest of a follower after command `revision`. `needs_entry` is set if it was repaired, and
-    can save that only in a snapshot of a later entry."""
+    """A follower's digest (running checksum) after command number `revision`.
+
+    `needs_entry` asks the leader to append an empty log entry. A follower that has just been
+    repaired needs one, since it can save its new state only in a snapshot of a later entry.
+    """
 
     revision: int
     digest: int
@@ -37,15 +43,16 @@ class ClassDigest(Record):
 
 @register_message(78)
 class GetClassState(Record):
-    """Request for the leader's state from `offset` on; 0 asks for its current one."""
+    """Request of a follower under repair for the leader's encoded state, from byte `offset` on.
+    With offset 0, the leader captures its current state anew."""
 
     offset: int
 
 
 @register_message(79)
 class ClassState(Record):
-    """Part of the leader's state after entry `last`, which is `size` bytes of msgpack: the chunks
-    of a snapshot."""
+    """Reply to `GetClassState`: the bytes from `offset` on of the leader's state after log entry
+    `last`. The whole state is a msgpack list of snapshot chunks, and has `size` bytes."""
 
     last: int
     size: int

@@ -1,9 +1,12 @@
-"""A replicated class as its own model for the linearizability checker, and its histories.
+"""Use of a replicated class as the sequential model for checking its own linearizability, and the
+format of its histories.
 
-A history is that of `engine.verify.history`, where `op` is a method, each `key` is an object of its
-own, and values are those of `json_values`. The last argument may be `{"$keywords": {…}}`, and a
-result `{"$raised": "ValueError"}`. A line may also have the `revision` of its answer: if that order
-explains the history, there is nothing to search.
+A history has the format of `engine.verify.history`. `op` is the name of a method, each `key` stands
+for a separate object, and values are written as in `json_values`. The last argument may be
+`{"$keywords": {…}}`, and a result may be `{"$raised": "ValueError"}`.
+
+A line may also have the `revision` from its answer. If running the calls in the order of their
+revisions explains the history, the checker need not search for an order.
 """
 
 from __future__ import annotations
@@ -26,7 +29,8 @@ KEYWORDS, RAISED = "$keywords", "$raised"
 
 
 class RecordedCall:
-    """Argument of an operation: the encoded arguments, and the revision of its answer, if known."""
+    """Arguments of a call in a history: `data` is their encoding, and `text` is how they are shown.
+    `revision` is the revision in the call's answer, if known."""
 
     def __init__(self, data: bytes, text: str, revision: int | None) -> None:
         self.data, self.text, self.revision = data, text, revision
@@ -46,7 +50,8 @@ class RecordedResult:
 
 
 class SavedObject(bytes):
-    """State of the model. The subclass of each model has its codec, to show the attributes."""
+    """State of the linearizability model: the encoded attributes of the user's object. Each model
+    has a subclass with its own `definition`, so that `str` can decode and show them."""
 
     definition: ReplicatedClass
 
@@ -57,7 +62,8 @@ class SavedObject(bytes):
 def history_row(
     definition: ReplicatedClass, operation: Operation, revision: int | None
 ) -> dict[str, Any]:
-    """Return the line of an operation, whose argument is encoded and whose result an `Outcome`."""
+    """Return the line of a history file for an operation, as a dict for JSON. The operation's
+    `argument` must be the encoded arguments, and its `result` an `Outcome`."""
     codec, result = definition.codec, None
     keywords, *arguments = [to_json(codec, value) for value in codec.unpack(operation.argument)]
     if operation.completed:
@@ -77,7 +83,8 @@ def history_row(
 
 
 class ClassModel:
-    """Model that runs the methods of a class. Raises UsageError if an object cannot be saved."""
+    """Sequential model for the linearizability checker, which runs the methods of the user's own
+    class. Raises UsageError if an object of the class cannot be encoded."""
 
     def __init__(self, definition: ReplicatedClass) -> None:
         self.definition = definition
@@ -86,7 +93,8 @@ class ClassModel:
         self.initial: Hashable = self._save(definition.create())
 
     def _check_outside(self, method: str) -> None:
-        """Raise UsageError for state outside of the object, which a search cannot take back."""
+        """Raise UsageError if a method has changed state outside of the object, such as a global
+        variable. The checker could not undo such a change when it backtracks."""
         if changes := self._outside.changes():
             raise UsageError(
                 f"{self.definition.name} cannot be a model, since {method} changes {changes[0]}: "
@@ -138,7 +146,9 @@ class ClassModel:
             return False
 
     def decide(self, operations: list[Operation]) -> tuple[str, Sequence[int]] | None:
-        """Return the order of the revisions if it explains the history, otherwise None."""
+        """Try to prove the history linearizable without a search, by running the calls in the order
+        of their recorded revisions. Return the verdict and that order if it gives the recorded
+        results; otherwise None."""
         if any(one.completed and one.argument.revision is None for one in operations):
             return None
         order = self.order_of(operations)
@@ -147,7 +157,8 @@ class ClassModel:
         return None if problem else (LINEARIZABLE, order)
 
     def order_of(self, operations: Sequence[Operation]) -> list[int]:
-        """Return the positions of the operations that have a revision, in that order."""
+        """Return the indexes of the completed operations, sorted by the revisions in their answers.
+        A query comes after the command with the same revision."""
 
         def rank(position: int) -> tuple[int, bool, int]:
             one = operations[position]
@@ -156,7 +167,8 @@ class ClassModel:
         return sorted([n for n, one in enumerate(operations) if one.completed], key=rank)
 
     def first_problem(self, operations: Sequence[Operation]) -> str:
-        """Return why a single object does not give these answers in this order, or ""."""
+        """Run the operations in this order on one local object, and describe the first one whose
+        result or timing contradicts the history. Return "" if there is none."""
         instance, latest = self._load(self.initial), operations[0] if operations else None
         for one in operations:
             assert latest is not None

@@ -1,9 +1,10 @@
-"""State of the user's code outside of the object, which no snapshot and no model contains: global
-variables, attributes of classes and of members of enums, default factories of dataclasses, and the
-defaults, closures and attributes of functions.
+"""Detection of changes to state in the user's code that lies outside of the replicated object, and
+so is in no snapshot and no model.
 
-Objects of libraries, such as loggers, locks and the caches of `functools`, count as constants.
-Variables that `engine.replicated.harmless_variables` recognizes may change.
+That state consists of global variables, attributes of classes and of enum members, default
+factories of dataclasses, and the defaults, closures and attributes of functions. Objects of
+libraries, such as loggers, locks and the caches of `functools`, count as constants. Variables that
+`engine.replicated.harmless_variables` recognizes may change.
 
 The check looks into containers, bound methods, `functools.partial`, iterators, queues, random
 generators and buffers. It reads all variables at each snapshot, and after the first, second,
@@ -28,26 +29,34 @@ from engine.replicated.reachable_state import ReachableState, uncached_attribute
 from engine.replicated.values import ATOMS, is_own_module
 
 CACHES = "__caches__"
-"""Variable of a module with the names of variables that may be lost."""
+"""Name of an optional variable in the user's module. It lists the variables that are only caches,
+so that changes to them do not prevent snapshots."""
 ADVICE = "keep that state in self, as plain values such as an int for a counter"
 _CACHE_NAME = re.compile(r"cache[sd]?(?![a-z])|(?<![a-z])memo(i[sz]ed?)?(?![a-z])", re.IGNORECASE)
 
 Variable = tuple[str, str, Any]
-"""Kind, name and value."""
+"""Variable in the user's code: its kind in words (such as "the global variable"), its name, and its
+value."""
 
 
 class OutsideState:
-    """The variables of the user's imported modules, except those whose values are `attributes` of
-    the object too. `size` is the size of their encodings."""
+    """Detects changes to the variables of the user's modules, which a snapshot of the replicated
+    object would lose.
+
+    Variables whose values are among the object's own `attributes` are ignored, since the snapshot
+    has them. `size` is the number of bytes that the last check has read.
+    """
 
     def __init__(self, definition: ReplicatedClass, attributes: Iterable[Any] = ()) -> None:
         self._definition, self._home = definition, definition.cls.__module__
         self._saved = {id(one): one for one in attributes if type(one) not in ATOMS}
         self._initial: dict[str, dict[str, int]] = {}
-        """Checksums by module and description, as they were first seen."""
+        """Checksum of each variable when it was first seen, by module and by the variable's
+        description."""
         self._is_own: dict[str, bool] = {}
         self._sources: dict[str, str] = {}
-        """Texts of the modules, which are read early, since the user may edit their files."""
+        """Source text of each of the user's modules. It is read early, since the user may edit the
+        files while the replica runs."""
         self._verdicts: dict[tuple[str, int], bool] = {}
         self.size = 0
         self.changes()

@@ -1,14 +1,16 @@
 """Process in which the leader runs queries: a fork of the replica, with a copy of the object.
 
-So a query cannot change what commands, digests and snapshots see, and the replica sends heartbeats
-and applies commands however long a query takes. Before each round of queries the copy applies the
-entries that it has missed; the replica forks again if that is cheaper, or if the copy is in doubt.
+So a query cannot change what commands, digests and snapshots see, and the replica keeps sending
+heartbeats and applying commands however long a query takes. Before each round of queries, the copy
+applies the log entries that it has missed. The replica forks again if that is cheaper, or if the
+copy may differ from the real object.
 
     request = [[entry, …], digest after them, [frame, …]]
     reply   = [[answer, …], [arguments of a slow query, …], 1 if all were checked, debt, counts]
               or the name of a query that seems to change the object, or "" if the digest differs
 
-Both are msgpack, behind their length in four bytes.
+`debt` and `counts` are those of the queries' `CheckSchedule`. Both messages are msgpack, preceded
+by their length in four bytes.
 """
 
 from __future__ import annotations
@@ -40,21 +42,26 @@ from engine.runtime.system import open_descriptors, path_of
 from engine.sansio import SECOND, Nanos
 
 SLOW_QUERY: Nanos = SECOND // 20
-"""Duration from which a client may have sent a query again."""
+"""Duration after which a query counts as slow: its client may have resent it meanwhile."""
 CATCH_UP_MAX: Nanos = SECOND // 50
 CATCH_UP_BYTES_MAX = 1 << 20
-"""Limits of the missed entries, beyond which a new fork is cheaper."""
+"""Limits on the log entries that the forked copy has missed: the time to apply them, and their
+size. Beyond either, forking again is cheaper than catching up."""
 UNCHECKED_AGE_MAX: Nanos = SECOND
-"""Lifetime of a copy that a query may have changed without being noticed."""
+"""Maximal age of a forked copy of the object once a query has run on it without a full check for
+changes. This limits how long an undetected change is visible."""
 AGE_MAX: Nanos = 30 * SECOND
-"""Lifetime of any copy, whose memory grows as its pages are written."""
+"""Maximal age of any forked copy of the object. Its memory use grows over time, as pages that it
+shares with the replica are written."""
 IDLE_EXITS_MAX = 3
-"""Number of children in a row that may end outside of a query, as for lack of memory."""
+"""Number of times in a row that the query process may die outside of a query, for example for lack
+of memory. After that, the next query runs in the replica itself."""
 _CONTAINERS = (list, dict, set, deque)
 
 
 class LogOutput(TextIOBase):
-    """Stdout of the user's methods: the replica's log. A full disk does not make them fail."""
+    """Replacement for stdout while the user's methods run, which writes to the replica's log. Write
+    errors are ignored, so that a full disk does not make a method fail."""
 
     def write(self, text: str) -> int:
         with suppress(OSError):
@@ -63,8 +70,11 @@ class LogOutput(TextIOBase):
 
 
 class QueryRunner:
-    """Runs one round of queries at a time. `inherited` are the descriptors that belong to the
-    user's code, and `folder` has the files that do not."""
+    """Runs queries in a forked child of the replica, one batch (round) at a time.
+
+    The child keeps the file descriptors in `inherited`, which the user's code has opened. It closes
+    the replica's sockets, and the replica's own files in `folder`.
+    """
 
     def __init__(self, folder: str, inherited: set[int]) -> None:
         self._folder, self._inherited = os.path.realpath(folder), inherited
@@ -77,11 +87,14 @@ class QueryRunner:
         self._missed_bytes = self._missed_time = 0
         self._checks = CheckSchedule()
         self._suspects: set[str] = set()
-        """Queries that are always checked."""
+        """Names of the queries that have seemed to change the object. They are fully checked at
+        every call."""
         self._current = mmap.mmap(-1, 8)
-        """Hash of the query that runs, shared with the child."""
+        """Hash of the query that the child is running, in memory shared with it. If the child dies,
+        this shows which query killed it."""
         self._fatal: set[bytes] = set()
-        """Hashes of the queries of this round that have ended their process."""
+        """Hashes of the queries in this round that have killed the child process. They fail instead
+        of being run again."""
         self._idle_exits = 0
         self._slow: list[bytes] = []
 
@@ -106,11 +119,13 @@ class QueryRunner:
             self._missed.append(body)
 
     def mark_outdated(self) -> None:
-        """Do not use the copy for another round."""
+        """Mark the forked copy of the object as outdated, so that the next round of queries forks a
+        new one."""
         self._missed, self._missed_time = [], CATCH_UP_MAX + 1
 
     def end_if_outdated(self) -> None:
-        """End a copy that is not to be used again. No round may be running."""
+        """Kill the child process if its copy of the object is outdated or too old. Do not call this
+        while a round of queries is running."""
         age_max = AGE_MAX if self._is_checked else UNCHECKED_AGE_MAX
         if self._missed_time > CATCH_UP_MAX or monotonic_ns() - self._forked_at > age_max:
             self.end_copy()
@@ -126,7 +141,8 @@ class QueryRunner:
         self._ended = [pid for pid in self._ended if not _reap(pid)]
 
     def start(self, machine: ClassStateMachine, frames: list[bytes]) -> None:
-        """Start a round. Raises OSError if there is no process for it."""
+        """Send a round of query frames to the child process, forking a new child if necessary.
+        Raises OSError if no child can be started."""
         if self._idle_exits >= IDLE_EXITS_MAX:
             self._idle_exits = 0
             raise ChildProcessError
@@ -137,7 +153,7 @@ class QueryRunner:
             _send(connection, (missed, machine.digest, frames))
 
     def is_ready(self) -> bool:
-        """Return whether the round has ended."""
+        """Return whether the child has replied or died, so that `finish` can be called."""
         assert self._socket is not None
         try:
             self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
@@ -146,8 +162,12 @@ class QueryRunner:
         return True
 
     def finish(self) -> tuple[list[bytes], list[bytes]]:
-        """Return the answers to the first frames of a round that has ended, and the arguments of
-        its slow queries. The other frames, which may be all, need another round."""
+        """Collect the result of a finished round of queries. Return the answers, and the name and
+        arguments of each query that was slow.
+
+        There may be fewer answers than frames, or none. The remaining frames must be run in another
+        round.
+        """
         assert self._socket is not None
         reply = _receive(self._socket)
         if type(reply) is not list:
@@ -193,7 +213,9 @@ class QueryRunner:
     # --- in the child -----------------------------------------------------------------------------
 
     def _release_descriptors(self, connection: int) -> None:
-        """Let go of the replica's connections, locks and files, but keep their numbers taken."""
+        """In the child, close the replica's connections, locks and files. Their descriptors are
+        pointed at /dev/null, so that the numbers are not reused while Python objects still refer to
+        them."""
         null = os.open(os.devnull, os.O_RDWR)
         for number in open_descriptors() - self._inherited - {connection, null}:
             is_file = stat.S_ISREG(os.fstat(number).st_mode)
@@ -234,7 +256,8 @@ class QueryRunner:
         return [answers, self._slow, self._is_checked, self._checks.debt, self._checks.counts]
 
     def _run_query(self, machine: ClassStateMachine, method: str, data: bytes) -> Outcome:
-        """Run a query, and check it if that is due. Raises _CopyInDoubt."""
+        """Run one query in the child. Now and then, compare the whole object before and after;
+        otherwise compare only a cheap summary. Raises _CopyInDoubt if that summary has changed."""
         definition, mark = machine.definition, hash((method, data)).to_bytes(8, signed=True)
         if mark in self._fatal:
             return failure(definition, f"The query {definition.name}.{method} ended its process.")
@@ -253,7 +276,9 @@ class QueryRunner:
 
 
 class _CopyInDoubt(Exception):
-    """The copy may differ from the object; the argument is the reply."""
+    """Raised in the query process when its copy of the object may differ from the real one. The
+    argument is the reply to the replica: the name of the query that changed the copy, or "" if the
+    digests differ."""
 
 
 def _outline(instance: Any) -> list[Any]:

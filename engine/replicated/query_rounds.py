@@ -1,5 +1,9 @@
-"""Request handling of a replica whose confirmed queries wait for a `QueryRunner`, while its event
-loop goes on. A confirmed read may see any later state."""
+"""Scheduling of queries on a replica of a class.
+
+Once ReadIndex has confirmed a query, it waits for the `QueryRunner` in another process, while the
+replica's event loop goes on. This is still linearizable, because a confirmed read may see any later
+state.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +33,13 @@ REPEATED_QUERY = "the query was answered meanwhile"
 UNWANTED_QUERY = "a query was ended, since its client no longer waited"
 RUNNING_QUERY = "a slow query was running on the leader, which runs one at a time"
 UNWANTED_AFTER: Nanos = 8 * SECOND
-"""Time without a repetition after which a running query is ended. A client that waits repeats it
-at least every 3.2 s."""
+"""A running query is killed if its client has not resent it for this long. A client that is still
+waiting resends it at least every 3.2 s."""
 
 
 class QueryRequestHandler(KvRequestHandler):
-    """The store's handler, with queries in another process."""
+    """Request handler of the key/value store, extended to run the queries of a replicated class in
+    a forked process."""
 
     state_machine: ClassStateMachine
 
@@ -46,15 +51,20 @@ class QueryRequestHandler(KvRequestHandler):
         self._queries = queries
         self._output = redirect_stdout(LogOutput())
         self._rounds: deque[tuple[tuple[InFlight, Nanos], Frames]] = deque()
-        """Unanswered frames with queries, with their round of reads and the time of its end."""
+        """Batches (rounds) of confirmed query frames that are not answered yet, the oldest first.
+        Each comes with the ReadIndex round that confirmed it and the time of that confirmation, for
+        the slow log."""
         self._is_running = False
-        """Set while the first of them runs."""
+        """True while the query process is running the first batch in `_rounds`."""
         self._held_until: Nanos = NEVER
-        """Time until which further reads are collected while it runs."""
+        """Time until which no new ReadIndex round is started while a batch of queries runs, so that
+        new reads accumulate into one batch."""
         self._wanted_at: Nanos = 0
-        """Time at which it was started, or a client last repeated one of its queries."""
+        """Last time at which a client was known to want the running batch of queries: when it
+        started, or when one of its queries was resent."""
         self._answered: tuple[set[Link], list[bytes]] = set(), []
-        """Clients and slow queries of the last round with any: a repetition may be on its way."""
+        """Clients and slow queries of the last batch that had slow queries. Those clients may have
+        resent them before the answer arrived, and such copies must not run again."""
 
     def reason_to_wait(self) -> str:
         """Return why no call may be carried out now, or ""."""
@@ -83,7 +93,8 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _explain_wait(self, links: set[Link]) -> None:
-        """Tell clients why their queries wait, for the error at their timeout."""
+        """Notify clients that their queries are waiting behind a slow one, so that they can name
+        this reason if they time out."""
         raft, (_, confirmed_at) = self.replica.raft, self._rounds[0][0]
         if self.replica.environment.now() - confirmed_at >= SLOW_QUERY:
             for link in links:
@@ -118,7 +129,8 @@ class QueryRequestHandler(KvRequestHandler):
             self._held_until, self._read_round_active = NEVER, False
 
     def _answer_queries(self, answers: list[bytes]) -> Frames:
-        """Answer the first frames of the current round, remove them from it, and return them."""
+        """Send `answers` to the clients of the first frames in the current batch of queries. Remove
+        those frames from the batch, and return them."""
         (read_round, frames), slowlog = self._rounds[0], self.slowlog
         batch, frames[:] = frames[: len(answers)], frames[len(answers) :]
         self.outcomes["reads"] += len(batch)
@@ -139,8 +151,8 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _reject_repeated(self) -> None:
-        """Reject the waiting frames that repeat a slow query which was answered. A
-        client that still needs an answer, since it has called the query again, sends it again."""
+        """Reject waiting frames that are resent copies of a slow query which has just been
+        answered. If a client has really called the query again, it resends the rejected frame."""
         links, slow = self._answered
         repeated = self._remove(lambda link, frame: link in links and _has_any(frame, slow))
         self.reply_rejected(repeated, REPEATED_QUERY, self.replica.raft.leader, unknown=False)
@@ -154,7 +166,8 @@ class QueryRequestHandler(KvRequestHandler):
         self._run_next()
 
     def _remove(self, is_meant: Callable[[Link, bytes], bool]) -> Frames:
-        """Remove frames from the rounds that do not run, and return them."""
+        """Remove the frames for which `is_meant` is true from the batches of queries that have not
+        started, and return them."""
         removed = []
         for _, frames in islice(self._rounds, self._is_running, None):
             removed += [one for one in frames if is_meant(*one)]

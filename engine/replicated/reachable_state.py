@@ -1,7 +1,9 @@
-"""Checksum of the state that a value can reach, also where the codec does not support it: behind
-bound methods and `partial`, in iterators and buffers, and in objects that contain themselves.
+"""Checksum of all state that is reachable from a value, used to notice changes in the user's global
+variables.
 
-Nothing is consumed or changed. A checksum has addresses in it, so it holds only in one process.
+It also covers what the codec cannot encode: state behind bound methods and `partial`, in iterators
+and buffers, and in objects that contain themselves. Nothing is consumed or changed. A checksum
+depends on object addresses, so it can be compared only within one process.
 """
 
 from __future__ import annotations
@@ -34,16 +36,20 @@ from engine.replicated.definition import ReplicatedClass
 from engine.replicated.values import ATOMS, UnsupportedValue, attributes_of, is_own_module
 
 READ_ONLY_BYTES_MAX = 1 << 12
-"""Size from which a read-only buffer counts as a constant."""
+"""A read-only buffer larger than this is assumed to be constant, and is not read for the
+checksum."""
 DEPTH_MAX = 32
-"""Limit of `mutable_depth`, which a value that contains itself reaches."""
+"""Maximal nesting depth that `mutable_depth` follows. It ends the search in a value that contains
+itself."""
 _SHARED_RANDOM = random.getstate.__self__  # type: ignore[attr-defined]
-"""Generator behind the functions of `random`, which any library may use."""
+"""The global generator behind the functions of `random`. It is left out of checksums, since any
+library may advance it."""
 _PLAIN_MODULES = {
     *("builtins", "abc", "typing", "types", "itertools", "random", "_random"),
     *("collections", "collections.abc"),
 }
-"""Modules whose classes add no attributes to a subclass that change by themselves."""
+"""Modules whose classes are harmless as base classes: they give an object no attributes that change
+by themselves. So all attributes of a user's subclass can be checked for changes."""
 _ITERATOR_MODULES = ("builtins", "itertools", "collections", "_collections", "array")
 _VIEWS: tuple[type, ...] = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
 _NAMESPACES = SimpleNamespace, UserDict, UserList, ChainMap
@@ -71,16 +77,19 @@ _CONTENTS: dict[Any, Callable[[Any], Iterable[Any]]] = {
     "numpy.random.bit_generator.BitGenerator": lambda generator: [generator.state],
     "numpy.random.mtrand.RandomState": lambda generator: [generator.get_state(legacy=False)],
 }
-"""Contents of the objects of a class and its subclasses. A name stands for a class that need not
-be imported."""
+"""For each supported class, a function that returns the contents of its objects, including those of
+subclasses. A key that is a string names a class, so that its module need not be imported."""
 
 Members = Iterable[tuple[str, Any]]
 
 
 class ReachableState:
-    """Checksums that leave out the objects whose ids are `ignored`, and the variables and
-    attributes for whose names `is_cache` is true. `variables_of` returns those of a function.
-    `size` counts the bytes that were read."""
+    """Computes checksums of everything that is reachable from a value, to notice changes.
+
+    Objects whose ids are in `ignored` are left out, as are variables and attributes for whose names
+    `is_cache` is true. `variables_of` returns the variables of a function. `size` counts the bytes
+    that have been read.
+    """
 
     def __init__(
         self,
@@ -95,7 +104,8 @@ class ReachableState:
         self.size = 0
 
     def checksum(self, root: Any) -> int | None:
-        """Return the checksum of a value, or None for an object of a library."""
+        """Return a checksum of everything that is reachable from a value; None if the value itself
+        is an object whose state cannot be read, such as a logger."""
         with suppress(UnsupportedValue):  # this is much faster
             return self._add(self._codec.save(root), 0)
         checksum, pending, seen = 0, [root], dict[int, tuple[int, Any]]()
@@ -115,9 +125,12 @@ class ReachableState:
         return checksum
 
     def mutable_depth(self, root: Any) -> int | None:
-        """Return how many levels of a value can change: 0 for a tuple of texts, 1 for a list of
-        them. Return None if it has other mutable objects than the standard containers, since
-        reading may change an iterator, a `defaultdict` or an object of the user."""
+        """Return how many nested levels of a value are mutable: 0 for a tuple of strings, 1 for a
+        list of strings.
+
+        Return None if it contains mutable objects other than the standard containers. Merely
+        reading an iterator, a `defaultdict` or an object of the user may change it.
+        """
         depth, level = 0, [root]
         for number in range(1, DEPTH_MAX):
             below: dict[int, Any] = {}

@@ -1,7 +1,8 @@
-"""Repair of a follower that differs from the majority: it fetches the leader's state, applies its
-own later entries to it, and takes a snapshot. It votes and keeps its log meanwhile.
+"""Repair of a follower whose state differs from the majority's. It fetches the leader's state,
+applies the later entries of its own log to it, and takes a snapshot. Meanwhile it keeps voting and
+keeps its log.
 
-A repair that a crash interrupts begins again, since the follower then still differs.
+If a crash interrupts a repair, the repair starts again, since the follower then still differs.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ OFFER_LIFETIME: Nanos = 10 * SECOND
 
 
 class StateOffer:
-    """The leader's state after entry `last`. Raises SnapshotPostponed."""
+    """Copy of the leader's state after log entry `last`, which a follower under repair downloads in
+    parts. The constructor raises SnapshotPostponed if the state cannot be saved."""
 
     def __init__(self, machine: ClassStateMachine, last: int, now: Nanos) -> None:
         self._data: bytes = msgpack.packb([*filter(None, machine.export_chunks())])
@@ -35,7 +37,8 @@ class StateOffer:
 
 
 class StateDownload:
-    """A follower's download of an offer. Once `chunks` is set, it has the state after `last`."""
+    """Download of the leader's state by a follower under repair. When it is complete, `chunks` has
+    the snapshot of the state after log entry `last`."""
 
     def __init__(self) -> None:
         self.last = 0
@@ -44,14 +47,16 @@ class StateDownload:
         self._retry_at: Nanos = 0
 
     def request_if_due(self, now: Nanos) -> GetClassState | None:
-        """Return the request for the next part, unless its answer may still come."""
+        """Return the request for the next part of the leader's state; None if the download is
+        complete, or if the previous request may still be answered."""
         if self.chunks is not None or now < self._retry_at:
             return None
         self._retry_at = now + RETRY_AFTER
         return GetClassState(len(self._data))
 
     def add(self, part: ClassState) -> None:
-        """Add a part. One of another offer restarts the download."""
+        """Add a received part of the leader's state. If it belongs to the state after a different
+        log entry, the download starts over."""
         if part.last != self.last:
             self.last, self._data, self.chunks, self._retry_at = part.last, bytearray(), None, 0
         if part.offset == len(self._data) and self.chunks is None:

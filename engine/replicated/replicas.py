@@ -21,12 +21,15 @@ _ERRORS = (errors.UsageError, errors.NotFoundError, errors.ConnectionFailed, err
 
 
 class Replicas:
-    """Replicas of a class in a folder, which is created if missing and keeps the object.
+    """Runs the replicas of a class as child processes of this program. Their data is kept in
+    `folder`, which is created if missing.
 
-    They run from `start` to `close`, or in a `with` or `async with` block, in any thread. A replica
-    that exits is restarted, and all end with this process. `replicas` is 3 for a new folder unless
-    it is given. `election_timeout` is the time in seconds for which a command may keep the leader
-    busy before it is replaced. The supervisor logs to `up.log` in the folder.
+    They run from `start` to `close`, or during a `with` or `async with` block; any thread may start
+    them. A replica that exits is restarted, and all of them end when this process ends. Their
+    supervisor logs to `up.log` in the folder.
+
+    `replicas` is their number, by default 3 for a new folder. `election_timeout` is the time in
+    seconds for which a command may keep the leader busy before another leader is elected.
     """
 
     def __init__(
@@ -75,8 +78,9 @@ class Replicas:
         return self
 
     def _run(self, report: Callable[[Exception | None], None]) -> None:
-        """Run the supervisor, and report whether it serves. The system ends it with the thread that
-        has started it, so this thread stays."""
+        """Start the supervisor, call `report` with None or with the error, and then wait for the
+        supervisor to exit. This thread must stay alive, because the operating system kills the
+        supervisor when the thread that started it ends."""
         arguments = ["raft", "up", *self._arguments, "--parent", str(os.getpid())]
         paths = os.pathsep.join(map(os.path.abspath, sys.path))
         try:

@@ -1,5 +1,6 @@
-"""Request handling of a replica of a class: the store's, plus binding the group to the code,
-and acting on the `DigestComparison`."""
+"""Request handling on a replica of a class. It extends that of the key/value store in two ways: it
+binds the group to the fingerprint of the class's code, and it repairs or halts replicas whose
+states differ (`DigestComparison`)."""
 
 from __future__ import annotations
 
@@ -53,12 +54,14 @@ DIGEST_INTERVAL: Nanos = SECOND // 10
 FILE_BYTES_MAX = 1 << 20
 HALT_ADVICE = "; `engine chaos` with the class looks for the cause"
 NO_MAJORITY = f", and no majority agrees{HALT_ADVICE}"
-"""End of the reason for a final halt. Release 0.3 halted at any difference, with another text."""
+"""Suffix of the halt message when no majority of the replicas agrees. A halt with this suffix is
+final. One without it comes from release 0.3, which halted at any difference, and may be resumed."""
 DISPUTED = "the replicas differ, and more of them must answer to show which state is the majority's"
 DIFFERS, REPAIRED = "differs from the leader", "repaired"
 EMPTY_ENTRY = b"\x03"
 REPAIRS = "repairs"
-"""Figure of the status: how often this process has taken over the state of the majority."""
+"""Name of the status figure that counts how often this process has replaced its state by that of
+the majority."""
 
 
 def check_folder(fingerprint: Fingerprint, folder: str, subject: str) -> None:
@@ -86,7 +89,8 @@ def _changed_class(fingerprint: Fingerprint, subject: str, changes: str) -> str:
 
 
 class ServedClass:
-    """A class, checked against the folder of a replica. Raises EngineError."""
+    """Replicated class that a replica serves. The constructor checks that the replica's folder was
+    written by compatible code, and raises EngineError if not."""
 
     def __init__(self, definition: ReplicatedClass, folder: str) -> None:
         self.definition, self._folder = definition, folder
@@ -96,7 +100,8 @@ class ServedClass:
     def create_handler(
         self, group: int, quarantine: Callable[[str], None], accepts_replay: bool
     ) -> KvRequestHandler:
-        """Create the object and its handler, and mark a folder that has no data yet."""
+        """Create the user's object and the replica's request handler for it. If the folder has no
+        log yet, mark it as that of a replicated class."""
         is_new = False
         with suppress(OSError):  # the replica reports the problem with its folder
             if is_new := not os.listdir(os.path.join(self._folder, "log")):
@@ -108,7 +113,8 @@ class ServedClass:
         return ClassRequestHandler(machine, quarantine, self, last, queries)
 
     def bind(self, binding: Fingerprint) -> None:
-        """Record the code that the group is bound to. Raises EngineError if this is other code."""
+        """Record in the replica's folder the fingerprint of the code that the group is bound to.
+        Raises EngineError if this process runs incompatible code."""
         if changes := self.fingerprint.changes_since(binding):
             if not binding.changes_since(self.fingerprint):  # a supervisor's restart may help
                 raise EngineError(f"The group has further commands of {binding.name}: update it.")
@@ -121,7 +127,8 @@ class ServedClass:
 
 
 class ClassRequestHandler(QueryRequestHandler):
-    """Client requests of a replicated class."""
+    """Request handler of a replica of a class. Besides running commands and queries, it compares
+    the replicas' checksums, and repairs a replica that differs."""
 
     peer_message_classes = KvRequestHandler.peer_message_classes | {
         *(CommandTrail, GetClassDigest, ClassDigest, GetClassState, ClassState)
@@ -140,13 +147,15 @@ class ClassRequestHandler(QueryRequestHandler):
         self.deadlines.idle_interval = NEVER  # no frames may precede the entry that names the class
         self._digest_at: Nanos = 0
         self._awaited: tuple[Link, StateDigest] | None = None
-        """Digest of the leader after a command that this replica has not applied yet."""
+        """Digest that the leader has sent for a command that this replica has not applied yet, with
+        the leader's connection. It is compared once that command is applied."""
         self._term_comparison: tuple[int, DigestComparison] | None = None
         self._needs_entry = False
         self._offer: StateOffer | None = None
         self._download: StateDownload | None = None
         self._repaired_at: int | None = None
-        """Last entry at the time of a repair that no snapshot has yet."""
+        """Log index at which this replica's state was repaired, until a snapshot has saved the
+        repaired state; otherwise None."""
         self._repairs = 0
         self._logged_halt = self._snapshot_problem = ""
         self._snapshot_log = ThrottledLog(log_error)
@@ -169,7 +178,9 @@ class ClassRequestHandler(QueryRequestHandler):
             yield from super().build_proposals(batch)
 
     def _binding_proposals(self, version: int) -> list[Propose]:
-        """Return the entry that binds the group to this code in a version, unless it is applied."""
+        """Return the proposal of a log entry that binds the group to this process's code
+        fingerprint, in the given `version`. Return an empty list if the group is already bound that
+        way."""
         wanted = self._served.fingerprint
         wanted = wanted if wanted.version == version else wanted._replace(version=version)
         is_bound = self.state_machine.binding == wanted
@@ -253,7 +264,8 @@ class ClassRequestHandler(QueryRequestHandler):
     # --- digests ----------------------------------------------------------------------------------
 
     def _exchange_digests(self, index: int) -> None:
-        """Leave the comparison to `periodic_events`, which does not wait for many entries."""
+        """Do nothing. The base class compares digests only after many log entries; for a replicated
+        class, `periodic_events` compares them at short intervals instead."""
 
     @property
     def _comparison(self) -> DigestComparison:
@@ -264,7 +276,8 @@ class ClassRequestHandler(QueryRequestHandler):
 
     @property
     def _is_disputed(self) -> bool:
-        """Return whether calls have to wait; a halted group refuses them instead."""
+        """Return whether calls have to wait, because replicas differ and it is not yet known which
+        state the majority has. It is False in a halted group, which refuses calls instead."""
         return self._comparison.is_disputed and not self.state_machine.halt_reason
 
     def reason_to_wait(self) -> str:
@@ -379,7 +392,8 @@ class ClassRequestHandler(QueryRequestHandler):
                 self.send(leader, request)
 
     def _continue_repair(self) -> None:
-        """Take over a state that was downloaded, and then save it."""
+        """Advance the repair of this replica: once the leader's state has been downloaded, replace
+        the local state with it, and later save it in a snapshot."""
         replica, download = self.replica, self._download
         if self._repaired_at is not None:
             snapshots = replica.raft.snapshots.retained

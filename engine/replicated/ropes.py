@@ -1,9 +1,10 @@
-"""Ropes: byte strings that share their parts, with the length, the CRC32C and the order of the
-whole.
+"""Ropes: byte strings that are built from shared parts. Their length, CRC32C and sort order can be
+computed without joining the parts.
 
-The plain encoding of a value repeats a shared object for each path to it, which can be petabytes. A
-rope has it once. Its checksum is still that of the plain encoding, so it does not depend on which
-equal values are the same object, and all releases agree on it.
+The plain encoding of a value repeats a shared object once for each path that leads to it, which can
+add up to petabytes. A rope stores that object only once. Its checksum is still that of the plain
+encoding. So the checksum does not depend on which equal values are the same object, and all
+releases agree on it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ import msgpack  # type: ignore[import-untyped]
 from engine.kernels.checksum import crc32c
 
 LEAF_BYTES = 1024
-"""Size up to which parts are copied instead of shared."""
+"""A concatenation of up to this many bytes is copied into one `bytes` object, instead of becoming a
+rope."""
 _ONE = 1 << 31
 """The polynomial 1, with the reflected bits of a CRC32C."""
 _MASK = (1 << 32) - 1
@@ -24,7 +26,8 @@ _LOW_BITS, _DIGITS = int.from_bytes(b"\1" * 63), int.from_bytes(b"0" * 63)
 
 
 class Rope:
-    """Concatenation of parts."""
+    """Byte string that is stored as a list of parts, each either bytes or another rope. `size` and
+    `crc` are those of the whole string."""
 
     __slots__ = ("_shift", "crc", "parts", "size")
 
@@ -41,10 +44,12 @@ class Rope:
         self.size: int = size
         self.crc: int = crc
         self._shift: int = shift
-        """x to the power of the number of bits, modulo the polynomial of the CRC."""
+        """Factor by which a CRC is multiplied to advance it over this rope: x to the power of the
+        rope's length in bits, modulo the CRC's polynomial."""
 
     def crc_after(self, before: int) -> int:
-        """Return what `crc32c(bytes(self), before)` would."""
+        """Continue the checksum `before` over this rope. The result equals `crc32c(bytes(self),
+        before)`, but the bytes are not read."""
         return _multiply(before, self._shift) ^ self.crc
 
     def __bytes__(self) -> bytes:
@@ -61,7 +66,8 @@ Piece = bytes | Rope
 
 
 def concatenate(pieces: Iterable[Piece]) -> Piece:
-    """Return pieces as one, which is a rope unless it is short."""
+    """Concatenate byte strings and ropes. The result is plain bytes if it is short, and otherwise a
+    rope."""
     parts: list[Piece] = []
     leaves: list[bytes] = []
     for piece in pieces:
@@ -83,8 +89,8 @@ def crc_of(piece: Piece, before: int = 0) -> int:
 
 
 def compare(first: Piece, second: Piece) -> int:
-    """Return -1, 0 or 1 as the bytes of two pieces are ordered. Ropes of the same size and checksum
-    count as equal."""
+    """Compare two byte strings or ropes by their bytes, and return -1, 0 or 1. Ropes with the same
+    size and checksum are taken to be equal without reading them."""
     left, right = [first], [second]
     while left and right:
         a, b = left.pop(), right.pop()
@@ -101,8 +107,9 @@ def compare(first: Piece, second: Piece) -> int:
 
 
 def _multiply(a: int, b: int) -> int:
-    """Multiply two polynomials modulo that of the CRC. With a byte for each bit, the product of two
-    integers has no carries."""
+    """Multiply two polynomials over GF(2), modulo the CRC's polynomial. Each bit is first spread
+    into a byte of its own, so that ordinary integer multiplication causes no carries between bits.
+    """
     wide_a, wide_b = int.from_bytes(f"{a:b}".encode()), int.from_bytes(f"{b:b}".encode())
     digits = (wide_a & _LOW_BITS) * (wide_b & _LOW_BITS) & _LOW_BITS | _DIGITS
     product = int(digits.to_bytes(63), 2) << 1

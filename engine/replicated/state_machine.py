@@ -1,23 +1,27 @@
-"""State machine of a replicated class: the store's, with the user's object instead of keys.
+"""State machine of a replicated class. It is that of the key/value store, with the user's object in
+place of keys.
 
 `revision` counts the commands, with `__init__` as the first. `digest` is a running CRC32C over
-their outcomes, and over the object whenever `CheckSchedule` has it encoded.
-Beside the entries of the store there are three::
+their outcomes, and over the whole object at the times that `CheckSchedule` chooses.
+
+There are three kinds of log entry in addition to those of the store::
 
     03 "class" JSON   binds the group to a `Fingerprint`, or to one with further commands
     03 "halt" TEXT    the replicas differ: all calls are refused from here on, with this reason
     03 "resume"       ends a halt, if the binding has version 2
 
-The digest is computed as release 0.3 does, also where the outcome has since become a better one:
-both run in one group, and a replay must arrive at the digest that it had before.
+The digest is computed exactly as in release 0.3, even for calls that failed there and succeed in
+this release. Both releases may run in one group, and a replay must arrive at the digest that it had
+before.
 
-A snapshot has the chunks of an empty store, which keep the sessions, after these::
+A snapshot begins with the following chunks. The chunks of an empty store come after them, and hold
+the sessions::
 
     binding = 07 msgpack [JSON of the fingerprint, reason of a halt, debt, {command: calls},
                           1 if the object was checked after the last command]
     object  = 08 bytes    together, the saved attributes (`engine.replicated.values`)
 
-Without the binding, as in a restored backup, the attributes replace those of a new object.
+A restored backup has no binding. Its attributes then replace those of a newly created object.
 """
 
 from __future__ import annotations
@@ -70,19 +74,24 @@ NEEDS_UPGRADE = (
 STORE_OPERATIONS = (commands.CONFIGURE, commands.COMPACT, commands.END_SESSION)
 STORE_READS = (commands.INFO, commands.LIMITS)
 UNSUPPORTED_DEBT = 1 << 16
-"""Size that a check counts as if the object cannot be encoded."""
+"""Size in bytes that is assumed for an object that cannot be encoded, when scheduling its next
+checksum (`CheckSchedule.debt`)."""
 DEBT_MAX = 1 << 32
-"""Limit of that size, which counts a shared object for each path to it."""
+"""Upper limit on the object size by which checksums are scheduled. That size could otherwise be
+enormous, since it counts a shared object once for each path to it."""
 _EXTENDED_START = EXTENDED[0]
 _FAILED = MethodFailed.__name__.encode()
 RESPONSE_FULL = msgpack.packb((commands.TOO_LARGE, "answer"))
-"""Answer for which a frame has no space left. The client asks again, and a command's session has
-the real answer."""
+"""Placeholder for an answer that does not fit into its response frame. The client then repeats the
+request; a command is not run again, since its session has stored the real answer."""
 
 
 class ClassStateMachine(KvStateMachine):
-    """State machine with the object `instance`. `on_binding` is called with each fingerprint that
-    the group is bound to, and raises if this process has other code."""
+    """Replicated state machine whose state is the user's object, `instance`.
+
+    `on_binding` is called with the code fingerprint each time the group is bound to one. It raises
+    an exception if this process runs incompatible code.
+    """
 
     def __init__(
         self,
@@ -96,11 +105,14 @@ class ClassStateMachine(KvStateMachine):
         self.binding = Fingerprint()
         self.halt_reason = ""
         self.trail: deque[Row] = deque(maxlen=ROWS_MAX)
-        """Rows of the latest commands, up to `revision`."""
+        """Checksums of the latest commands, up to `revision`. Replicas that differ compare them to
+        find the command that caused it."""
         self.outside: OutsideState | None = None
-        """Set if state outside of the object prevents snapshots."""
+        """Detector of changes to state outside of the object, such as global variables, which
+        prevent snapshots. None turns this check off."""
         self.outside_problem = ""
-        """Why it does so, as of the last check."""
+        """Message about state outside of the object that has changed and so prevents snapshots, as
+        of the last check; "" if there is none."""
         self._frame_bytes = 0
         self.run_query: Callable[[str, bytes], Outcome] = lambda *call: self.run_checked_query(
             *call
@@ -111,9 +123,11 @@ class ClassStateMachine(KvStateMachine):
         self._is_checked = False
         """Set if the object was encoded without an error after the last command."""
         self._saved: bytes | None = None
-        """The object as it was after the last command, if a query has needed that."""
+        """Encoding of the object after the last command, which is used to detect and undo changes
+        by queries. None until a query needs it."""
         self._kept: dict[int, Any] = {}
-        """The unsupported values to which `_saved` refers."""
+        """Values in the object that cannot be encoded, by id. `_saved` refers to them instead of
+        containing them."""
 
     def _by_wire_name(self, methods: Iterable[str]) -> dict[bytes, str]:
         return {f"{self.definition.name}.{name}".encode(): name for name in methods}
@@ -182,12 +196,14 @@ class ClassStateMachine(KvStateMachine):
         return self._pack((commands.OK, self.revision, outcomes))
 
     def _run_command(self, method: str, arguments: bytes, is_last: bool) -> Outcome:
-        """Run a command, and add its outcome to the digest.
+        """Run a command, add its outcome to the digest, and return the outcome.
 
-        A checksum of the whole object is expensive. It is taken around the first, second, fourth,
-        eighth… call of each method, and otherwise only after the last command of a request
-        (`is_last`), once enough calls have passed for the size of the object. A shared object
-        counts for each path to it, and one that is many hundred levels deep gets no checksum.
+        A checksum of the whole object is expensive. It is taken before and after the first, second,
+        fourth, eighth… call of each method. Apart from that, it is taken only after the last
+        command of a request (`is_last`), and the larger the object, the more rarely.
+
+        For this purpose, the object's size counts a shared object once for each path to it. An
+        object that is nested many hundred levels deep gets no checksum.
         """
         checks, self._saved = self._command_checks, None
         is_singled_out = checks.add_call(method)
@@ -252,7 +268,8 @@ class ClassStateMachine(KvStateMachine):
         return failure(self.definition, text)
 
     def _check_object(self) -> int:
-        """Return the checksum of the object, or 0 if it has no plain encoding."""
+        """Return the checksum of the whole object, or 0 if it cannot be encoded. Its size is
+        recorded to schedule the next such check."""
         try:
             piece = self.definition.checksum_codec.plain(attributes_of(self.instance))
         except UnsupportedValue:
@@ -262,7 +279,9 @@ class ClassStateMachine(KvStateMachine):
         return crc_of(piece)
 
     def _record(self, method: str, before: int, outcome: int, after: int) -> None:
-        """Count a command, and add it to the trail. `outcome` is the digest with its outcome."""
+        """Advance the revision and the digest after a command, and append its checksums to `trail`.
+        `outcome` is the digest that includes the command's outcome. `before` and `after` are
+        checksums of the object, or `UNCHECKED`."""
         self.revision += 1
         self.digest = outcome if after == UNCHECKED else crc32c(b"%d %d" % (before, after), outcome)
         self.trail.append((self.digest, method, before, outcome, after))
@@ -294,7 +313,8 @@ class ClassStateMachine(KvStateMachine):
         return commands.OK, self.revision, [self.run_query(method, data) if method else NO_METHOD]
 
     def run_checked_query(self, method: str, arguments: bytes) -> tuple[Outcome, int]:
-        """Run a query and undo its changes. Return its outcome, and the size of the object."""
+        """Run a query and check that it has not changed the object. If it has, undo the change and
+        return a failure as its outcome. Return the outcome and the size of the encoded object."""
         codec = self.definition.codec
         if self._saved is None:
             self._kept = {}
@@ -312,7 +332,9 @@ class ClassStateMachine(KvStateMachine):
         return outcome, len(self._saved)
 
     def _advice_for_query(self, before: bytes, after: bytes) -> str:
-        """Return what to do about a query, given the saved object before and after it."""
+        """Return advice for the error message about a query that has changed the object. `before`
+        and `after` are the object's encodings, which show whether a `cached_property` is the cause.
+        """
         for kind in [self.definition.cls, *self.definition.codec.object_types]:
             for name, member in [item for base in kind.__mro__ for item in vars(base).items()]:
                 key = self._pack(name) if isinstance(member, cached_property) else None
@@ -321,14 +343,17 @@ class ClassStateMachine(KvStateMachine):
         return "mark it with @command, or let it only read"
 
     def run_unchecked_query(self, method: str, arguments: bytes) -> Outcome:
-        """Run a query on a copy of the replica's state machine, which it may change."""
+        """Run a query without checking whether it changes the object. Use this only on the forked
+        copy of the state machine, where a change does no lasting harm."""
         self._saved = None
         return self._run(method, arguments)
 
     # --- snapshots --------------------------------------------------------------------------------
 
     def snapshot_chunks(self) -> Iterator[bytes]:
-        """Capture the object at once, and yield a snapshot. Raises SnapshotPostponed."""
+        """Encode the object immediately, and return an iterator over the chunks of a snapshot.
+        Raises SnapshotPostponed if the object cannot be encoded, or if state outside of it has
+        changed."""
         return chain(self._class_chunks(), super().snapshot_chunks())
 
     def export_chunks(self) -> Iterator[bytes]:
@@ -352,8 +377,8 @@ class ClassStateMachine(KvStateMachine):
         )
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state by that of a snapshot. Raises DamagedData, or RefusedError for that of
-        a store or of other code."""
+        """Replace the state by that of a snapshot. Raises DamagedData if the snapshot is damaged,
+        and RefusedError if it belongs to a key/value store or to incompatible code."""
         rest, parts = iter(chunks), []
         chunk = next(rest, b"")
         if chunk.startswith(BINDING_CHUNK):

@@ -1,4 +1,5 @@
-"""Values of arguments from the words of a command line, by the annotations of their parameters."""
+"""Conversion of command-line words into the arguments of a method, according to the type
+annotations of its parameters."""
 
 from __future__ import annotations
 
@@ -40,7 +41,8 @@ def annotation_of(function: Any, name: str) -> Any:
 
 
 def from_text(text: str, hint: Any) -> Any:
-    """Return the value of a type that a text stands for. Raises ValueError."""
+    """Convert a command-line word into a value of the type `hint`. Raises ValueError if that is not
+    possible."""
     try:
         return _convert(text, getattr(hint, "__supertype__", hint))
     except Exception as error:  # also of the user's constructor
@@ -71,7 +73,9 @@ def _convert(text: str, hint: Any) -> Any:
 
 
 def _convert_display(text: str, kind: Any, arguments: tuple[Any, ...]) -> Any:
-    """Convert `[…]`, `(…)` or `{…}`. Each item keeps its own text, so `1.10` is no float first."""
+    """Convert a text of the form `[…]`, `(…)` or `{…}` into a value of type `kind`. Each item is
+    converted from its own source text, so that `1.10` can become an exact `Decimal` without passing
+    through a float."""
 
     def item(node: Any, hint: Any) -> Any:
         is_quoted = isinstance(node, ast.Constant) and isinstance(node.value, str)

@@ -16,18 +16,21 @@ from importlib import import_module
 from typing import Any
 
 _KEY = re.compile(r"[\w+-]+(/[\w+-]+)*", re.ASCII)
-"""Key in the database of zones. dateutil would also open any path."""
+"""Pattern for a key of the time zone database, such as `Europe/Berlin`. Keys are checked against it
+because dateutil would also accept any file path."""
 
 
 def is_foreign(zone: Any) -> bool:
-    """Return whether a `tzinfo` is neither of `datetime` nor a `ZoneInfo` with a key."""
+    """Return whether a `tzinfo` needs special encoding: it is neither a class of the `datetime`
+    module nor a `ZoneInfo` with a key. Zones of pytz and dateutil are examples."""
     if zone is None or type(zone).__module__ == "datetime":
         return False
     return type(zone).__module__ != "zoneinfo" or not zone.key
 
 
 def name_of_zone(zone: Any) -> str:
-    """Return the name of a foreign zone, or "" if it has none."""
+    """Return a name from which `zone_named` recreates an equal pytz or dateutil zone; "" if there
+    is no such name."""
     try:
         name = _guess_name(zone)
         found = zone_named(name)
@@ -57,7 +60,8 @@ def _period(zone: Any) -> str:
 
 
 def zone_named(name: str) -> Any:
-    """Return the zone of a name. Raises ImportError, LookupError or ValueError."""
+    """Return the pytz or dateutil time zone for a name that `name_of_zone` has returned. Raises
+    ImportError, LookupError or ValueError."""
     kind, _, rest = name.partition(" ")
     first, _, rest = rest.partition(" ")
     if kind == "pytz":

@@ -1,5 +1,8 @@
-"""Trail of the latest commands with their checksums, by which two replicas that differ find the
-command that is not deterministic; and the schedule by which the object is checked."""
+"""The *trail* of a replica: its latest commands with their checksums. Two replicas that differ
+compare their trails to find the command that is not deterministic.
+
+This module also has the schedule that decides when a checksum of the whole object is taken.
+"""
 
 from __future__ import annotations
 
@@ -8,23 +11,28 @@ from collections.abc import Iterable
 
 ROWS_MAX = 1 << 15
 BYTES_PER_CALL = 256
-"""Size of the state that each call pays for: a state of this size is checked after every call, and
-one of a thousand times this size after every thousandth."""
+"""Average number of bytes of the object that are checksummed per call. An object of this size is
+checked after every call, and one that is a thousand times larger after every thousandth."""
 UNCHECKED = -1
 
 Row = tuple[int, str, int, int, int]
-"""Digest after a command, its name, the checksum of the object before it, the digest with its
-outcome, and the checksum of the object after it. The checksums may be `UNCHECKED`. A snapshot's row
-has no name."""
+"""Checksums of one command in a replica's trail: (digest after the command, method name, checksum
+of the object before, digest including only the outcome, checksum of the object after).
+
+The two checksums of the object may be `UNCHECKED`. The row that is added when a snapshot is loaded
+has an empty method name.
+"""
 
 
 class CheckSchedule:
-    """Decides after which calls the whole object is encoded: as often as its size allows, and
-    around the first, second, fourth, eighth… call of each method."""
+    """Decides after which calls a checksum of the whole object is taken. The larger the object, the
+    more rarely that happens. In addition, the first, second, fourth, eighth… call of each method is
+    always checked."""
 
     def __init__(self, debt: int = 0, counts: dict[str, int] | None = None) -> None:
         self.debt = debt
-        """Size of the last check that calls have not paid for yet."""
+        """Countdown to the next check of the object. Each check sets it to the object's size in
+        bytes, and each call subtracts `BYTES_PER_CALL`. At 0 or below, a check is due."""
         self.counts = counts or {}
 
     def add_call(self, method: str) -> bool:
@@ -36,12 +44,14 @@ class CheckSchedule:
 
 
 def digest_at(rows: deque[Row], last: int, number: int) -> int | None:
-    """Return the digest after a command, if it is among the rows that end with command `last`."""
+    """Return the digest after command number `number`, from a trail whose last row is that of
+    command number `last`. Return None if the trail does not reach that command."""
     return rows[number - last - 1][0] if 0 <= last - number < len(rows) else None
 
 
 def describe_difference(ours: Iterable[tuple[int, Row]], theirs: dict[int, Row]) -> str:
-    """Return where two trails, with rows by number, begin to differ; "" if they do not."""
+    """Compare the command checksums of two replicas, given by command number, and return a sentence
+    that names the command at which they begin to differ. Return "" if they agree."""
     suspects: dict[str, None] = {}
     """Commands since the objects were last known to be equal."""
     has_agreed = False

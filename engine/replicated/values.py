@@ -54,13 +54,15 @@ from engine.replicated import time_zones
 from engine.replicated.ropes import LEAF_BYTES, Piece, compare, concatenate, depth_limit, size_of
 
 EXTENDED = b"\xc1engine 2\xc1"
-"""Beginning of a value that release 0.3 cannot decode as it is meant; it is not msgpack."""
+"""Prefix of an encoded value that needs a release after 0.3. It is deliberately invalid msgpack, so
+that release 0.3 refuses the value instead of misreading it."""
 ZONE_MARK = "\0zone "
 PLAIN_BYTES_MAX = 3 << 19
 
 
 class UnsupportedValue(UsageError):
-    """A value cannot be encoded or decoded. The message continues "… has"."""
+    """A value cannot be encoded or decoded. The message is a noun phrase, such as "a value that
+    contains itself", which callers put after "… has"."""
 
 
 class _TooDeep(UnsupportedValue):
@@ -88,7 +90,8 @@ _SCALARS = frozenset({type(None), bool, int, float, msgpack.ExtType})
 _TEXTS = frozenset({str, bytes})
 ATOMS = _SCALARS | _TEXTS
 _TREE_LEVELS_MAX = 16
-"""Depth up to which msgpack gets a value directly: it encodes the items of a set twice."""
+"""Maximal nesting depth of a value that is passed straight to msgpack. Deeper values take another
+route, since on this one the items of a set are encoded twice at each level, once to sort them."""
 _REPEATS_MAX = 8
 _SIZED = ("builtins", "collections")
 _LEAF, _BRANCH, _OTHER = range(3)
@@ -119,15 +122,17 @@ def _random(kind: Any, items: list[Any]) -> Any:
 
 
 def _named_zone(moment: Any) -> list[Any]:
-    """Return a time without its zone, the offset and the name, if it has a named `timezone`."""
+    """If a `datetime` or `time` is in a named `datetime.timezone`, return [the naive time, the
+    offset, the name]. Otherwise return an empty list."""
     zone = moment.tzinfo
     arguments = zone.__getinitargs__() if _full_name(type(zone)) == "datetime.timezone" else ()
     return [moment.replace(tzinfo=None), *arguments] if len(arguments) == 2 else []
 
 
 def _foreign_zone(moment: Any) -> list[Any]:
-    """Return the two items that encode a time in a third-party zone, as the module's docstring
-    describes. If the zone has no name or no offset, warn and return none."""
+    """Encode a time in a zone of pytz or dateutil as two items: the time in a fixed-offset zone
+    whose name identifies the real zone, and its offset. If the zone has no such name or no offset,
+    issue a warning and return an empty list."""
     name, offset = time_zones.name_of_zone(moment.tzinfo), moment.utcoffset()
     if not name or offset is None:
         kept = "loses its zone" if offset is None else "keeps only its offset from UTC"
@@ -218,7 +223,8 @@ _LIBRARY: dict[str, tuple[Callable[[Any], Iterable[Any]], Callable[[Any, list[An
     "datetime.time": (_named_zone, _in_named_zone),
     "random.Random": (lambda generator: generator.getstate(), _random),
 }
-"""Functions that take a value of the standard library apart, and put it together."""
+"""For each supported type of the standard library, two functions: one takes a value apart into
+items, and the other rebuilds the value from them."""
 _FACTORIES = {
     *_LIBRARY,
     "decimal.Decimal",
@@ -231,7 +237,8 @@ def _full_name(kind: Any) -> str:
 
 
 def _is_numpy_scalar(kind: type) -> bool:
-    """Return whether a type is one of NumPy that a bool, int, float or str holds without a loss."""
+    """Return whether a type is a NumPy scalar type whose values convert to a Python bool, int,
+    float or str without loss."""
     numpy = sys.modules.get("numpy")
     if numpy is None or not issubclass(kind, numpy.generic) or kind is numpy.longdouble:
         return False
@@ -245,7 +252,7 @@ def _slots(kind: type) -> tuple[str, ...]:
 
 
 def attributes_of(value: Any) -> dict[str, Any]:
-    """Return the attributes of an object itself, with its slots."""
+    """Return the instance attributes of an object, from both its `__dict__` and its `__slots__`."""
     found: dict[str, Any] = getattr(value, "__dict__", {})
     if slots := _slots(type(value)):  # type: ignore[arg-type]
         return found | {name: getattr(value, name) for name in slots if hasattr(value, name)}
@@ -266,12 +273,15 @@ def set_attributes(target: Any, attributes: dict[str, Any]) -> Any:
 
 
 def is_own_module(name: str, home: str) -> bool:
-    """Return whether a module is in the package of the module `home`, or is not installed."""
+    """Return whether a module is the user's own code rather than a library. It is if it belongs to
+    the same top-level package as the module `home`, or is a Python file outside of the standard
+    library and the installed packages."""
     return is_own_file(name, getattr(sys.modules.get(name), "__file__", None) or "", home)
 
 
 def is_own_file(name: str, path: str, home: str) -> bool:
-    """Return what `is_own_module` would, from the name and path of a module, without an import."""
+    """Return whether the module with this name and path is the user's own code rather than a
+    library. Unlike `is_own_module`, this works for a module that is not imported."""
     package = name.partition(".")[0]
     if package == home.partition(".")[0]:
         return True
@@ -280,7 +290,8 @@ def is_own_file(name: str, path: str, home: str) -> bool:
 
 
 def _shareable(items: Iterable[Any]) -> list[Any]:
-    """Return the items that may be large: all but numbers and short texts."""
+    """Return the items for which it matters whether they are referenced twice: all except numbers,
+    None and short strings."""
     return [
         one
         for one in items
@@ -291,9 +302,12 @@ def _shareable(items: Iterable[Any]) -> list[Any]:
 def _post_order(
     root: Any, form_of: Callable[[Any], Any], done: dict[int, Any], depth_max: float = inf
 ) -> Iterator[tuple[Any, Any, bool]]:
-    """Walk a value with children before parents, and yield (object, `form_of(object)`, whether it
-    has children) for each object that is not in `done`. The caller adds the object to `done`, with
-    a reference that keeps its id from being used again."""
+    """Walk the objects in a value, children before parents. Yield (object, `form_of(object)`,
+    whether it has children) for each object whose id is not in `done`.
+
+    The caller must add each yielded object to `done`, and keep a reference to it there so that its
+    id is not reused.
+    """
     pending, path = [root], {}
     while pending:
         value = pending[-1]
@@ -324,12 +338,14 @@ def _flat_depth(form: Any) -> int:
 
 
 def _is_ordered(items: Any) -> bool:
-    """Return whether the items of a set are sorted by their values instead of their encodings."""
+    """Return whether the items of a set can be sorted by value, because they are all strings, all
+    integers or all bytes. Other sets are sorted by the encodings of their items."""
     return len(items) < 2 or set(map(type, items)) in ({str}, {int}, {bytes})
 
 
 def _set_order(items: list[Any], pieces: list[Piece]) -> list[int]:
-    """Return the positions of a set's items, which have these plain encodings, in their order."""
+    """Return the indexes of a set's `items` in the order in which they are encoded. `pieces` has
+    the encoding of each item."""
     if _is_ordered(items):
         keys: list[Any] = items
     else:
@@ -338,13 +354,18 @@ def _set_order(items: list[Any], pieces: list[Piece]) -> list[int]:
 
 
 Expansions = dict[int, tuple[Piece, int, Any]]
-"""Plain encoding, depth and object, by its id."""
+"""Objects that have been encoded so far, by id: (their plain encoding, their nesting depth, the
+object itself)."""
 
 
 class ValueCodec:
-    """Codec for the class in the module named `home`. Its methods raise UnsupportedValue. Without
-    `keeps_zones` it encodes foreign zones as their offsets, as checksums do in all releases. With
-    `converts_numpy` it encodes NumPy's scalars as Python's."""
+    """Encoder and decoder for the values of a replicated class, which is defined in the module
+    named `home`. Its methods raise UnsupportedValue.
+
+    If `keeps_zones` is False, zones of pytz and dateutil are encoded as plain offsets; checksums
+    use this form, so that all releases agree. With `converts_numpy`, NumPy scalars are encoded as
+    the corresponding Python values.
+    """
 
     def __init__(
         self, home: str, *, keeps_zones: bool = True, converts_numpy: bool = False
@@ -354,15 +375,17 @@ class ValueCodec:
         self._names: dict[Any, tuple[str, str]] = {}
         self._converters: dict[type, Callable[[Any], Any]] = {}
         self.object_types: set[type] = set()
-        """Classes so far for which `is_object_type` is true."""
+        """Classes for which `is_object_type` has returned True so far."""
         self._idle_packers: list[Any] = []
-        """A packer serves one call at a time, and creating one costs more than a small value."""
+        """Pool of msgpack packers that are not in use. A packer can serve only one call at a time,
+        and creating one takes longer than encoding a small value."""
 
     # --- encoding ---------------------------------------------------------------------------------
 
     def pack(self, value: Any, plain_bytes_max: int = PLAIN_BYTES_MAX) -> bytes:
-        """Encode a value. An object that occurs twice is decoded as two, unless the value would
-        then have more than `plain_bytes_max`."""
+        """Encode an argument or a result. An object that is referenced twice is written twice, and
+        so is decoded as two objects. If the encoding would then exceed `plain_bytes_max` bytes, or
+        is nested too deeply, sharing is preserved instead."""
         if type(value) in ATOMS or self._is_tree(value):
             return self.pack_tree(value)
         with suppress(_TooDeep):
@@ -371,9 +394,12 @@ class ValueCodec:
         return EXTENDED + self.save(value)
 
     def plain(self, value: Any, *, any_depth: bool = False) -> Piece:
-        """Return the plain encoding, without encoding heavily shared objects again for each path to
-        them. Without `any_depth`, a value is unsupported if msgpack alone cannot encode it, as in
-        release 0.3."""
+        """Return the plain encoding of a value, in which a shared object appears once for each path
+        to it. The result may be a `Rope`, so that heavily shared objects need not really be copied.
+
+        Without `any_depth`, a value that is nested too deeply for msgpack is unsupported, as in
+        release 0.3.
+        """
         if self._is_tree(value, may_repeat=True):
             return self.pack_tree(value)
         return self._expand(value, {}, inf if any_depth else depth_limit())
@@ -398,8 +424,9 @@ class ValueCodec:
         return self.pack_tree(value) if self._is_tree(value) else self._save_rows(value, None)
 
     def capture(self, attributes: dict[str, Any], kept: dict[int, Any]) -> bytes:
-        """Encode attributes as `save` does, but put what is unsupported into `kept`, and refer to
-        it there. An attribute that contains itself is kept as a whole."""
+        """Encode an object's attributes as `save` does, but tolerate values that cannot be encoded.
+        Each of them is put into `kept` by its id, and the encoding refers to it. An attribute that
+        contains itself is kept as a whole."""
         try:
             return self._save_rows(attributes, kept) if kept else self.save(attributes)
         except UnsupportedValue:
@@ -411,8 +438,9 @@ class ValueCodec:
         return self._save_rows(attributes, kept)
 
     def _is_tree(self, value: Any, *, may_repeat: bool = False) -> bool:
-        """Return whether a value is shallow, and no container or long text occurs twice in it; with
-        `may_repeat`, whether those that do multiply its size by at most `_REPEATS_MAX`."""
+        """Return whether a value can be passed straight to msgpack: it is not deeply nested, and no
+        container or long string occurs twice in it. With `may_repeat`, repeats are allowed if they
+        multiply its size by at most `_REPEATS_MAX`."""
         if type(value) is dict and _SCALARS.issuperset(map(type, value.values())):
             return ATOMS.issuperset(map(type, value)) or self._is_tree([*value])
         roles, level, visited, distinct = self._roles, [value], [], dict[int, Any]()
@@ -444,7 +472,9 @@ class ValueCodec:
         return _LEAF if is_constant or issubclass(kind, Enum | type | FunctionType) else _OTHER
 
     def _expand(self, root: Any, done: Expansions, depth_max: float = inf) -> Piece:
-        """Return the plain encoding of any value, and add it to `done` with those of its parts."""
+        """Return the plain encoding of a value, as bytes or as a rope. The encodings of the value
+        and of all objects in it are cached in `done`, so that a shared object is encoded only once.
+        """
 
         def form_of(value: Any) -> Any:
             if (kind := type(value)) is dict:
@@ -516,7 +546,8 @@ class ValueCodec:
         return self.pack_tree([_SAME, len(rows) - 1, *rows])
 
     def _convert(self, value: Any) -> Any:
-        """Return a value that msgpack lacks as an extension type, or as an array with a tag."""
+        """Convert a value of a type that msgpack does not support into one that it does: an
+        extension type, or a list that begins with a tag."""
         convert = self._converters.get(type(value))
         if convert is None:
             convert = self._converters[type(value)] = self._converter_for(type(value))
@@ -548,7 +579,8 @@ class ValueCodec:
         raise UnsupportedValue(f"a value of type {name}, which is not supported{advice}")
 
     def _convert_time(self, name: str, value: Any) -> Any:
-        """Convert a `datetime` or a `time`. Their extension types only name a `ZoneInfo`."""
+        """Convert a `datetime` or a `time` for msgpack. Their extension types can name only a
+        `ZoneInfo`, so a time in another named zone becomes a tagged list."""
         is_foreign = self._keeps_zones and time_zones.is_foreign(value.tzinfo)
         parts = _foreign_zone(value) if is_foreign else _named_zone(value)
         return [_LIBRARY_TAG, name, *parts] if parts else shuffle_values.to_extension(value)
@@ -562,7 +594,8 @@ class ValueCodec:
         return sorted(items) if _is_ordered(items) else sorted(items, key=self.pack_tree)
 
     def is_object_type(self, kind: Any) -> bool:
-        """Return whether the objects of a class consist of their fields or attributes."""
+        """Return whether objects of a class can be encoded by their attributes or fields alone,
+        like dataclasses, named tuples and the user's own plain classes."""
         if not isinstance(kind, type) or issubclass(kind, Enum):
             return False
         if issubclass(kind, tuple):
@@ -600,7 +633,9 @@ class ValueCodec:
         return found
 
     def unpack(self, data: bytes, is_from_client: bool = False) -> Any:
-        """Decode the result of `pack`. A client's value must not name a function to call."""
+        """Decode the result of `pack`. With `is_from_client`, refuse a value that names one of the
+        user's functions or classes as the factory of a `defaultdict`, since the replica would later
+        call it."""
         if _TAG_START not in data:
             try:  # most values have no tag, and then need no call for each array
                 return msgpack.unpackb(data, ext_hook=_from_untagged)
@@ -612,8 +647,9 @@ class ValueCodec:
         return self._from_client_array if is_from_client else self._from_array
 
     def load(self, data: bytes, kept: dict[int, Any] | None = None, *, is_old: bool = False) -> Any:
-        """Decode the result of `save`, or of `capture`. Objects get the fields that they lack only
-        if the data `is_old`, that is, may be of other code."""
+        """Decode the result of `save` or `capture`. Set `is_old` if the data may have been written
+        by an earlier version of the user's code; dataclasses then get defaults for the fields that
+        they lack."""
         from_array = partial(self._from_saved_array, kept or {}, is_old)
         return self._decode(data, partial(_from_numbered, [], from_array))
 
@@ -695,7 +731,8 @@ def _from_extension(code: int, data: bytes) -> Any:
 
 
 def _unsupported(error: Exception) -> Exception:
-    """Return the error for any exception of encoding, in which the user's code may take part."""
+    """Convert an exception that was raised during encoding, possibly by the user's own code, into
+    UnsupportedValue. A MemoryError is returned unchanged."""
     if isinstance(error, UnsupportedValue | MemoryError):
         return error
     return UnsupportedValue(f"a value that cannot be encoded ({type(error).__name__})")
