@@ -1,1 +1,2 @@
-"""Dashboard and metrics of a cluster, each served by a process of its own."""
+"""Web pages and HTTP servers: the dashboard and metrics of a store, the status page and report of a
+MapReduce job, and the HTML page of a word count."""

@@ -15,21 +15,25 @@ from engine.web.job_page import escape_text, page_head
 from engine.web.plots import COLOURS, Plot, Series, plot_html
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine count">\n'
-"""Beginning of every page, by which an earlier one is recognised."""
+"""First bytes of every word-count page. An existing file that begins with them is recognised as an
+earlier page, which may be overwritten."""
 STYLE = JOB_STYLE + read_static("web", "plots.css", "count.css")
 ROWS = 25
 GROUPS_MAX = 2 * COLOURS
 CHARACTERS_MAX = 100
 RANK_STEP = 1.1
-"""Ratio of the ranks of neighbouring points of the plot."""
+"""Ratio between the word ranks of neighbouring points in the Zipf plot, which spaces them evenly on
+its logarithmic axis."""
 
 Row = tuple[Any, ...]
 
 
 class _Ranking:
-    """The first rows of a corpus or a group, and the points of its Zipf curve.
+    """The most frequent words of a corpus, or of one group of its documents, and the points of its
+    Zipf curve.
 
-    `limits` are the lowest count and number of documents of these rows. The curve has all words.
+    `limits` are the minimal count and the minimal number of documents for a word to be listed. The
+    curve includes all words regardless.
     """
 
     def __init__(self, name: str, limits: tuple[int, int]) -> None:
@@ -40,7 +44,8 @@ class _Ranking:
         self._size, self._next_rank = 0, 1
 
     def add(self, batch: Batch, start: int, end: int) -> None:
-        """Add consecutive rows of a batch."""
+        """Add the words in rows `start` up to, but excluding, `end` of a batch. Words must be added
+        in the order of descending count."""
         counts, documents = (memoryview(one).cast("q")[start:end] for one in batch.numbers[:2])
         for at, count in enumerate(counts):
             if len(self.rows) == ROWS or count < max(self._min_count, self._min_documents):
@@ -54,12 +59,13 @@ class _Ranking:
         self._last = (self._size, counts[-1])
 
     def series(self) -> Series:
-        """Return the curve, which ends at the rarest word."""
+        """Return the Zipf curve, from the most frequent word to the rarest."""
         return Series(_cut(self.name), list(dict.fromkeys([*self.points, self._last])))
 
 
 def render_page(counts: WordCounts) -> bytes:
-    """Return the whole page; its size does not depend on that of the corpus."""
+    """Return the HTML page for the result of a word count. It lists only the top words, so its size
+    does not grow with the corpus."""
     names = [corpus_name(request) for request in counts.requests]
     sections = _collocations(counts, names[0]) if counts.collocations else _words(counts, names)
     warnings = "".join(f"<li>{escape_text(text[:1000])}</li>" for text in counts.warnings())
@@ -111,7 +117,8 @@ def _collocations(counts: WordCounts, name: str) -> str:
 
 
 def _rankings(name: str, batches: Iterable[Batch], limits: tuple[int, int]) -> list[_Ranking]:
-    """Return the ranking of a corpus, or those of its groups up to one beyond `GROUPS_MAX`."""
+    """Return the word ranking of a corpus or, if it is counted by groups, one ranking per group. At
+    most `GROUPS_MAX` + 1 are returned; the extra one shows the caller that groups were left out."""
     found: dict[str, _Ranking] = {}
     for batch in batches:
         groups = [name] if batch.groups is None else batch.groups.to_list()
@@ -171,7 +178,8 @@ def _comparison(counts: WordCounts, names: list[str]) -> str:
 
 
 def _table(title: str, headings: Sequence[str], rows: list[Row], measure: int) -> str:
-    """Return a table whose words have bars as long as their cells at the index `measure`."""
+    """Return an HTML table of words and their figures. Each word has a bar whose length is
+    proportional to its value in column number `measure`."""
     head = "".join(f'<th scope="col">{text}</th>' for text in ("word", *headings))
     body = "" if rows else f'<tr><td colspan="{len(headings) + 1}">none</td></tr>'
     longest = max((abs(row[measure]) for row in rows), default=0) or 1

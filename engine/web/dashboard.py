@@ -105,7 +105,8 @@ def serve_dashboard(
 
 
 def serve_metrics(store: MonitoredStore, listen: str, *, as_json: bool) -> None:
-    """Serve the metrics at /metrics, polled on every request; see `serve_dashboard`."""
+    """Serve the metrics of a store at /metrics until a signal ends the process. The replicas are
+    polled on every request. Raises UsageError, or RefusedError if the port is in use."""
     lock = Lock()  # requests arrive on several threads
     with StorePoller(store) as poller:
 

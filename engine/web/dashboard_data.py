@@ -24,11 +24,13 @@ OTHER_FIGURES = ("pid", "role", "term", "log_bytes", "disk_bytes", "lost", "full
 SLOW_REQUEST = ("number", "took_ms", "verb", "client", "session", "waited", "ended", "others")
 
 StatusChange = tuple[Status | None, Status]
-"""Earlier and later status of a replica; the first is None if its process has started between."""
+"""Two consecutive statuses of a replica: (earlier, later). The earlier one is None if the replica's
+process has started in between."""
 
 
 class RequestRates(Record):
-    """Requests per second up to `time`; None if no replica was reachable."""
+    """Writes and reads per second during the polling interval that ends at `time`. They are None if
+    no replica was reachable."""
 
     time: float
     writes: float | None
@@ -39,7 +41,8 @@ class DashboardData:
     """Collects samples of a `StatusPoller`, and builds the dashboard's JSON."""
 
     def __init__(self, title: str, *, keys: bool = False) -> None:
-        """Include keys of the store only if `keys` is set."""
+        """Create an empty history. Key names of the store appear in the list of slow requests only
+        if `keys` is set."""
         self.title, self.keys = title, keys
         self.latest: ClusterStatus | None = None
         self.rates: deque[RequestRates] = deque()
@@ -63,8 +66,8 @@ class DashboardData:
         }
 
     def as_json(self, now: float) -> dict[str, Any]:
-        """Return the dashboard state for JSON. `now` is by the clock of the samples; `age` is the
-        time since the last one."""
+        """Return the dashboard's state as a dict for JSON. `now` must come from the same clock as
+        the samples' times; the result's `age` is the time since the last sample."""
         latest = self.latest
         assert latest is not None
         health = check_health(latest)
@@ -165,7 +168,8 @@ def _request_rates(previous: ClusterStatus, latest: ClusterStatus) -> RequestRat
 
 
 def status_changes(previous: ClusterStatus, latest: ClusterStatus) -> Iterator[StatusChange]:
-    """Yield the change of each replica that was reachable both times or is new."""
+    """Yield (earlier status, later status) for each replica that answered in both samples. For a
+    replica that has started or restarted in between, the earlier status is None."""
     for replica, status in latest.statuses.items():
         earlier = previous.statuses.get(replica)
         if earlier is None and status.up_ms > (latest.time - previous.time) * 1000:
@@ -176,7 +180,8 @@ def status_changes(previous: ClusterStatus, latest: ClusterStatus) -> Iterator[S
 
 
 def _count_requests(previous: ClusterStatus, latest: ClusterStatus, name: str) -> int:
-    """Return the increase of a counter of all replicas."""
+    """Return by how much the counter `name` has increased between two samples, summed over all
+    replicas."""
     total = 0
     for earlier, status in status_changes(previous, latest):
         total += _counter(status, name) - (_counter(earlier, name) if earlier else 0)

@@ -14,7 +14,8 @@ from engine.web.status_poller import ClusterStatus
 from engine.web.store_poller import StoreStatus
 
 OK, WARNING, CRITICAL = "good", "care", "bad"
-"""Levels: healthy; available but needs attention; not available."""
+"""Health levels of a cluster: healthy (`OK`), available but in need of attention (`WARNING`), and
+not available (`CRITICAL`)."""
 LAG_ENTRIES = 10_000
 """Number of entries that a replica may lag without a warning."""
 
@@ -27,10 +28,8 @@ class Health(Record):
 
 
 class GroupMembers(Record):
-    """Members of the group by replica ID, as far as they belong to the polled cluster.
-
-    `votes` is the total number of voters.
-    """
+    """Voters and learners of a Raft group, as replica IDs. Only members that belong to the polled
+    cluster are listed, whereas `votes` is the total number of voters."""
 
     voters: tuple[int, ...]
     learners: tuple[int, ...]
@@ -47,7 +46,8 @@ def most_recent_status(cluster: ClusterStatus) -> Status | None:
 
 
 def group_members(cluster: ClusterStatus) -> GroupMembers:
-    """Return the members according to `most_recent_status`; without one, all polled replicas."""
+    """Return the voters and learners of a group, according to the leader or else the most
+    up-to-date replica. If no replica reports them, all polled replicas count as voters."""
     status = most_recent_status(cluster)
     if status is None or not status.seats:
         replicas = tuple(replica.id for replica in cluster.members)

@@ -1,11 +1,14 @@
 """Small HTTP server for browsers and programs on this computer.
 
-It uses the standard library's server, since it serves some kilobytes per second to few clients, and
-closes the gaps that one leaves open. It listens on the loopback address only and checks the Host
-header, so that no external web page can read it through a browser under another name (DNS
-rebinding). A request has no body, and must be complete within seconds. The number of connections is
-limited. GET changes nothing. A server with actions, which are POST requests, requires a secret
-token in every address, because all users of the computer can connect to it.
+It is built on the standard library's server, which is fast enough for a few kilobytes per second to
+a few clients, and adds the safeguards that this server lacks:
+
+* It listens only on the loopback address, and checks the Host header. So no external web page can
+  read it through a browser under another name (DNS rebinding).
+* A request has no body, and must be complete within seconds.
+* The number of connections is limited.
+* GET changes nothing. A server with actions, which are POST requests, requires a secret token in
+  every URL, because all users of the computer can connect to it.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ REQUEST_SECONDS = 5.0
 POLL_SECONDS = 0.25
 TOKEN_BYTES = 24
 POLICY = "default-src 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-"""Policy for responses other than pages: they may not load anything."""
+"""Content-Security-Policy for responses that are not pages. It forbids them to load anything."""
 HEADERS = {
     "Cache-Control": "no-store",
     "X-Content-Type-Options": "nosniff",
@@ -59,12 +62,14 @@ class Response(Record):
 
 
 def source_hash(text: str) -> str:
-    """Return the source expression by which a policy allows this inline script or style."""
+    """Return the hash expression, `'sha256-…'`, with which a Content-Security-Policy allows this
+    inline script or style."""
     return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
 
 
 def page_policy(script: str, style: str) -> str:
-    """Return a policy that allows a page only this script and style, and requests to its server."""
+    """Return a Content-Security-Policy that lets a page use only this inline script and style, and
+    send requests only to its own server."""
     return (
         f"{POLICY}; script-src {source_hash(script)}; style-src {source_hash(style)}; "
         "connect-src 'self'; img-src data:"
@@ -72,8 +77,9 @@ def page_policy(script: str, style: str) -> str:
 
 
 ALLOWED_HOSTS = re.compile(r"(?i:127\.0\.0\.1|localhost)(:\d+)?", re.ASCII)
-"""Accepted Host headers, with any port, since a tunnel may use a different one. An external page
-that resolves to this address uses its own name."""
+"""Pattern for the accepted Host headers. Any port is allowed, since a tunnel may use a different
+one. An external site whose name resolves to 127.0.0.1 is refused, because the browser sends that
+site's name."""
 Paths = Mapping[str, Callable[[], Response]]
 
 
@@ -141,7 +147,8 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
             self.wfile.write(response.body)
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
-        """Respond with the error as a sentence; the request is not repeated in it."""
+        """Send an error response as one plain sentence. Unlike that of the base class, it never
+        echoes any part of the request."""
         self.close_connection = True
         if code == HTTPStatus.NOT_IMPLEMENTED:  # the handler has no method for this verb
             methods = "GET, HEAD and POST" if self.server.actions else "GET and HEAD"
@@ -156,7 +163,8 @@ class HttpRequestHandler(BaseHTTPRequestHandler):
 
 
 OWN_ERROR_TEXTS = (404, 405, 403, 421)
-"""Status codes of errors with a text from this module."""
+"""HTTP status codes whose error messages come from this module, and so are safe to send. For all
+other errors only the standard phrase is sent."""
 
 
 class HttpServer(ThreadingHTTPServer):
@@ -187,14 +195,15 @@ class HttpServer(ThreadingHTTPServer):
         self.address = f"http://{self.name}"
 
     def accepts(self, query: str) -> bool:
-        """Return whether the query of an address has the token, or none is required."""
+        """Return whether a request may be served: its query string has the server's secret token,
+        or the server requires none."""
         if not self.token:
             return True
         given = parse_qs(query).get("token", [""])[0]
         return compare_digest(given.encode(), self.token.encode())
 
     def server_bind(self) -> None:
-        """Bind the socket without a DNS lookup of the address, which the base class does."""
+        """Bind the socket, skipping the reverse DNS lookup that the base class would do."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self.socket.bind(self.server_address)
         self.server_address = self.socket.getsockname()
@@ -241,7 +250,8 @@ def parse_port(listen: str) -> int:
 
 
 def serve(listen: str, paths: Paths, *, as_json: bool, first: str = "/") -> NoReturn:
-    """Serve these paths until a signal ends the process, and print the address of `first`.
+    """Serve `paths` over HTTP until a signal ends the process. At the start, print the URL of the
+    path `first`.
 
     Raises UsageError, or RefusedError if the port is in use.
     """

@@ -1,7 +1,8 @@
 """Charts of a job's status as inline SVG: timeline, partition sizes and input rate.
 
 Horizontal positions are percentages, so a chart fits any width without a script, and its text keeps
-its size. The functions take numbers and the engine's own words, never texts of a job.
+its size. The charts show only numbers and fixed labels, never text that comes from a job, so
+nothing here needs escaping.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from engine.mapreduce.units import format_bytes, format_duration, plural
 
 BARS_MAX = 200
 SKEW_MIN = 2.0
-"""Ratio of the largest partition to the mean from which it is highlighted."""
+"""The largest partition is highlighted as skewed if it is at least this many times as large as the
+mean."""
 LEGEND = {
     "map": "map",
     "map running": "running map",
@@ -53,7 +55,7 @@ def meter(fraction: float, kind: str) -> str:
 
 
 def legend(spans: list[Status]) -> str:
-    """Return the explanation of the colours that these spans have."""
+    """Return the HTML legend of the timeline, with only the colours that its bars (`spans`) use."""
     used = {span["kind"] for span in spans}
     used |= {"failed" if span["outcome"] in _FAILURES else span["outcome"] for span in spans}
     used |= {f"{span['kind']} {span['outcome']}" for span in spans}
@@ -68,7 +70,8 @@ def legend(spans: list[Status]) -> str:
 
 
 def timeline(status: Status) -> str:
-    """Return one lane for each worker, over an axis of time."""
+    """Return the HTML timeline of a job: one row per worker, with a bar for each of its tasks,
+    above a time axis."""
     seconds = status["seconds"]
     by_node = defaultdict(list)
     for span in status["timeline"]:
@@ -131,7 +134,8 @@ def _span(span: Status, seconds: float) -> str:
 
 
 def _time_axis(seconds: float) -> str:
-    """Return an axis with up to eight round times."""
+    """Return an SVG time axis for a duration of `seconds`, with up to eight labels at round
+    times."""
     rough = max(seconds, 0.008) / 8
     power = 10.0 ** floor(log10(rough))
     steps = [power, 2 * power, 5 * power, 10 * power]
@@ -149,7 +153,8 @@ def _time_label(time: float, step: float) -> str:
 
 
 def _axis(marks: list[tuple[float, str]], seconds: float, thin_out: bool = False) -> str:
-    """Return labels at these times; with `thin_out`, a narrow page hides every second one."""
+    """Return an SVG axis with a label at each (time, text) of `marks`. With `thin_out`, every
+    second label is hidden on a narrow page."""
     shapes = []
     for index, (time, label) in enumerate(marks):
         x, style = _percent(time, seconds), ' class="minor"' * (thin_out and index % 2)
@@ -162,7 +167,8 @@ def _axis(marks: list[tuple[float, str]], seconds: float, thin_out: bool = False
 
 
 def partitions(sizes: list[int]) -> str:
-    """Return a bar for each partition, or for the largest of each group if there are many."""
+    """Return an HTML bar chart of the partitions' sizes. If there are more than `BARS_MAX`
+    partitions, each bar shows the largest of several neighbouring ones."""
     largest, mean = max(sizes), sum(sizes) / len(sizes)
     group = ceil(len(sizes) / BARS_MAX)
     count = ceil(len(sizes) / group)
@@ -197,7 +203,8 @@ def partitions(sizes: list[int]) -> str:
 
 
 def rate(rates: list[list[float]], seconds: float) -> str:
-    """Return the input rate over time. Each rate holds since the time of the one before."""
+    """Return an HTML chart of the input rate over time. `rates` are pairs of (time, MB per second),
+    each for the interval that ends at that time."""
     rates = _averages(rates, max(seconds / 100, min(1.0, seconds / 10)))
     peak = max(value for _, value in rates) or 1.0
     points, start = [], 0.0
@@ -215,7 +222,8 @@ def rate(rates: list[list[float]], seconds: float) -> str:
 
 
 def _averages(rates: list[list[float]], interval: float) -> list[list[float]]:
-    """Return the rates over longer intervals, since workers read a whole split at a time."""
+    """Average the input rates over intervals of at least `interval` seconds. The raw rates are
+    spiky, since workers read a whole split at a time."""
     averages, amount, start, before = [], 0.0, 0.0, 0.0
     for end, value in rates:
         amount, before = amount + value * (end - before), end

@@ -19,13 +19,15 @@ from engine.web.http_server import page_policy, source_hash
 Status = dict[str, Any]
 
 HEAD = '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta name="generator" content="engine mr">\n'
-"""Beginning of every page, by which an earlier report is recognised."""
+"""First bytes of every job page. An existing file that begins with them is recognised as an earlier
+report, which may be overwritten."""
 
 STYLE = read_static("web", "dashboard.css", "job.css")
 SCRIPT = read_static("web", "job.js")
 POLICY = page_policy(SCRIPT, STYLE)
 _INVISIBLE = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
-"""Control characters, changes of the writing direction, and bytes that were not valid UTF-8."""
+"""Pattern for characters that are shown as escape sequences: control characters, marks that change
+the writing direction, and bytes that were not valid UTF-8."""
 
 
 def has_ended(status: Status) -> bool:
@@ -42,7 +44,9 @@ def _report_policy(style: str) -> str:
 
 
 def page_head(start: str, title: str, style: str, *, saved: bool) -> str:
-    """Return a page up to its body. A saved page contains its policy; a server sends its own."""
+    """Return the HTML of a page from its first line, `start`, up to the opening `<body>`. A page
+    that is `saved` to a file contains its Content-Security-Policy; a served page gets it in an HTTP
+    header."""
     policy = f'<meta http-equiv="Content-Security-Policy" content="{_report_policy(style)}">\n'
     return (
         f'{start}<meta charset="utf-8">\n{policy if saved else ""}'
@@ -53,7 +57,8 @@ def page_head(start: str, title: str, style: str, *, saved: bool) -> str:
 
 
 def render_page(status: Status, *, live: bool) -> bytes:
-    """Return the whole page; a `live` one follows the job until it ends."""
+    """Return the whole status page of a job as HTML. With `live`, the page keeps updating itself
+    until the job ends."""
     head = page_head(HEAD, _title(status), STYLE, saved=not live)
     head += f"<h1>{escape_text(status['job'])} <span>· engine mr</span></h1>\n"
     tail = "</main>\n</body>\n</html>\n"
@@ -67,7 +72,9 @@ def render_page(status: Status, *, live: bool) -> bytes:
 
 
 def render_content(status: Status, *, live: bool) -> bytes:
-    """Return the parts of the page that change: always the same elements, each with an ID."""
+    """Return the HTML for the parts of the status page that change while the job runs. It always
+    has the same top-level elements, each with an ID, so that the page's script can replace them one
+    by one."""
     sections = {
         "timeline": _timeline(status),
         "errors": _errors(status),

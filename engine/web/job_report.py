@@ -16,7 +16,8 @@ _JSON_HEAD = '{"format": "engine job status 1"'
 
 
 def default_report_path(out: str) -> str:
-    """Return `OUT-report.html`: beside a directory, or in the working directory for a URL."""
+    """Return the default path of a job's report, `OUT-report.html`. It lies next to a local output
+    directory, or in the working directory if the output is a URL."""
     if not is_url(out := _local_path(out)):
         return f"{os.path.abspath(out)}-report.html"
     scheme, _, rest = public_name(out).partition("://")
@@ -46,8 +47,8 @@ def check_report_path(path: str, out: str) -> None:
 
 
 def is_replaceable(path: str, *heads: str) -> bool:
-    """Return whether the file is empty or begins like a report, and so is no input that was named
-    by mistake."""
+    """Return whether a file may be overwritten by a report: it is empty, or begins with one of
+    `heads`. This protects an input file that was named by mistake."""
     if not os.path.isfile(path):
         return False
     try:

@@ -1,9 +1,10 @@
 """Status page of a MapReduce job, served by a process of its own.
 
-A thread in the job's process would prevent the forking of workers, and would wait for the GIL
-while a job runs inline. So the job writes each status to a file without a name, and passes its
-descriptor over a socket: that never blocks, and leaves nothing behind. This is the job's side;
-`engine.web.job_server_process` is the other.
+A server thread in the job's process would prevent the forking of workers, and would wait for the
+GIL while a job runs inline. So the job writes each status to an unnamed temporary file, and passes
+its descriptor to the server over a socket. That never blocks, and leaves no files behind.
+
+This module is the job's side, and `engine.web.job_server_process` is the server's.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ END_SECONDS = 15.0
 
 
 class JobStatusServer(Closeable):
-    """Server process on the loopback address. Raises RefusedError if the port is in use."""
+    """Handle with which a job starts the process that serves its status page on the loopback
+    address, and sends it updates. Raises RefusedError if the port is in use."""
 
     def __init__(self, port: int, status: dict[str, Any]) -> None:
         self._channel, theirs = socket.socketpair()
@@ -55,7 +57,8 @@ class JobStatusServer(Closeable):
         return line
 
     def publish(self, status: dict[str, Any]) -> None:
-        """Replace the status that is served. If the server is busy or gone, it is dropped."""
+        """Send a new status to the server. If the server is busy or gone, the update is dropped, so
+        that the job never waits."""
         try:
             with tempfile.TemporaryFile() as file:
                 file.write(json.dumps(status, separators=(",", ":")).encode())

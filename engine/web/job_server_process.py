@@ -1,7 +1,8 @@
 """Process that serves the status page of a job; `engine.web.job_server` starts it.
 
-An open page requests `/next.html` in a loop, and each request is held for a moment. So the server
-knows which pages are open, and ends only when they have the final status.
+A page that is open in a browser requests `/next.html` in a loop, and the server delays each
+response for a moment. So the server knows which pages are open, and exits only when they have
+received the final status.
 """
 
 from __future__ import annotations
@@ -40,12 +41,14 @@ class StatusResponder:
         self._held = 0
         """Requests of `/next.html` that have no response yet."""
         self._expected: deque[float] = deque(maxlen=CONNECTIONS_MAX)
-        """For each page that will send another request, the time until which to wait for it."""
+        """One deadline for each open browser page that is expected to send another request. After
+        its deadline, a page counts as closed."""
         self._last_threads: list[threading.Thread] = []
         """Threads that send the final status."""
 
     def receive(self, channel: socket.socket) -> bool:
-        """Wait for the next status; return False if there will be none."""
+        """Wait for the next status from the job and store it. Return False if the job has closed
+        the channel."""
         packet, descriptors = receive_with_descriptors(channel)
         for descriptor in descriptors:
             with os.fdopen(descriptor, "rb") as file:
@@ -56,7 +59,9 @@ class StatusResponder:
         return bool(packet)
 
     def _status(self) -> dict[str, Any]:
-        """Return the latest status. Its clock continues while a task keeps the job from sending."""
+        """Return the latest status. While the job is running, the time since that status arrived is
+        added to its elapsed time, so that the page's clock keeps moving even if a long task keeps
+        the job from sending updates."""
         with self._changed:
             data, age = self._data, monotonic() - self._received_at
         status: dict[str, Any] = json.loads(data)
@@ -117,7 +122,8 @@ class StatusResponder:
 
 
 def serve_status(descriptor: int, parent: int | None, port: int) -> None:
-    """Serve until the job closes the channel; first send it the address, or an error."""
+    """Serve a job's status page until the job closes the socket `descriptor`. At the start, send
+    the job the page's URL, or an error message if the port cannot be used."""
     become_child("engine: status page", parent, None)
     gc.enable()
     channel, responder = socket.socket(fileno=descriptor), StatusResponder()

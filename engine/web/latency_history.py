@@ -20,11 +20,13 @@ from engine.web.dashboard_data import HISTORY_SECONDS, StatusChange
 KINDS = {"writes": WRITE_DURATION, "reads": READ_DURATION, "fsync": FSYNC_DURATION}
 PERCENTILES = {"p50": 0.5, "p99": 0.99}
 RECENT_SAMPLES = 10
-"""Number of samples that the figures beside a chart cover."""
+"""Number of recent samples from which the percentiles shown next to a latency chart are
+computed."""
 
 
 class LatencyHistory:
-    """Percentiles of the histogram with this name, for each interval between two samples."""
+    """History of the percentiles of one latency histogram, `name`, with one point for each interval
+    between two polls of the replicas."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -33,7 +35,8 @@ class LatencyHistory:
         self._is_missing = False
 
     def add_interval(self, time: float, changes: Iterable[StatusChange]) -> None:
-        """Add the interval that ends at `time`."""
+        """Add a point for the polling interval that ends at `time`, computed from how much each
+        replica's histogram has grown during it."""
         increase, self._is_missing = DurationHistogram(), False
         for earlier, status in changes:
             if (after := DurationHistogram.from_figures(self._name, dict(status.figures))) is None:
@@ -50,8 +53,9 @@ class LatencyHistory:
             self._points.popleft()
 
     def as_json(self, time: float) -> dict[str, Any]:
-        """Return the percentiles in seconds, None where nothing was measured. `before` has the
-        seconds before `time`, and `incomplete` is set if a replica has no histograms."""
+        """Return the history as a dict for JSON. Percentiles are in seconds, or None for an
+        interval in which nothing was measured. `before` has the age of each point in seconds at
+        `time`. `incomplete` is set if some replica reports no histograms."""
         recent = DurationHistogram()
         for histogram in self._recent:
             recent.add(histogram)

@@ -12,9 +12,11 @@ from engine.record import Record
 from engine.web.job_page import escape_text
 
 COLOURS = 6
-"""Number of the classes `s0`, `s1`, … of the style."""
+"""Number of different colours for curves, which the style sheet defines as the classes `s0`, `s1`,
+and so on."""
 DOTS_MAX = 24
-"""A series with more points is only a line."""
+"""Maximal number of points for which a curve is drawn with a dot at each point. A longer curve is
+only a line."""
 
 
 class Series(Record):
@@ -39,7 +41,8 @@ class Plot(Record):
 
 
 class Axis(Record):
-    """Values from the first tick to the last one."""
+    """Axis of a chart, which runs from the first of `ticks` to the last. With `log`, it is
+    logarithmic."""
 
     ticks: list[float]
     log: bool
@@ -52,7 +55,8 @@ class Axis(Record):
 
 
 def format_number(value: float) -> str:
-    """Return a number with three digits, or with all digits before its point."""
+    """Format a number with three significant digits. A whole number, or one from 100 on, is written
+    in full without decimals."""
     if value == int(value) or abs(value) >= 99.95:
         return f"{value:,.0f}"
     return f"{value:.{min(6, 2 - math.floor(math.log10(abs(value))))}f}"

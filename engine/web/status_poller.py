@@ -24,8 +24,8 @@ CONNECT_TIMEOUT: Nanos = 3 * SECOND
 """Time limit for the first poll over a network, which includes name lookups and handshakes."""
 
 Cluster = str | Callable[[], ClusterEndpoints]
-"""Location of a cluster as for `resolve_cluster`, or a function that finds it or raises
-EngineError."""
+"""Cluster to poll: either its location, as `resolve_cluster` accepts it, or a function that returns
+its endpoints or raises EngineError."""
 
 
 class ProcessStats(Record):
@@ -113,8 +113,8 @@ class StatusPoller(Closeable):
         self._number = 0
 
     def poll(self, clusters: Mapping[str, Cluster]) -> dict[str, ClusterStatus]:
-        """Return the status of clusters by the same names. This takes milliseconds, or
-        `POLL_TIMEOUT` if a replica is silent.
+        """Poll all replicas of `clusters`, and return the status of each cluster under the same
+        key. This takes milliseconds, or `POLL_TIMEOUT` if a replica does not answer.
 
         Errors are not raised but reported in the result.
         """
@@ -141,7 +141,8 @@ class StatusPoller(Closeable):
         return {name: result[name] for name in clusters}
 
     def _may_answer(self, address: str) -> bool:
-        """Return False for a socket on this machine at which nothing listens."""
+        """Return whether it is worth polling an address. It is not if it is a local socket at which
+        nothing listens."""
         is_local = address.startswith("ipc:///") and address not in (self._via or ())
         return not is_local or address in self._connected or has_listener(address)
 

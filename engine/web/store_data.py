@@ -18,20 +18,24 @@ from engine.web.store_poller import CONTROLLER, StoreStatus
 Number = TypeVar("Number", int, float)
 
 PLACES_MAX = 1024
-"""Number of shards that a browser can show without delay."""
+"""Maximal number of shards that the dashboard lists individually. A browser would be slow to show
+more."""
 
 
 class StoreDashboardData:
     """Collects samples of a `StorePoller`, and builds the dashboard's JSON.
 
-    A store that is not sharded has the JSON of `DashboardData`. That of a sharded store has the
-    same keys: sums over all groups, and the replicas and slow requests of all, each with its
-    `group`. `leader` and `term` are those of the first group. In addition, `shards` has the shard
-    map; it is None if there is none. Both have `latencies`, without those of the shard controller.
+    For an unsharded store, the JSON is that of `DashboardData`. For a sharded store it has the same
+    keys, but its figures are sums over all groups, and it lists the replicas and slow requests of
+    all groups, each with its `group`. `leader` and `term` are those of the first group.
+
+    Two keys are added in both cases. `shards` is the shard map, or None if there is none.
+    `latencies` covers all groups, but not the shard controller.
     """
 
     def __init__(self, title: str, *, keys: bool = False) -> None:
-        """Include keys of the store only if `keys` is set."""
+        """Create an empty history. Key names of the store appear in the list of slow requests only
+        if `keys` is set."""
         self._title, self._keys = title, keys
         self._clusters: dict[str, DashboardData] = {}
         self._latencies = {kind: LatencyHistory(name) for kind, name in KINDS.items()}
@@ -112,9 +116,12 @@ def _sum(values: Iterable[Number | None]) -> Number | None:
 
 
 def _shards_as_json(status: StoreStatus) -> dict[str, Any] | None:
-    """Return the groups with the figures of the shards that they serve, and the places of shards.
-    Those are at most `PLACES_MAX`: the ones that move or are not served, then the largest. Shards
-    that no group serves are counted for group 0."""
+    """Return the shard map for the dashboard: totals for each group, and the location and state of
+    individual shards. Shards that no group serves are counted under group 0.
+
+    At most `PLACES_MAX` shards are listed individually: first those that are moving or not served,
+    then the largest.
+    """
     configuration = status.configuration
     if configuration is None:
         return None

@@ -21,15 +21,17 @@ from engine.web.status_poller import Cluster, ClusterStatus, StatusPoller
 CONTROLLER = "controller"
 NEWEST = -1
 SECONDS_PER_SHARD = 1e-3
-"""Interval at which the shard map is fetched, by its size: a group does not serve while it lists
-thousands of shards."""
+"""The shard map is fetched at most once in this many seconds times the number of shards. A large
+map is fetched rarely, because a group serves no requests while it lists thousands of shards."""
 
 
 class MonitoredStore(Record):
-    """Location of a store. `cluster`, `token` and `via` are the arguments of `resolve_cluster`.
+    """Location of a store to monitor. `cluster`, `token` and `via` are the arguments of
+    `resolve_cluster`.
 
-    The folder or the cluster file of a sharded store stands for all of its groups. One that was
-    connected by hand has its shard controller as `cluster`, and its groups by number in `groups`.
+    The folder or the cluster file of a sharded store covers all its groups. For a sharded store
+    that was set up by hand, `cluster` is its shard controller, and `groups` has the location of
+    each group by number.
     """
 
     cluster: str
@@ -45,7 +47,8 @@ class MonitoredStore(Record):
         return os.path.basename(os.path.abspath(self.cluster))
 
     def clusters(self) -> Mapping[str, Cluster]:
-        """Return all clusters of the store by their names in `StoreStatus`."""
+        """Return the location of each Raft group of the store, keyed as in `StoreStatus.clusters`:
+        by group number and "controller", or by "" for an unsharded store."""
         cluster = self.cluster
         if self.groups:
             groups = {str(group): one for group, one in sorted(self.groups.items())}
@@ -106,7 +109,8 @@ class StorePoller(Closeable):
     def _locate_shards(
         self, status: StoreStatus
     ) -> tuple[ShardConfiguration | None, tuple[ShardPlace, ...]]:
-        """Return the newest configuration and the place of each shard."""
+        """Fetch the newest shard configuration, and return it with the owner, location and state of
+        each shard."""
         leaders = {
             group: replica.admin
             for group, cluster in status.groups.items()
