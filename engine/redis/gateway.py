@@ -90,7 +90,7 @@ class Gateway:
     * `token` is the path of the token file, for endpoints on TCP.
     * `users` are the users who may log in; None accepts every client.
     * `listener_factory` creates the listener.
-    * `redirects` makes a sharded store redirect clients to the replicas that serve their keys, as in
+    * `redirects` makes a sharded store send clients to the replicas that serve their keys, as in
       Redis Cluster.
     * `awaits_shards` refuses clients until the store is sharded.
     * `announce` is the address that CLUSTER and MOVED return. Port 0 stands for the listening port.
