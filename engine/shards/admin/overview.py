@@ -36,10 +36,10 @@ class Overview(Record):
     """State of a sharded store, as collected by `survey`.
 
     * `controller_problem` is an error message, or "" if the shard controller works.
-    * `groups` has the shards that each group reports, or None for a group that does not work.
+    * `groups` has the shards that each group reports; None for a group that does not work.
     * `reasons` has an error message for each group that does not work.
     * `places` has the owner and the current location of each shard.
-    * `faults` has the failing groups that matter: they are in the configuration or may hold a shard.
+    * `faults` has the failing groups that are in the configuration or may hold a shard.
     * `unjoined` has the groups that have never been in a configuration.
     """
 
