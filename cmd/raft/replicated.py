@@ -1,5 +1,5 @@
-"""Verbs of `engine raft` for a replicated class: the store's commands, with the class in place of
-keys."""
+"""Verbs of `engine raft` for a replicated Python class: `up`, `down` and `call`. They reuse the
+commands of the key/value store, with the class as the state machine."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 CLASS_HELP = "FILE.py:Class, or module:Class"
 OWN_FILES = r"\d+(\.log)?|up\.log(\.1)?|lock|lost\+found|\..*"
-"""Names in a folder that do not keep a group from it: an interrupted start may have left them."""
+"""Pattern for the names of files that an interrupted start may leave behind. A folder that has only
+such files still counts as empty."""
 CALL_EXAMPLES = """\
 examples:
   engine raft call app.py:Counter add 5
@@ -40,7 +41,8 @@ has that parameter. The exit code is 1 if the method raises an exception.
 
 
 def export_class(definition: ReplicatedClass) -> str:
-    """Return the name by which the children of this process import a class."""
+    """Return the name under which child processes can import a class. If the class was found
+    through the working directory, also add that directory to `PYTHONPATH`."""
     name = definition.import_name()
     if not name.rpartition(":")[0].endswith(".py") and os.getcwd() in sys.path:
         paths = os.environ.get("PYTHONPATH"), os.getcwd()
@@ -74,12 +76,11 @@ def up(argv: list[str]) -> int:
     _check_folder(definition, folder)
     arguments = [f"--replicate={export_class(definition)}", f"--dir={folder}"]
     arguments += [f"--replicas={flags.replicas}", f"--snapshot-bytes={flags.snapshot_bytes}"]
-    arguments += [
-        f"--parent={flags.parent}",
-        *election_timeout_arguments(flags),
-        *["--detach"] * flags.detach,
-        *["--json"] * flags.json,
-    ]
+    arguments += [f"--parent={flags.parent}", *election_timeout_arguments(flags)]
+    if flags.detach:
+        arguments.append("--detach")
+    if flags.json:
+        arguments.append("--json")
     return kv_admin.up(arguments)
 
 
@@ -88,7 +89,8 @@ def _default_folder(definition: ReplicatedClass) -> str:
 
 
 def _check_folder(definition: ReplicatedClass, folder: str) -> None:
-    """Raise RefusedError if a folder holds a store or other files, or was written by other code."""
+    """Raise RefusedError unless a folder can hold the replicas of this class. It must not contain a
+    key/value store, unrelated files, or data written by incompatible code."""
     from engine.kv.class_data import not_a_class
     from engine.kv.class_folder import class_folders
     from engine.kv.cluster_config import has_log, is_marked_as_sharded, read_cluster

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from engine.shards.deployments.store_start import StoreStart
 
 GROUPS_MAX = 100
-"""Limit of the groups on one machine."""
+"""Maximal number of groups in a store on one machine."""
 REFUSED_AFTERWARDS = """\
 The store in {folder} has keys. Once it is sharded, it refuses
   - transactions whose keys are in different slots: give them a common {{hash tag}}
@@ -87,8 +87,12 @@ def _check_local(folder: str, advice: str) -> None:
 
 
 def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
-    """Start the whole store if `engine kv up` names the folder of a sharded one, with `options` for
-    each part, and return the exit code. Raises RefusedError for a lost folder of a single part."""
+    """If `engine kv up` was given the folder of a sharded store, start the whole store instead, and
+    return the exit code. `options` are passed on to each group and to the controller. Otherwise
+    return None, so that `engine kv up` continues.
+
+    Raises RefusedError if the folder is that of a single group or controller whose data is lost.
+    """
     from engine.shards.deployments.store_folders import folder_problem, locate_part
 
     found = locate_part(flags.dir)
@@ -102,8 +106,8 @@ def up_instead_of_kv(flags: Namespace, options: Sequence[str]) -> int | None:
 def _run_store(
     flags: Namespace, groups: int | None, shards: int | None, options: Sequence[str] = ()
 ) -> int:
-    """Start the store, and supervise it unless it is detached. Returns the exit code, which is not
-    0 if a part is missing."""
+    """Start a sharded store and, without `--detach`, supervise it until it is stopped. Return the
+    exit code, which is not 0 if a group or the controller failed to start."""
     from engine.kv.store_parts import CONTROLLER
     from engine.runtime.health import Health
     from engine.runtime.stderr_log import log_info
@@ -146,7 +150,8 @@ def port_flags(flags: Namespace, group: int) -> list[str]:
 
 
 class _TerminationSignals:
-    """Waits for SIGINT or SIGTERM while the block runs."""
+    """Context manager whose `wait` method waits for SIGINT or SIGTERM. It restores the signal mask
+    when the block ends."""
 
     _numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
 
@@ -170,7 +175,8 @@ class _TerminationSignals:
 def _print_started(
     flags: Namespace, start: StoreStart, configuration: ShardConfiguration | None
 ) -> int:
-    """Print the groups that serve and the parts that do not, and return the exit code."""
+    """Print the groups that are serving, and the errors of any group or controller that failed to
+    start. Return the exit code."""
     from engine.runtime.stderr_log import log_line
 
     errors = start.errors(configuration)
@@ -194,7 +200,8 @@ def _print_started(
         replicas = stores["1"].replicas if "1" in stores else []
         print_json({**result, **ports, "replicas": replicas, **error_json(errors, code)})
         return code
-    for group, endpoints in configuration.groups.items() if configuration else ():
+    groups = configuration.groups if configuration else {}
+    for group, endpoints in groups.items():
         assert configuration is not None
         count, name = configuration.owners.count(group), str(group)
         suffix = f", Redis clients at {','.join(redis[name])}" if name in redis else ""

@@ -52,6 +52,10 @@ class Candidate(Role):
         if self.is_pre_vote:
             self.raft.become_follower(self.raft.term, 0)
 
+    def _requested_term(self) -> int:
+        """Return the term for which votes are requested. A pre-vote asks about the next term."""
+        return self.raft.term + 1 if self.is_pre_vote else self.raft.term
+
     def _request_votes(self) -> None:
         raft = self.raft
         for member in raft.membership.all_voters:
@@ -65,7 +69,13 @@ class Candidate(Role):
             return
         pre, log = self.is_pre_vote, raft.log
         request = VoteRequest(
-            raft.term + pre, raft.node_id, member, log.last_term, log.last, pre, self.is_transfer
+            self._requested_term(),
+            raft.node_id,
+            member,
+            log.last_term,
+            log.last,
+            pre,
+            self.is_transfer,
         )
         send = raft.send_now if pre else raft.send_when_state_is_synced
         send(link, request)
@@ -88,7 +98,7 @@ class Candidate(Role):
             raft.role.receive(link, message)
 
     def _handle_vote_reply(self, reply: VoteReply) -> None:
-        if reply.granted and reply.term != self.raft.term + self.is_pre_vote:
+        if reply.granted and reply.term != self._requested_term():
             return  # from an earlier campaign
         self.votes[reply.sender] = reply.granted
         self._check_result()
@@ -101,13 +111,15 @@ class Candidate(Role):
             else:
                 raft.become_leader()
         elif raft.membership.has_quorum(lambda member: self.votes.get(member) is False):
-            raft.failed_campaigns += not self.is_pre_vote
+            if not self.is_pre_vote:
+                raft.failed_campaigns += 1
             raft.become_follower(raft.term, 0)
 
     def on_timer(self) -> None:
         raft = self.raft
         if raft.now >= self.election_deadline and (self.is_pre_vote or raft.node_id in self.votes):
-            raft.failed_campaigns += not self.is_pre_vote
+            if not self.is_pre_vote:
+                raft.failed_campaigns += 1
             if raft.promotable():
                 raft.campaign(pre_vote=True)
             else:

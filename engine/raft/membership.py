@@ -81,8 +81,12 @@ def requested_configuration(
     members = []
     for number, address, votes in sorted(wanted):
         member = current.member(number)
-        is_learner = member is None or member.role == JOINING
-        role = (JOINING if is_learner else VOTER) if votes else LEARNER
+        if not votes:
+            role = LEARNER
+        elif member is None or member.role == JOINING:
+            role = JOINING
+        else:
+            role = VOTER
         members.append(Member(number, address, role))
     return next_configuration(current, Configuration(tuple(members)))
 

@@ -277,8 +277,9 @@ class Raft:
         timing = self.config.timeouts
         spread = self.rng.randint(timing.election_min, timing.election_max)
         longer = spread << min(self.failed_campaigns, self.config.backoff_max)
+        timeout = max(longer, self.extended_timeout(spread))
         # A member with a full disk campaigns last: as a leader it can only serve reads.
-        return max(longer, self.extended_timeout(spread)) << self.disk_full
+        return 2 * timeout if self.disk_full else timeout
 
     def extended_timeout(self, timeout: Nanos) -> Nanos:
         """Return the timeout, extended by the measured delays of this computer and its network."""

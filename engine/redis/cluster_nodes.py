@@ -108,7 +108,10 @@ class ClusterNodes:
             self._nodes[server] = node._replace(host=host) if host and is_elsewhere else node
         else:
             self._nodes.pop(server, None)
-        (self._leaders.add if message.leads else self._leaders.discard)(server)
+        if message.leads:
+            self._leaders.add(server)
+        else:
+            self._leaders.discard(server)
 
     @property
     def knows_own_group(self) -> bool:

@@ -100,8 +100,8 @@ class CommandQueue:
     def done(self) -> bool:
         """Return whether to abandon the request because its commands were cancelled. Before it is
         first sent, one cancelled command is enough; afterwards, all must be cancelled."""
-        test = all if self._request.send_count else any
-        return test([future.done() for _, _, future, _ in self._batch])
+        cancelled = [future.done() for _, _, future, _ in self._batch]
+        return all(cancelled) if self._request.send_count else any(cancelled)
 
     def set_result(self, _: None) -> None:
         """Handle the end of the request: pass each outcome to its command's future, and queue the

@@ -80,7 +80,8 @@ class DigestComparison:
         is_disputed = self.is_disputed
         for member, one in self._peers().items():
             rounds = one.rounds = one.rounds + 1
-            if one.is_upgraded or not rounds & (rounds - 1) or not rounds % ROUNDS_PER_PROBE:
+            is_power_of_two = rounds & (rounds - 1) == 0
+            if one.is_upgraded or is_power_of_two or rounds % ROUNDS_PER_PROBE == 0:
                 yield member, GetClassDigest(bool(one.difference) and not is_disputed)
             digest = StateDigest(self._leader, machine.revision, machine.digest)
             if is_disputed and not one.is_upgraded and one.latest[0] != machine.revision:

@@ -74,7 +74,9 @@ class Fingerprint(Record):
             return f"it was created by the class {earlier.name}"
         changed = {name for name, part in earlier.parts.items() if self.parts.get(name) != part}
         changed |= {f"{self.name}.{name}" for name in {*earlier.commands} - {*self.commands}}
-        names = sorted(changed)[:SHOWN_MAX] + ["more"] * (len(changed) > SHOWN_MAX)
+        names = sorted(changed)[:SHOWN_MAX]
+        if len(changed) > SHOWN_MAX:
+            names.append("more")
         return f"the code of {', '.join(names)} is not the one that wrote it" if names else ""
 
 
@@ -355,8 +357,9 @@ def _walk(node: Any) -> Iterator[ast.AST]:
     if isinstance(node, ast.AST):
         yield node
         node = [value for _, value in _fields(node)]
-    for child in node if isinstance(node, list) else ():
-        yield from _walk(child)
+    if isinstance(node, list):
+        for child in node:
+            yield from _walk(child)
 
 
 def _checksum(tree: Any) -> str:

@@ -284,10 +284,15 @@ class _CopyInDoubt(Exception):
 def _outline(instance: Any) -> list[Any]:
     """Return a cheap summary that detects most changes of an object: the value, length or identity
     of each attribute."""
-    return [
-        one if type(one) in ATOMS else len(one) if isinstance(one, _CONTAINERS) else id(one)
-        for one in attributes_of(instance).values()
-    ]
+    outline = []
+    for value in attributes_of(instance).values():
+        if type(value) in ATOMS:
+            outline.append(value)
+        elif isinstance(value, _CONTAINERS):
+            outline.append(len(value))
+        else:
+            outline.append(id(value))
+    return outline
 
 
 def _reap(pid: int) -> bool:

@@ -122,7 +122,10 @@ class QueryRequestHandler(KvRequestHandler):
 
     def _set_running(self, is_running: bool) -> None:
         sockets, self._is_running = cast("ReplicaProcess", self.replica).sockets, is_running
-        (sockets.watch if is_running else sockets.unwatch)(self._queries)
+        if is_running:
+            sockets.watch(self._queries)
+        else:
+            sockets.unwatch(self._queries)
 
     def _release_reads(self) -> None:
         if self._held_until != NEVER:
@@ -169,7 +172,8 @@ class QueryRequestHandler(KvRequestHandler):
         """Remove the frames for which `is_meant` is true from the batches of queries that have not
         started, and return them."""
         removed = []
-        for _, frames in islice(self._rounds, self._is_running, None):
+        first_waiting = 1 if self._is_running else 0
+        for _, frames in islice(self._rounds, first_waiting, None):
             removed += [one for one in frames if is_meant(*one)]
             frames[:] = [one for one in frames if not is_meant(*one)]
         return removed

@@ -231,8 +231,8 @@ def _reader_of(kind: type) -> Callable[[Any], Iterable[Any]] | None:
 def _iterator_parts(iterator: Any) -> list[Any]:
     """Return the position of an iterator, and what it refers to, such as local variables."""
     position = None
-    if type(iterator) is GeneratorType:
-        position = iterator.gi_frame and iterator.gi_frame.f_lasti
+    if type(iterator) is GeneratorType and iterator.gi_frame is not None:
+        position = iterator.gi_frame.f_lasti
     with suppress(AttributeError, TypeError):  # its length is unknown
         position = iterator.__length_hint__()
     return [position, *[one for one in get_referents(iterator) if type(one) is not FrameType]]

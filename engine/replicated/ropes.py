@@ -103,7 +103,9 @@ def compare(first: Piece, second: Piece) -> int:
         elif isinstance(a, bytes) or isinstance(b, bytes) or (a.size, a.crc) != (b.size, b.crc):
             left += filter(None, [a] if isinstance(a, bytes) else reversed(a.parts))
             right += filter(None, [b] if isinstance(b, bytes) else reversed(b.parts))
-    return bool(left) - bool(right)
+    if left:  # the second is a prefix of the first
+        return 1
+    return -1 if right else 0
 
 
 def _multiply(a: int, b: int) -> int:

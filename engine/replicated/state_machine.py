@@ -247,7 +247,7 @@ class ClassStateMachine(KvStateMachine):
 
     def _attribute_problem(self) -> str:
         problem = self.definition.state_problem(self.instance)
-        return problem and f"{problem}: no snapshot is taken until it is removed"
+        return f"{problem}: no snapshot is taken until it is removed" if problem else ""
 
     def _outside_problem(self) -> str:
         if self.outside is None or not (changes := self.outside.changes()):

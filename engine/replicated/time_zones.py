@@ -51,7 +51,8 @@ def _guess_name(zone: Any) -> str:
         return "dateutil-utc"
     if kind == "tzoffset":
         name = zone.tzname(None)
-        return f"dateutil-offset {zone.utcoffset(None).total_seconds()}" + f" {name}" * bool(name)
+        offset = f"dateutil-offset {zone.utcoffset(None).total_seconds()}"
+        return f"{offset} {name}" if name else offset
     return f"dateutil {zone._filename.rpartition('zoneinfo/')[2]}"
 
 

@@ -190,7 +190,7 @@ def _named_tuple(kind: Any, values: dict[str, Any]) -> Any:
     if tuple(values) != kind._fields:
         values = getattr(kind, "_field_defaults", {}) | values
         for name in sorted(values.keys() ^ kind._fields):
-            raise (_unknown_field if name in values else _missing_field)(kind, name)
+            raise _unknown_field(kind, name) if name in values else _missing_field(kind, name)
     return tuple.__new__(kind, [values[name] for name in kind._fields])
 
 

@@ -89,7 +89,7 @@ class ControllerStore:
         if found is None and wanted < newest.number:
             found = self._stored(OLDEST_CONFIGURATION)
         # A group that catches up must not turn to replicas of the controller that were replaced.
-        return found and found._replace(controllers=newest.controllers)
+        return None if found is None else found._replace(controllers=newest.controllers)
 
     def _stored(self, key: bytes) -> ShardConfiguration | None:
         body = self._machine.key_table.value(key)

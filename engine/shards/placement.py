@@ -22,8 +22,9 @@ def place_shards(owners: Sequence[int], groups: Collection[int]) -> tuple[int, .
     size, larger_count = divmod(len(owners), len(ordered))
     receivers: list[int] = []
     for rank, group in enumerate(ordered):
-        surplus[group] -= size + (rank < larger_count)
-        receivers += [group] * -surplus[group]
+        surplus[group] -= size + 1 if rank < larger_count else size
+        missing = max(0, -surplus[group])
+        receivers += [group] * missing
     placed, receiver = list(owners), iter(receivers)
     for shard, group in enumerate(owners):
         if surplus[group] > 0:

@@ -113,12 +113,12 @@ class DashboardData:
         for member in latest.members:
             row: dict[str, Any] = {"id": member.id, "member": member.member or None}
             row["host"] = member.host or None
-            row["seat"] = (
-                "voter" if member.id in membership.voters
-                else "learner" if member.id in membership.learners
-                else "none" if member.member
-                else "unknown"
-            )  # fmt: skip
+            if member.id in membership.voters:
+                row["seat"] = "voter"
+            elif member.id in membership.learners:
+                row["seat"] = "learner"
+            else:
+                row["seat"] = "none" if member.member else "unknown"
             status = latest.statuses.get(member.id)
             row["reachable"] = status is not None
             if status is not None:

@@ -148,8 +148,11 @@ def _time_axis(seconds: float) -> str:
 
 
 def _time_label(time: float, step: float) -> str:
-    unit, name = (3600, "h") if step >= 3600 else (60, "min") if step >= 60 else (1, "s")
-    return f"{time / unit:g} {name}"
+    if step >= 3600:
+        return f"{time / 3600:g} h"
+    if step >= 60:
+        return f"{time / 60:g} min"
+    return f"{time:g} s"
 
 
 def _axis(marks: list[tuple[float, str]], seconds: float, thin_out: bool = False) -> str:
@@ -157,7 +160,8 @@ def _axis(marks: list[tuple[float, str]], seconds: float, thin_out: bool = False
     second label is hidden on a narrow page."""
     shapes = []
     for index, (time, label) in enumerate(marks):
-        x, style = _percent(time, seconds), ' class="minor"' * (thin_out and index % 2)
+        x = _percent(time, seconds)
+        style = ' class="minor"' if thin_out and index % 2 else ""
         shapes.append(f'<line x1="{x}" x2="{x}" y1="2" y2="16"/>')
         shapes.append(f'<text{style} x="{x}" dx="4" y="14">{label}</text>')
     return f'<svg class="axis" aria-hidden="true">{"".join(shapes)}</svg>'

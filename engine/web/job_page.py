@@ -180,8 +180,10 @@ def _errors(status: Status) -> str:
     items = []
     for error in reversed(status["errors"]):
         where = [f"after {format_duration(error['seconds'])}"]
-        where += [f"step {error['step']}"] * (status["step_count"] > 1)
-        where += [f"worker {error['node']}"] * (error["node"] is not None)
+        if status["step_count"] > 1:
+            where.append(f"step {error['step']}")
+        if error["node"] is not None:
+            where.append(f"worker {error['node']}")
         detail = f"<pre>{escape_text(error['detail'].rstrip())}</pre>" if error["detail"] else ""
         items.append(
             f'<span class="small">{", ".join(where)}</span>{escape_text(error["text"])}{detail}'
@@ -217,8 +219,9 @@ def _step_prefix(status: Status, step: int) -> str:
 
 def _workers(status: Status) -> str:
     """Return the processor time and memory of each worker process."""
-    is_running = not has_ended(status)
-    columns = ["CPU", "Memory"] * is_running + ["CPU time", "Peak memory"]
+    columns = ["CPU time", "Peak memory"]
+    if not has_ended(status):
+        columns = ["CPU", "Memory", *columns]
     rows = []
     for one in status["processes"]:
         name = f"{_step_prefix(status, one['step'])}worker&nbsp;{one['node']}"

@@ -42,9 +42,10 @@ class LatencyHistory:
             if (after := DurationHistogram.from_figures(self._name, dict(status.figures))) is None:
                 self._is_missing = True
                 continue
-            before = earlier and DurationHistogram.from_figures(self._name, dict(earlier.figures))
-            if before:
-                after.add(before, -1)
+            if earlier is not None:
+                before = DurationHistogram.from_figures(self._name, dict(earlier.figures))
+                if before:
+                    after.add(before, -1)
             if min(after.counts) >= 0:  # or else the replica has restarted unnoticed
                 increase.add(after)
         self._recent.append(increase)
@@ -69,4 +70,4 @@ class LatencyHistory:
 
 def _percentiles(histogram: DurationHistogram) -> dict[str, float | None]:
     found = {name: histogram.quantile(fraction) for name, fraction in PERCENTILES.items()}
-    return {name: seconds and round(seconds, 6) for name, seconds in found.items()}
+    return {name: None if seconds is None else round(seconds, 6) for name, seconds in found.items()}

@@ -160,7 +160,7 @@ class StatusPoller(Closeable):
             for replica, status in statuses.items()
             if (stats := _reported_stats(status) or (cluster.folder and process_stats(status.pid)))
         }
-        problem = self._refusal and str(cluster.explain_refusal(RefusedError(self._refusal)))
+        problem = str(cluster.explain_refusal(RefusedError(self._refusal))) if self._refusal else ""
         return ClusterStatus(now, members, statuses, processes, problem)
 
     def ask(self, requests: Mapping[str, Any]) -> dict[str, Any]:

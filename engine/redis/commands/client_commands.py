@@ -119,8 +119,7 @@ def _describe(client: Client) -> bytes:
         "name": client.name.decode(),
         "age": int(now - client.connected_at),
         "idle": int(now - client.active_at),
-        "flags": "P" * bool(client.subscription_count) + "x" * in_multi + "b" * client.is_waiting
-        or "N",
+        "flags": _flags(client),
         "db": client.database,
         "sub": len(client.subscriptions[0]),
         "psub": len(client.subscriptions[1]),
@@ -145,6 +144,18 @@ def _describe(client: Client) -> bytes:
         **{option.decode(): value.decode() for option, value in client.library_info.items()},
     }
     return (" ".join([f"{name}={value}" for name, value in fields.items()]) + "\n").encode()
+
+
+def _flags(client: Client) -> str:
+    """Return a client's flags in CLIENT LIST: P if subscribed, x in MULTI, b if blocked, or N."""
+    flags = ""
+    if client.subscription_count:
+        flags += "P"
+    if client.queue is not None:
+        flags += "x"
+    if client.is_waiting:
+        flags += "b"
+    return flags or "N"
 
 
 def _last_command(client: Client) -> str:

@@ -480,8 +480,9 @@ class Keyspace:
             self.counts.append((low, high, live.count))
         rest = live.keys(live.count)
         while names := list(islice(rest, _PAGE_KEYS)):
-            for name in () if self.has_ranges else names:
-                self._entry(name)
+            if not self.has_ranges:
+                for name in names:
+                    self._entry(name)
             keys = [name[len(self.prefix) :] for name in names] if self.prefix else names
             keys = matching_keys(pattern, keys)
             self.count_read(len(keys), sum(map(len, keys)))
@@ -712,7 +713,8 @@ class Keyspace:
             size = self._table.total_bytes - self._row_bytes
         for name, (kind, value, expiry) in self.written.items():
             if kind == _ABSENT:
-                size -= self.guards[name] and len(name) + state.key_table.records.record_size(name)
+                if self.guards[name]:  # the key is stored
+                    size -= len(name) + state.key_table.records.record_size(name)
             elif value is not None:
                 if kind and value in self._drafts:
                     value, rows, values = self._stored_form(value)
@@ -793,10 +795,11 @@ class Keyspace:
             rows.append(key[ID_BYTES:])
             values.append(value)
         ranges: dict[bytes, list[tuple[bytes, bytes, bytes | None]]] = {}
-        for _, container, old in self._row_undo if self._has_removals else ():
-            if isinstance(old, _Removal):
-                removed = old.rows
-                ranges.setdefault(container, []).append((removed.start, removed.end, removed.value))
+        if self._has_removals:
+            for _, container, old in self._row_undo:
+                if isinstance(old, _Removal):
+                    removed = old.rows.start, old.rows.end, old.rows.value
+                    ranges.setdefault(container, []).append(removed)
         writes: list[tuple[Any, ...]] = []
         for name, (kind, value, expiry) in self.written.items():
             ttl = at = 0

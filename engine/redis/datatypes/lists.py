@@ -204,7 +204,7 @@ def linsert(space: Keyspace, args: Args) -> Reply:
     if (elements := space.container(args[1], LIST)) is None:
         return 0
     for index in list_rows.find(elements, args[3], from_right=False):
-        list_rows.insert(elements, index + after, args[4])
+        list_rows.insert(elements, index + 1 if after else index, args[4])
         return len(elements)
     return -1
 

@@ -53,7 +53,8 @@ def round_long_double(number: Fraction) -> Fraction:
     """Round to the nearest number that the mantissa can hold, and a tie to the even one."""
     numerator, denominator = abs(number.numerator), number.denominator
     bits = numerator.bit_length() - denominator.bit_length()
-    bits += numerator << max(-bits, 0) >= denominator << max(bits, 0)
+    if numerator << max(-bits, 0) >= denominator << max(bits, 0):  # abs(number) >= 2**bits
+        bits += 1
     unit = Fraction(2) ** max(bits - _MANTISSA_BITS, _LEAST_BIT)
     return round(number / unit) * unit
 
@@ -64,5 +65,6 @@ def add_long_doubles(old: Fraction | None, by: Fraction | None) -> bytes:
         raise CommandError("ERR increment would produce NaN or Infinity")
     scaled = round(total * 10**_DECIMALS)
     whole, part = divmod(abs(scaled), 10**_DECIMALS)
-    text = f"{'-' * (scaled < 0)}{Decimal(whole)}.{part:0{_DECIMALS}}"
+    sign = "-" if scaled < 0 else ""
+    text = f"{sign}{Decimal(whole)}.{part:0{_DECIMALS}}"
     return text.rstrip("0").rstrip(".").encode()

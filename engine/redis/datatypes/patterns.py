@@ -77,7 +77,8 @@ def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
 def _parse_character_class(pattern: bytes, index: int) -> tuple[bytes, int]:
     """Return the regular expression of a character class, and the position behind it."""
     inverted = pattern[index : index + 1] == b"^"
-    index += inverted
+    if inverted:
+        index += 1
     listed = b""
     while index < len(pattern) and pattern[index] != ord("]"):
         low = high = pattern[index]
@@ -91,4 +92,4 @@ def _parse_character_class(pattern: bytes, index: int) -> tuple[bytes, int]:
         index += 1
     if not listed:
         return b"." if inverted else b"(?!)", index + 1
-    return b"[%b%b]" % (b"^" * inverted, listed), index + 1
+    return b"[%b%b]" % (b"^" if inverted else b"", listed), index + 1

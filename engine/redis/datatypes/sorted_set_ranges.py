@@ -73,8 +73,13 @@ def _select(
     first, last = find_ranks(zset)
     count = last - first - offset if limit < 0 else min(last - first - offset, limit)
     first = last - offset - count if reverse else first + offset
-    read = read_members if stores else read_scores if with_scores else read_names
-    members = read(zset, first, first + count, not stores)
+    members: list[Any]
+    if stores:
+        members = read_members(zset, first, first + count)
+    elif with_scores:
+        members = read_scores(zset, first, first + count, is_reply=True)
+    else:
+        members = read_names(zset, first, first + count, is_reply=True)
     return members[::-1] if reverse else members, with_scores
 
 

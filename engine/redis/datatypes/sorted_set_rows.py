@@ -128,7 +128,7 @@ def _between(start: bytes, end: bytes) -> FindRanks:
 
 def _score_row(bound: bytes, *, is_end: bool) -> bytes:
     is_exclusive = bound[:1] == b"("
-    packed = pack_score(_parse_bound(bound[is_exclusive:]))
+    packed = pack_score(_parse_bound(bound.removeprefix(b"(")))
     if is_exclusive != is_end:
         packed = (int.from_bytes(packed) + 1).to_bytes(SCORE_BYTES)
     return BY_SCORE + packed

@@ -210,7 +210,9 @@ def _claim(group: Group, claim: _Claim, row: bytes, old: Pending | None) -> byte
     """Make a pending entry belong to the claiming consumer. Return the entry's fields, or None with
     JUSTID."""
     if (deliveries := claim.deliveries) < 0:
-        deliveries = (1 if old is None else old.deliveries) + (not claim.just_id)
+        deliveries = 1 if old is None else old.deliveries
+        if not claim.just_id:
+            deliveries += 1
     group.set_pending(Pending(row, claim.delivered, deliveries, claim.consumer), old)
     return None if claim.just_id else group.stream.get(row)
 

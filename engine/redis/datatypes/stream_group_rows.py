@@ -176,7 +176,8 @@ class ReadCounter:
         if not self._added or row == self._last or (not self._length and row < self._last):
             return self._added
         if row <= self._first and row < self._last and not self._has_gap_from(ZERO_ROW):
-            return self._added - self._length + (row == self._first)
+            trimmed = self._added - self._length
+            return trimmed + 1 if row == self._first else trimmed
         return UNKNOWN_READ_COUNT
 
     def _can_count_on(self, group: Group) -> bool:

@@ -49,9 +49,9 @@ def parse_bound(text: bytes, *, is_end: bool) -> int:
     inclusive ID. It may be `-`, `+`, an ID, or `(` and an ID to exclude. Raises CommandError."""
     if text in (b"-", b"+"):
         return 0 if text == b"-" else ID_MAX
-    is_exclusive = text[:1] == b"("
-    entry_id = parse_id(text[is_exclusive:], PART_MAX if is_end else 0)
-    entry_id += -is_exclusive if is_end else is_exclusive
+    entry_id = parse_id(text.removeprefix(b"("), PART_MAX if is_end else 0)
+    if text.startswith(b"("):  # the ID itself is excluded
+        entry_id += -1 if is_end else 1
     if not 0 <= entry_id <= ID_MAX:
         raise CommandError(f"ERR invalid {'end' if is_end else 'start'} ID for the interval")
     return entry_id

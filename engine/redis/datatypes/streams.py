@@ -64,7 +64,7 @@ def _parse_options(args: Args, *, adds: bool) -> tuple[_Trimming | None, bool, i
                 )
             strategy, is_approximate = option, following > 1 and args[index + 1] == b"~"
             index += 2 if following > 1 and args[index + 1] in (b"~", b"=") else 1
-            threshold = (parse_id if option == b"MINID" else _parse_length)(args[index])
+            threshold = parse_id(args[index]) if option == b"MINID" else _parse_length(args[index])
         elif option == b"LIMIT" and following:
             index += 1
             limit = _parse_length(args[index], "LIMIT")

@@ -338,7 +338,8 @@ class Executor:
         others = [request for request in batch if request is not _PLACEHOLDER]
         self._placeholders, effects = 0, []
         now = self._handler.replica.environment.now()
-        for queue in () if self._check_leadership() else list(self._queues.values()):
+        queues = [] if self._check_leadership() else list(self._queues.values())
+        for queue in queues:
             if queue.has_writes and queue.complete is None:
                 self._start(queue, queue.writes, now + BATCH_TIME)
             if queue.complete is not None and not queue.is_proposed:

@@ -33,11 +33,12 @@ class Waiters:
 
     def remove(self, request: Request) -> None:
         """End the wait of a request, if it waits."""
-        for name in set(request.names) if request.awaited else ():
-            waiting = self._by_name[name]
-            del waiting[request]
-            if not waiting:
-                del self._by_name[name]
+        if request.awaited:
+            for name in set(request.names):
+                waiting = self._by_name[name]
+                del waiting[request]
+                if not waiting:
+                    del self._by_name[name]
         request.awaited = None
 
     def wake(self, names: Iterable[bytes]) -> None:

@@ -391,7 +391,8 @@ class RespListener:
         if client.stream.closed:
             return
         client.stream.closed = True
-        self.counts["dropped"] += not graceful
+        if not graceful:
+            self.counts["dropped"] += 1
         self._buffered_bytes -= client.buffered_bytes
         fd = client.socket.fileno()
         self._epoll.unregister(fd)

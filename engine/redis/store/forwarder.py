@@ -205,7 +205,8 @@ class Forwarder:
                 self._back_off(frame, now)
                 continue
             self.counts["frames"] += 1
-            self.counts["repeated"] += frame.unrejected_sends > 0
+            if frame.unrejected_sends > 0:
+                self.counts["repeated"] += 1
             frame.target, frame.retry_at = server, retry_at
             frame.unrejected_sends += 1
             self._check_at = min(self._check_at, retry_at)
@@ -293,7 +294,8 @@ class Forwarder:
         connections.on_sender_known(message.sender, server)
         is_known = connections.follow_redirect(server, message.leader)
         for frame in self._frames_of(message.numbers):
-            frame.unrejected_sends -= not message.unknown
+            if not message.unknown:
+                frame.unrejected_sends -= 1
             if message.reason == DISKS_FULL and frame.is_write and not frame.unrejected_sends:
                 del self._in_flight[frame.number]
                 frame.finish(NO_DISK_SPACE, now)

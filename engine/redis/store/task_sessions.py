@@ -141,11 +141,13 @@ class TaskSessions:
         on_done = partial(self._on_done, passed_on, is_needed)
         frame = TaskFrame(forwarder, route, WRITES, (session, sequence), (), notes, on_done)
         forwarder.add(frame, now)
-        self._owed_in_flight += is_needed
+        if is_needed:
+            self._owed_in_flight += 1
 
     def _on_done(
         self, passed_on: bytes | None, is_needed: bool, frame: TaskFrame, error: bytes, now: Nanos
     ) -> None:
-        self._owed_in_flight -= is_needed
+        if is_needed:
+            self._owed_in_flight -= 1
         if error and is_needed and frame.session[0] not in self._owed:
             self._owe(*frame.session, passed_on, now + CONFIRM_AFTER)

@@ -171,7 +171,11 @@ class RedisSource:
         the key does not expire, or None if it does not exist."""
         time, *others = replies
         start = 0 if self._has_expire_time else source_rows.unix_ms(others.pop(0))
-        return start + time if time >= 0 else 0 if time == -1 else None, others
+        if time >= 0:
+            return start + time, others
+        if time == -1:  # the key has no expiry
+            return 0, others
+        return None, others
 
     def read_in_pages(self, found: KeyInfo) -> tuple[KeyRecord, Iterator[Rows]]:
         """Start to read a large hash, list or other container. Return its record without rows, and

@@ -99,4 +99,5 @@ def shards_in_state(reports: Mapping[int, GroupReport], state: str) -> dict[int,
 def format_groups(groups: Iterable[int]) -> str:
     """Return "group 2" or "groups 2, 3"."""
     numbers = sorted(groups)
-    return f"group{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+    noun = "groups" if len(numbers) > 1 else "group"
+    return f"{noun} {', '.join(map(str, numbers))}"

@@ -129,8 +129,9 @@ def _ask_controller(store: Deployment) -> tuple[ShardConfiguration | None, Regis
     except EngineError as error:
         advice = f" {store.advice(CONTROLLER)}" if isinstance(error, ConnectionFailed) else ""
         return None, None, f"The shard controller does not answer: {error}{advice}"
-    conflict = registry.conflict if registry else ""
-    return configuration, registry, conflict and f"The groups cannot be changed, since {conflict}."
+    if registry and registry.conflict:
+        return configuration, registry, f"The groups cannot be changed, since {registry.conflict}."
+    return configuration, registry, ""
 
 
 def group_problems(

@@ -175,7 +175,9 @@ class Replacement:
         """Raise RefusedError if replicas of a group or of the controller are still running although
         their folder was moved or deleted."""
         sockets = list_parts(self._store.location).get(part, Part(NEW)).sockets
-        for name in glob.glob("*.admin", root_dir=sockets) if sockets else ():
+        if not sockets:
+            return
+        for name in glob.glob("*.admin", root_dir=sockets):
             if has_listener(address := f"ipc://{sockets}/{name}"):
                 with AdminClient(address) as client:
                     pid = client.status().pid

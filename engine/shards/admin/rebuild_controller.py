@@ -105,7 +105,10 @@ def first_configurations(
     newest, served = records.configuration, shards_in_state(records.reports, "serving")
     number = (newest.number // NUMBER_GAP + 2) * NUMBER_GAP
     holders = tuple([served.get(shard, owner) for shard, owner in enumerate(newest.owners)])
-    since = [number + (one != owner) for one, owner in zip(holders, newest.owners, strict=True)]
+    since = [
+        number if holder == owner else number + 1
+        for holder, owner in zip(holders, newest.owners, strict=True)
+    ]
     everyone = dict(records.endpoints)
     return (
         ShardConfiguration(number, holders, (number,) * len(holders), everyone, controllers),

@@ -173,7 +173,7 @@ class _Restore:
         """Return the controller's registry of group identities. A store that was just upgraded from
         release 0.2 creates it within moments, so wait for it. Raises RefusedError if there is none.
         """
-        registry = wait_until(self._controller.registry, WAIT_SECONDS * bool(self._others))
+        registry = wait_until(self._controller.registry, WAIT_SECONDS if self._others else 0.0)
         if registry is None:
             raise RefusedError(
                 "The store has no identities yet: start its controller and another group with "

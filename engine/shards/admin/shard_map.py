@@ -39,7 +39,9 @@ def locate_shards(
     or None if it has not answered."""
     found: dict[int, dict[str, tuple[int, ShardFigures]]] = {}
     for group, answer in groups.items():
-        for figures in () if answer is None else answer.shards:
+        if answer is None:
+            continue
+        for figures in answer.shards:
             found.setdefault(figures.shard, {})[figures.state] = group, figures
     return list(_locate(configuration, groups, found))
 
@@ -77,4 +79,5 @@ def format_shards(shards: Iterable[int]) -> str:
         else:
             parts.append([shard, shard])
     texts = [f"{first}-{last}" if first < last else str(first) for first, last in parts]
-    return f"shard{'s' * (len(numbers) > 1)} {', '.join(texts)}" if texts else "no shards"
+    noun = "shards" if len(numbers) > 1 else "shard"
+    return f"{noun} {', '.join(texts)}" if texts else "no shards"

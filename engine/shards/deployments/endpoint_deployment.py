@@ -35,7 +35,7 @@ class EndpointDeployment(Deployment):
         given = tuple(location.split(","))
         with GroupClient(given, timeout=CONNECT_SECONDS, **connection_options) as client:
             answer = client.shards()
-            configuration = answer and client.configuration()
+            configuration = None if answer is None else client.configuration()
         if answer is None:
             raise ConnectionFailed(
                 f"No replica answers at {location}: give the --clients endpoints of the controller "

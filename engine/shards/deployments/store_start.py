@@ -227,6 +227,8 @@ class StoreStart:
                 if report.refusal:
                     self.problems.setdefault(group, RefusedError(refusal_text(group, report)))
         newest = max(known, key=lambda one: one.number, default=None)
-        for group in newest.groups.keys() - self.processes.keys() if newest else ():
+        if newest is None:
+            return None
+        for group in newest.groups.keys() - self.processes.keys():
             self.problems.setdefault(group, RefusedError(self._store.known_problem(group)))
         return newest

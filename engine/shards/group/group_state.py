@@ -519,9 +519,10 @@ def _split_rows(store: KvStateMachine, machines: list[KvStateMachine]) -> None:
         machine.format_level, table = store.format_level, machine.key_table
         if not rows.records:
             continue
-        for key in table.records if rows.records.keys_from(FIRST_CONTAINER, 0, 1) else ():
-            if container := table.container_id(key):
-                machine.row_table.copy_rows(rows, container)
+        if rows.records.keys_from(FIRST_CONTAINER, 0, 1):  # the store has containers
+            for key in table.records:
+                if container := table.container_id(key):
+                    machine.row_table.copy_rows(rows, container)
         for lease in machine.leases.rows:
             if (at := rows.own_lease(lease)) is not None:
                 machine.row_table.add_own_lease(lease, at)

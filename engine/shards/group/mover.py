@@ -302,7 +302,7 @@ class ShardMover:
             if shard not in arriving or arriving[shard].since != fetch.since:
                 del self._fetches[shard]
                 self._active.discard(shard)
-        if len(arriving) > len(self._active) < FETCHES_MAX:
+        if len(self._active) < min(len(arriving), FETCHES_MAX):
             for shard in arriving.keys() - self._fetches.keys():
                 self._fetches[shard] = ShardFetch(arriving[shard].since)
             idle = sorted(
@@ -337,7 +337,9 @@ class ShardMover:
         if self._is_quiet() and fetch.is_fast and self.has_room(large_bytes):
             fetch.number |= TAKES_LARGE_PARTS
         digest = arriving.machine.digest if arriving.loader.complete and not fetch.loads else None
-        position = (fetch.loads and fetch.ahead) or (arriving.copy, arriving.position)
+        position = (
+            fetch.ahead if fetch.loads and fetch.ahead else (arriving.copy, arriving.position)
+        )
         request = FetchShard(fetch.number, state.group, shard, fetch.since, *position, digest)
         fetch.address, fetch.asked_at = server, self._now
         if server:
@@ -360,12 +362,8 @@ class ShardMover:
             return  # it is requested again, like a lost one
         fetch.number, fetch.next_at = 0, self._now + RETRY_INTERVAL
         if part.status == PART:
-            fetch.loads, fetch.next_at, fetch.timeouts, fetch.failures = (
-                fetch.loads + 1,
-                self._now,
-                0,
-                0,
-            )
+            fetch.loads += 1
+            fetch.next_at, fetch.timeouts, fetch.failures = self._now, 0, 0
             size, took = sum(map(item_bytes, part.items)), self._now - fetch.asked_at
             fetch.is_fast = took * LARGE_PART_FACTOR * self._part_bytes < size * RESPONSE_TIMEOUT
             end = part.copy, part.position + len(part.items)

@@ -75,8 +75,9 @@ class OldLockSearch:
         is_complete = len(message.keys) == state.shard_count and len(keys) <= KEYS_MAX
         if keys or not is_complete:
             for number, group in state.configuration.groups.items():
-                for address in group.peers if number != state.group else ():
-                    self._send(peer(address), message)
+                if number != state.group:
+                    for address in group.peers:
+                        self._send(peer(address), message)
         return [RecordOldLocks(0, keys)] if is_complete and keys != state.old_lock_keys else []
 
     def on_message(self, link: Link, message: OldLocks) -> None:

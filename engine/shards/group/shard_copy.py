@@ -51,7 +51,8 @@ class ShardCopy:
         """
         if self._chunks is None:
             written = sum(map(item_bytes, self.tap[self._backlog :]))
-            self.overruns += written > CATCH_UP_BYTES_MAX
+            if written > CATCH_UP_BYTES_MAX:
+                self.overruns += 1
             size += min(2 * written, CATCH_UP_BYTES_MAX)
         while size > 0 and self._chunks is not None:
             chunk = next(self._chunks, None)
