@@ -1,5 +1,5 @@
-"""`engine raft`: a replicated log of commands on a group of members; `replicated` has the verbs
-for a replicated class."""
+"""`engine raft`: run a Raft group that replicates a log of commands. The verbs for a replicated
+Python class are in the module `replicated`."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def submit(argv: list[str]) -> int:
 
 
 def look(argv: list[str]) -> int:
-    """print the number of commands"""
+    """print the number of commands in the log"""
     description = "Print the number of commands, including all that were completed before."
     flags = parse_client_flags(RAFT.parser("look", description), argv, CLIENT_ENDPOINTS)
     with _connect(flags) as client:

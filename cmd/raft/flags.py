@@ -1,4 +1,4 @@
-"""The replicas that `--cluster` names in the verbs of `engine raft`."""
+"""Lookup of the replicas that `--cluster` names, for the verbs of `engine raft`."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ ADMIN_ENDPOINTS = "the folders or admin endpoints of its replicas: A,B,C"
 
 
 def endpoints(flags: Namespace, socket: str) -> list[str]:
-    """Return the endpoints of the cluster; a folder stands for the socket in it, or for those of
-    its replicas after `up`."""
+    """Return the "admin" or "clients" endpoints of the replicas that `--cluster` names.
+
+    A replica's folder stands for the socket file of that name in it. For "admin", `--cluster` may
+    also be the folder of a whole group that `up` has started.
+    """
     if socket == "admin" and os.path.isfile(f"{flags.cluster}/cluster.json"):
         from engine.kv.cluster_config import load_cluster
 

@@ -76,7 +76,7 @@ def replace(argv: list[str]) -> int:
 
 
 def move(argv: list[str]) -> int:
-    """record another peer endpoint of members"""
+    """change the peer endpoint of members"""
     parser = MEMBER.parser("move", "Record another peer endpoint of members; their roles stay.")
     parser.positionals("moved", PLACED, "a member and its new endpoint")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
@@ -95,7 +95,8 @@ def lead(argv: list[str]) -> int:
 
 
 def change_several(argv: list[str]) -> int:
-    """Run the old verb `members`, which takes its changes as options."""
+    """Run `engine raft members`, the older form of `engine raft member`, which takes its changes as
+    the options `--add`, `--learner` and `--remove`."""
     if {"-h", "--help"} & {*argv}:
         return member(["--help"])
     parser = Parser(prog="engine raft member")
@@ -113,7 +114,8 @@ def _change(
     learners: Sequence[str] = (),
     moved: Sequence[str] = (),
 ) -> int:
-    """Send the leader its members with these changes."""
+    """Fetch the current members from the leader, apply these changes to the list, and ask the
+    leader to switch to the new list."""
     from engine.raft.membership import LEARNER
     from engine.replica.config import parse_members
 
@@ -147,7 +149,8 @@ def _find_leader(flags: Namespace) -> tuple[str, Status]:
 
 @contextmanager
 def _leader(flags: Namespace) -> Iterator[tuple[AdminClient, Status]]:
-    """Connect to the leader for one request, and print the result after it."""
+    """Yield an admin client of the leader, and the leader's status. When the block has succeeded,
+    print the command's result."""
     from engine.replica.client import AdminClient
 
     address, status = _find_leader(flags)

@@ -109,7 +109,8 @@ def _restore_groups(flags: Namespace) -> None:
 
 
 def _losses(done: RestoredGroups, group: int, time: str) -> list[str]:
-    """Return a line for each source of a restored group's shards, with what they have lost."""
+    """Return output lines about a restored group: where its shards were restored from, and which
+    writes they have lost."""
     from engine.shards.admin.restore_group import BACKUP
     from engine.shards.admin.shard_map import format_shards
 
@@ -191,8 +192,9 @@ def _print_recovery(
     is_up: bool,
     last_step: str = "",
 ) -> None:
-    """Print the result of a recovery, and the steps that remain for the operator. `last_step` is
-    one for hosts."""
+    """Print the result of restoring a group or rebuilding the controller, and the steps that remain
+    for the operator. `last_step` is an extra instruction that is shown only for a store on several
+    hosts."""
     after = _cluster_file(store)
     if before is not None and after is not None and after != before:
         if not flags.json:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def join(argv: list[str]) -> int:
-    """start another group, or let one join again"""
+    """add a new group, or let a group that has left join again"""
     parser = store_parser("join", "Start another group, or let an existing one join again.")
     parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
     replicas_option(parser)
@@ -68,7 +68,7 @@ def join(argv: list[str]) -> int:
 
 
 def leave(argv: list[str]) -> int:
-    """let groups leave"""
+    """move all shards of groups to the other groups"""
     description = "Move the shards of groups to the others. Then `engine shards remove` stops them."
     parser = store_parser("leave", description)
     parser.add_argument("group", metavar="GROUP", nargs="+", type=int)
@@ -118,7 +118,7 @@ def rebalance(argv: list[str]) -> int:
 
 
 def cancel(argv: list[str]) -> int:
-    """call off moves that have not handed over"""
+    """cancel shard moves that have not been handed over yet"""
     description = (
         "Call off moves that have not handed over: each shard stays with the group that serves it, "
         "which joins again if it has left."
@@ -148,7 +148,7 @@ def cancel(argv: list[str]) -> int:
 
 
 def remove(argv: list[str]) -> int:
-    """stop a group that has left for good"""
+    """stop and remove a group that has left"""
     description = "Remove a group that has left and holds nothing. Its number is not used again."
     parser = store_parser("remove", description)
     parser.add_argument("group", metavar="GROUP", type=int)
@@ -161,7 +161,7 @@ def remove(argv: list[str]) -> int:
 
 
 def query(argv: list[str]) -> int:
-    """print a configuration"""
+    """print which group owns which shards"""
     description = "Print a configuration: the newest, or the one with this number."
     parser = store_parser("query", description)
     parser.add_argument("number", metavar="NUMBER", nargs="?", type=non_negative_int, default=-1)
@@ -189,7 +189,11 @@ def _change(
     write: Callable[[ShardController], ShardConfiguration],
     joining: Collection[int] = (),
 ) -> int:
-    """Write a change if the groups answer to which its `plan` gives shards, and print its moves."""
+    """Change the shard configuration, and print the resulting moves.
+
+    `plan` computes the new configuration in advance, to check that all groups that would receive
+    shards are working. Only then does `write` make the change at the controller.
+    """
     from engine.runtime.stderr_log import log_line
     from engine.shards.admin.operations import changed_owners, check_groups
 
@@ -206,7 +210,8 @@ def _change(
 def _print_moves(
     flags: Namespace, store: Deployment, configuration: ShardConfiguration, moves: Moves
 ) -> int:
-    """Print moves, and follow them with `--wait`: without any, those of earlier commands."""
+    """Print the shard moves of a change and, with `--wait`, wait until they are complete. If the
+    change has no moves, `--wait` waits for those of earlier commands."""
     from engine.runtime.stderr_log import log_line
     from engine.shards.admin.operations import follow_moves
 

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 REPLICAS = 3
 TIMEOUT = 10.0
 SHARDS = 16
-"""Default number of shards. More allow more groups, but fewer requests share a frame."""
+"""Default number of shards. More shards allow more groups, but make batching less effective, since
+only requests to the same shard share a frame."""
 
 
 def folder_parser(
@@ -31,7 +32,8 @@ def folder_parser(
     help_text: str = "folder of the store on this machine",
     names: Iterable[str] = EXISTING_STORE,
 ) -> Parser:
-    """Return the parser of a verb with `--json`, and with the store as `dir`."""
+    """Return the argument parser for a verb of `engine shards`. It has `--json`, and an option for
+    the store's location, whose value is `flags.dir`."""
     # The flags for Redis clients repeat --keys.
     parser = Parser(
         prog=f"engine shards {verb}", description=description, conflict_handler="resolve"
@@ -79,7 +81,8 @@ def configuration_json(configuration: ShardConfiguration) -> dict[str, object]:
 
 
 def error_json(problems: Sequence[object], code: int) -> dict[str, object]:
-    """Return the keys of an error for a result that is printed in spite of problems."""
+    """Return the error fields to add to a `--json` result that is printed even if there were
+    problems. Without problems, `error` is None."""
     if not problems:
         return {"error": None}
     return {"error": " ".join(map(str, problems)), "exit_code": code, "detail": ""}

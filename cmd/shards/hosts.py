@@ -1,4 +1,5 @@
-"""A sharded store on several hosts: `engine shards init` and `serve`, and further groups."""
+"""Commands for a sharded store on several hosts: `engine shards init`, `serve` and `upgrade`, and
+the creation of further groups."""
 
 from __future__ import annotations
 
@@ -65,8 +66,12 @@ def hosts_flag(parser: Parser, *, required: bool = False) -> None:
 
 
 def create_group(flags: Namespace, store: Deployment) -> bool:
-    """Create the folders of another group and print the remaining steps, if the store has a
-    cluster file; return whether it has. Raises EngineError."""
+    """Handle `engine shards join --hosts` for a store on several hosts: create the folders of a new
+    group, print the operator's remaining steps, and return True.
+
+    Return False if the store is local, or if existing groups were named; the caller then lets the
+    groups join. Raises EngineError.
+    """
     from engine.kv.cluster_file import parse_hosts
     from engine.shards.deployments.host_deployment import HostDeployment
 

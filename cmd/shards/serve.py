@@ -1,4 +1,5 @@
-"""`serve` in the folder of a host of a sharded store: the command lines of its replicas."""
+"""The `serve` command in a host's folder of a sharded store. It builds the command line of each
+replica on the host, and supervises them."""
 
 from __future__ import annotations
 
@@ -63,8 +64,9 @@ def supervise(flags: Namespace, argv: list[str], cluster: ClusterFile) -> None:
 
 
 def _reserve_ports(flags: Namespace, resources: ExitStack, part: int) -> list[str]:
-    """Return the flags for the Redis clients and the probes of a part, whose ports stay reserved
-    until `resources` are closed. Raises EngineError."""
+    """Reserve the ports for Redis clients and for health probes of a group or the controller, and
+    return the `--redis` and `--health` flags with those ports. They stay reserved until `resources`
+    is closed. Raises EngineError."""
     words = health_flags.flags_of_group(flags, part or None)
     if part != CONTROLLER:
         words += redis_flags.flags_of_group(flags, part)

@@ -1,4 +1,5 @@
-"""`engine shards status`: the groups of a sharded store, and the place of each shard."""
+"""`engine shards status`: the state of each group of a sharded store, and the owner and state of
+each shard."""
 
 from __future__ import annotations
 
