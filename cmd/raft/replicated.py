@@ -199,7 +199,8 @@ def _parse_arguments(
         raise UsageError(f"{definition.name}.{method}{expected}: {error}.") from None
 
     def value_of(name: str, given: object) -> object:
-        if not isinstance(given, str):  # the words for `*name`, or none of the words
+        # A tuple holds the words for `*args`; any other value needs no conversion.
+        if not isinstance(given, str):
             return tuple(value_of(name, one) for one in given) if type(given) is tuple else given
         hint = annotation_of(function, name)
         try:

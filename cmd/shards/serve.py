@@ -33,7 +33,7 @@ def supervise(flags: Namespace, argv: list[str], cluster: ClusterFile) -> None:
                 f"--{name.replace('_', '-')} is not valid with {flags.dir}, which has several "
                 f"replicas: their addresses are in {cluster.path}."
             )
-    # The users of Redis clients are beside the keys.
+    # The file of Redis users is in the same folder as the keys.
     flags.token = os.path.join(key_folder(cluster), host_keys(cluster.folder)[0])
     redis_flags.parse_redis_listener(flags)
     program = program_of([*VERB, *argv]) or program_of(["shards", "serve", *argv])

@@ -264,7 +264,7 @@ class Leader(Role):
     def _on_append_reply(self, progress: Progress, reply: AppendReply) -> None:
         raft, now = self.raft, self.raft.now
         if (silence := progress.silence(now)) > raft.heartbeat:
-            # Before it was connected, it may have been down.
+            # Time before the follower connected is no delay: it may have been down.
             raft.adaptive_timeout.record_silence(min(silence, now - progress.connected_at), now)
         progress.last_response_at, progress.quiet_until, progress.chunk_retries = now, now, 0
         if reply.hint == IDLE and reply.accepted and reply.match == raft.log.last:

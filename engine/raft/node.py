@@ -214,7 +214,8 @@ class Raft:
                     link, VoteReply(self.term, self.node_id, message.sender, message.pre, False)
                 )
         elif type(message) is AppendEntries:
-            # Its sender may lead the current term too, in which rounds of reads start again.
+            # The sender may also lead the current term, in which read rounds are numbered anew.
+            # Repeating the old round could confirm a new read, so the reply has round 0.
             reply = self.append_reply(message._replace(round=0), False, 0)
             self.send_when_state_is_synced(link, reply)
         elif type(message) is InstallSnapshot:

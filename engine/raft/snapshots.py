@@ -50,7 +50,8 @@ class SnapshotTracker:
         """Snapshot chunk that is being stored, with the connection on which it arrived."""
         if self.retained:
             if self.retained[0].term > raft.term:
-                # The snapshot was synced before its term, in which no message was sent.
+                # The member crashed after it had synced the snapshot, but before it had synced the
+                # snapshot's term. It has sent no message in that term, so it has not voted.
                 raft.set_state(self.retained[0].term, 0)
             self._restart_after(self.retained[0])
 

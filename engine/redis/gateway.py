@@ -536,7 +536,7 @@ class Gateway:
                 self._hang_up(client)
                 slots.clear()
             elif not stream.closed:
-                stream.reply(bytes(reply))  # it takes no subclass
+                stream.reply(bytes(reply))  # `reply` accepts only exact bytes
                 slot.end = client.sent_bytes + stream.unsent
         if not slots:
             client.pipeline, client.busy = None, False

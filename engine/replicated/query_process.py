@@ -191,7 +191,8 @@ class QueryRunner:
         parent, self._current[:] = os.getpid(), bytes(8)
         self._is_checked, self._missed = True, []
         with theirs, warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # it needs no lock of a thread
+            # Python warns about forking with threads, but the child uses none of their locks.
+            warnings.simplefilter("ignore", DeprecationWarning)
             try:
                 self._pid = os.fork()
             except OSError:

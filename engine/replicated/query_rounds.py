@@ -47,7 +47,8 @@ class QueryRequestHandler(KvRequestHandler):
         self, machine: ClassStateMachine, quarantine: Callable[[str], None], queries: QueryRunner
     ) -> None:
         super().__init__(machine, quarantine)
-        self.levels.level_max = EFFECTS_LEVEL  # later ones are for Redis, and would lock out 0.3
+        # Higher format levels only add Redis features, and would lock out release 0.3.
+        self.levels.level_max = EFFECTS_LEVEL
         self._queries = queries
         self._output = redirect_stdout(LogOutput())
         self._rounds: deque[tuple[tuple[InFlight, Nanos], Frames]] = deque()
@@ -111,7 +112,8 @@ class QueryRequestHandler(KvRequestHandler):
                 continue
             try:
                 self._queries.start(self.state_machine, frames)
-            except OSError:  # there is no memory for a fork, so each query is checked instead
+            except OSError:
+                # No child can be forked, so run the query here, with a full check for changes.
                 with self._output:
                     self._answer_queries([self.state_machine.read(frames[0])])
             else:

@@ -248,7 +248,8 @@ class ClassRequestHandler(QueryRequestHandler):
         return machine
 
     def restore(self, state: Any) -> None:
-        self.state_machine = self.store = state  # its watchers have no events
+        # A class has no keys, so there are no watches to update.
+        self.state_machine = self.store = state
         self.admission.memory.is_reading_snapshot, self._download = False, None
         self._queries.mark_outdated()
         self.fail_pending()

@@ -138,7 +138,8 @@ class ControllerStore:
         if not leads:
             return None
         if newest is None:
-            is_waiting = not request.store and request.adopted < 0  # for `create`
+            # A new group may ask before `ShardController.create` has run; it just has to wait.
+            is_waiting = not request.store and request.adopted < 0
             return None if is_waiting else Admission(request.identity, EMPTY_CONTROLLER)
         if request.store:
             return Admission(request.identity, _older_controller(request))

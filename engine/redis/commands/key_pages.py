@@ -72,7 +72,8 @@ def read_keys(position: KeyPosition, ranges: Ranges, count: int, on_page: PageCa
         )
         on_page(KeyPage(keys, kinds, _next_position(position, keys, more)))
 
-    # A range that is empty stands for none, so that the page always comes later.
+    # If no range is left, request an empty one, so that `on_page` is always called later and never
+    # from within this call.
     rest = ranges_within(ranges, position.key, b"") or [(b"0", b"0")]
     requests = [commands.key_range(*one, count, KEYS_ONLY) for one in rest]
     position.parts[position.part].call(READ, requests, on_responses)

@@ -63,7 +63,8 @@ def flush(gateway: CommandGateway, client: Client, args: Args) -> None:
     ) -> None:
         if isinstance(responses, EncodedReply):
             gateway.finish_command(client, responses)
-        elif (worst := max(responses))[0] == TOO_MANY:  # others have filled the range since
+        elif (worst := max(responses))[0] == TOO_MANY:
+            # Other clients have added too many keys to the range since it was read.
             read(position)
         elif worst[0] != OK:
             gateway.finish_command(client, CommandError(store_error(worst)))

@@ -113,7 +113,8 @@ def exec_(gateway: CommandGateway, client: Client, args: Args) -> None:
     pipeline.scripts |= scripts
     if executed and all(command.name in POPS for command, _ in executed):
         pipeline.add_pop(job)
-    # Later commands depend on those that run here, and on the shard that a script will name.
+    # Later commands must wait if the transaction has a command that runs in this gateway, or a
+    # script whose shard is not known yet.
     pipeline.is_closed |= any(command.run is None for command, _ in queued)
 
 

@@ -105,7 +105,8 @@ class PubSub:
         self._feeds.start(on_ready, gateway.store.clock())
         client.busy = not is_ready
         if client.busy and (state := gateway.store.connections.state) is not None:
-            # A group of 0.2 ignores the feed, so only its level tells it from one that is down.
+            # A group of release 0.2 ignores the poll for messages, as if it were down. Read each
+            # group's format level to tell the two cases apart.
             shards = {owner: shard for shard, owner in enumerate(state.configuration.owners)}
             parts += map(gateway.store.part, shards.values())
             for part in parts:

@@ -202,7 +202,7 @@ class Container:
             return False
         count = (last - first) * (2 if self.kind == SORTED_SET else 1)
         if not space.has_ranges:
-            if value is None:  # before the work is done
+            if value is None:  # check the limit now, before the caller removes the rows one by one
                 space.check_changes(count)
             return False
         (start,), (end,) = (
@@ -437,7 +437,8 @@ class Keyspace:
         """Move a key that exists, with its expiry, to another name."""
         kind, value, _ = self._entry(self.prefix + source)
         value, expiry = value if kind else self.value(source), self.expiry(source)
-        if expiry is not None and expiry.at <= self.now:  # only the log ends a key
+        # The key exists until a log entry expires it, so the rename must not drop it.
+        if expiry is not None and expiry.at <= self.now:
             expiry = expiry._replace(at=self.now + 1)
         self.delete(source)
         self._entry(self.prefix + target)

@@ -31,7 +31,8 @@ def sample_rows(
     length = last - first
     if count >= length:
         return container.items(first, last)
-    if abs(count) > ROWS_READ_MAX:  # refuse before the work is done; it counts in 64 bits
+    # Refuse before doing the work. The count itself may be too large for the 64-bit counter.
+    if abs(count) > ROWS_READ_MAX:
         space.count_read(ROWS_READ_MAX + 1, 0)
     ranks = range(length)
     chosen = _random.choices(ranks, k=-count) if count < 0 else _random.sample(ranks, count)

@@ -106,7 +106,7 @@ def _remove(parse_range: Callable[[bytes, bytes], FindRanks], space: Keyspace, a
     if (zset := space.container(args[1], SORTED_SET)) is None:
         return 0
     first, last = find_ranks(zset)
-    if 2 * (last - first) == len(zset):  # takes the same time for any size
+    if 2 * (last - first) == len(zset):  # all members go: deleting the key is faster
         space.delete(args[1])
     else:
         remove_members(zset, first, last)

@@ -78,7 +78,8 @@ def create(space: Keyspace, args: Args) -> Reply:
     last = head[0] if args[4] == b"$" else parse_row(args[4])
     if find_group(found, args[3]) is not None:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    # Before the check, since a new container makes the gateway of a new store wait for its level.
+    # Create the container before checking the format level: in a new store, that makes the gateway
+    # wait for the level instead of failing.
     stream = space.create(args[2], STREAM)
     if space.state.level < QUEUES_LEVEL:
         raise CommandError(NEEDS_UPGRADE[1:-2].decode())

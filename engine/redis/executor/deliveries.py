@@ -105,7 +105,7 @@ def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
     name = words[0].lower()
     if name in (b"blmove", b"brpoplpush"):
         source, target = (b"RIGHT", b"LEFT") if name == b"brpoplpush" else words[3:5]
-        # An element that has left the second list was taken care of by a client.
+        # If the element is no longer in the target list, a client has handled it.
         if _run(space, b"lrem", words[2], b"-1" if target.upper() == b"RIGHT" else b"1", *strings):
             _run(space, source[:1].lower() + b"push", words[1], *strings)
         return
@@ -124,7 +124,9 @@ def undo(space: Keyspace, words: Words, strings: list[bytes]) -> None:
 def _run(space: Keyspace, *words: bytes) -> object:
     leases, name = space.state.leases, space.prefix + words[1]
     if shard_of(name, leases.id_step) != leases.id_residue:
-        raise OtherShardError(name)  # a store that is sharded gives its sessions to every shard
+        # When a store is sharded, every shard inherits all sessions, so this pop may belong to
+        # another shard.
+        raise OtherShardError(name)
     function: Any = BY_WORD[words[0]].run
     reply = function(space, words)
     space.end_command()

@@ -312,7 +312,8 @@ class Executor:
         if batch.queue is queue.writes and batch.taken:
             queue.complete, queue.is_proposed = batch, False
         else:
-            queue.is_contested &= bool(queue.writes)  # reads pass a batch that has lost
+            # The conflict lasts only while writes are waiting to run again.
+            queue.is_contested &= bool(queue.writes)
             if batch.space.has_due_key and batch.taken:
                 self._wait_for_expiry(queue, batch)
             self._answer(batch.taken)
@@ -344,7 +345,8 @@ class Executor:
                 self._start(queue, queue.writes, now + BATCH_TIME)
             if queue.complete is not None and not queue.is_proposed:
                 effects += self._propose(queue, queue.complete)
-                self._queues[queue.shard] = self._queues.pop(queue.shard)  # others come first next
+                # Move the queue to the end, so that other shards run first next time.
+                self._queues[queue.shard] = self._queues.pop(queue.shard)
             if queue.holds_writes:
                 queue.held += [one for one in others if shard_of_frame(one[1]) == queue.shard]
                 others = [one for one in others if shard_of_frame(one[1]) != queue.shard]
@@ -402,7 +404,8 @@ class Executor:
             queue.repeat(batch)
         elif len(result) > 1 and queue.shortages.get(result[1], _UNKNOWN_ROOM).room:
             used, limit, *cause = self._usage(batch, result[1])
-            room = 0 if result[1] in queue.shortages else max(0, limit - used)  # it was too much
+            # After a second refusal, even the computed room was too much, so allow none.
+            room = 0 if result[1] in queue.shortages else max(0, limit - used)
             # The limit of leases is lower if memory is short.
             shown = limit if result[1] == "space" else min(used, limit)
             queue.shortages[result[1]] = Shortage(room, store_error((*result, used, shown, *cause)))

@@ -154,7 +154,8 @@ class TaskRunner:
         try:
             while True:
                 next(steps)
-                # A pause moves all removed rows twice, so the script gets time in proportion.
+                # Yielding suspends and resumes the keyspace, which moves every removed row twice.
+                # So the more rows were removed, the longer the script runs without yielding.
                 pause_at = resumed_at + NANOS_PER_REMOVED_ROW * space.removed_rows
                 if space.removed_rows and monotonic_ns() < pause_at:
                     self._lua.wait_until = max(self._lua.wait_until, pause_at)

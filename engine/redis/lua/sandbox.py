@@ -101,7 +101,8 @@ class Sandbox:
             if call.name == "script":
                 return encode_reply(call.digest, call.resp3)
             self._read_only, self._log_lines_left = _is_read_only(call.name, flags), LOG_LINES_MAX
-            self._may_assume = may_assume and not self._read_only and not logs  # no log is undone
+            # A script that logs must not be run twice, since its log lines cannot be undone.
+            self._may_assume = may_assume and not self._read_only and not logs
             seed = random.getrandbits(31)
             reply = self._call(function, call, seed, trace=False)
             if reply is None:
@@ -155,7 +156,7 @@ class Sandbox:
                 response = ENCODED_OK
             else:
                 response = self._ask((CALL, words, first == 3, self._read_only))
-        except Exception as error:  # raised by `_call`, so that no Python object reaches Lua
+        except Exception as error:  # `_call` raises it later, so that no Python object reaches Lua
             self._interruption = error
             return None
         if self._runtime.get_memory_used() + len(response) < MEMORY_MAX // 2:

@@ -90,7 +90,8 @@ def main(parent: int, output: int) -> None:
     message = b""
     with suppress(ConnectionError):
         while True:
-            signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS_MAX)  # waiting takes none of it
+            # The timer counts only CPU time, so waiting for a message does not use it up.
+            signal.setitimer(signal.ITIMER_PROF, CPU_SECONDS_MAX)
             try:
                 send(_run_script(sandbox, texts, message or pipe.wait()))
                 message = b""

@@ -160,7 +160,8 @@ class Fallback:
                     value, create, mod, version, lease = fields
                     state.key_table.write(key, pack_record(create, mod, version, lease, value))
                     leases.add(lease)
-                elif code != NOT_FOUND:  # a container: the level has risen
+                elif code != NOT_FOUND:
+                    # The key is not a string, so the group's format level has risen meanwhile.
                     raise _FailedError(None)
             if state.size > READ_BYTES_MAX:
                 raise _FailedError(encode_error(REPLY_TOO_LONG))

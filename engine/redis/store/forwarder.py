@@ -227,7 +227,7 @@ class Forwarder:
         taken it over."""
         state, route = self._connections.state, frame.route
         if state is None or route.is_fixed or frame.group != route.group:
-            return  # the last: another frame has failed first
+            return  # if the groups differ, another frame has already changed the route
         is_current = self._replica.raft.leader != NO_NODE  # only a leader learns of new owners
         groups = state.owner_history[route.shard] if is_current else state.endpoints
         others = [group for group in groups if group != state.group]

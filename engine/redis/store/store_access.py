@@ -256,7 +256,8 @@ class StoreAccess:
             if outcome is None:
                 pipeline.unsent.append(job)
             elif job.on_result is not None:
-                # It refers to the job, and the collection of cycles is rare.
+                # The callback refers to the job. Break the cycle, since the garbage collector runs
+                # rarely.
                 on_result, job.on_result = job.on_result, None
                 on_result(outcome)
             else:

@@ -112,7 +112,9 @@ class TaskFrame(InFlightFrame):
     def on_response(self, response: bytes, now: Nanos) -> bool:
         _, self.answer = msgpack.unpackb(response, use_list=False)
         self._note_pause(now)
-        if self._was_paused and self.answer[0] == OK and len(self.answer) > 2:  # ask again
+        # After a pause of this process, the leader may have put the popped elements back. Send the
+        # frame again to find out.
+        if self._was_paused and self.answer[0] == OK and len(self.answer) > 2:
             self._was_paused, self.deadline = False, max(self.deadline, now + FRAME_TIMEOUT)
             if self.retry_at:
                 self._forwarder.retry(self, now)

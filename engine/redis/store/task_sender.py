@@ -196,7 +196,8 @@ class TaskSender:
         self._part.probed_until, self._is_down = 0, error in OUTAGES
         if error == UNKNOWN_OUTCOME:
             self.sessions.on_lost(frame, now)
-        # A session that had run the frame within its timeout would not have expired yet.
+        # If an earlier send of this frame had run, its session could not have expired yet, unless
+        # the store's session timeout is very short.
         is_unused = (
             self._part.limits.session_timeout > 4 * FRAME_TIMEOUT or frame.unrejected_sends < 2
         )

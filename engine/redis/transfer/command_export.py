@@ -105,7 +105,8 @@ def _stream_commands(key: bytes, rows: Rows) -> Iterator[Command]:
     if not entries and not missing:
         yield b"XADD", key, b"MAXLEN", 0, b"0-1", *_PLACEHOLDER
     yield from _group_commands(key, rows)
-    # Unlike XDEL, trimming leaves the greatest deleted ID, which XSETID cannot set back to 0-0.
+    # Remove leading placeholders by trimming. XDEL would raise the stream's greatest deleted ID,
+    # and XSETID cannot set that back to 0-0.
     inner = sorted([row for row in missing if entries and row > entries[0]])
     yield from _in_parts((b"XDEL", key), zip(map(_id, inner)))
     if len(inner) < len(missing):

@@ -132,7 +132,9 @@ class NewShardedStore:
             if isinstance(folder, ClusterFile):
                 return stack.enter_context(InitialSnapshot(folder, part, FIRST_ENTRY, FIRST_TERM))
             for path in (os.path.join(folder, "shards"), part_folder(folder, part)):
-                create_directory(path)  # as parents of others, they would follow the umask
+                # Create each folder explicitly: an implicitly created parent would get its
+                # permissions from the umask.
+                create_directory(path)
             cluster = NewCluster(part_folder(folder, part), count, FIRST_ENTRY, FIRST_TERM)
             mark_as_sharded(part_folder(folder, part))
             return stack.enter_context(cluster)

@@ -112,7 +112,8 @@ def restore_groups(
         restore = _Restore(store, controller, lost)
         restore.check_groups(replacement)
         counts = {group: len(restore.endpoints[group].peers) for group in lost}
-        # Terms number the copies of shards, and those of the lost group must not be repeated.
+        # Shard transfers are numbered by the Raft term. Derive the first term from the clock, so
+        # that the new group repeats no number of the lost one.
         with replacement.new_parts(counts, (time_ns() - CLOCK_MIN) // SECOND) as parts:
             shards = restore.write_groups(parts, path)
         time = origin.time if origin else os.stat(path).st_mtime_ns

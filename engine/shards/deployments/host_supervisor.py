@@ -70,7 +70,8 @@ class HostSupervisor(ChildSupervisor):
             paths = [data_folder(folder, replica) for replica in self.replicas.values()]
             wait_for_old_replicas([path for path in paths if os.path.exists(f"{path}/member")])
             for replica in self.replicas.values():
-                self._command_of(replica)  # only at the start is a port that is in use fatal
+                # Reserve the ports now: a port that is in use is fatal only at the start.
+                self._command_of(replica)
             current_file = follow_cluster_file(self._cluster)
             start_thread("endpoints", EndpointPublisher(current_file, lambda: self.replicas).run)
             with SignalReceiver() as signals, SystemdNotifier(health) as systemd:

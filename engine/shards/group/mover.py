@@ -397,7 +397,8 @@ class ShardMover:
         if request.since > state.configuration.number:
             self._refuse(link, request, WAIT)
         elif frozen is not None and (frozen.group, frozen.since) == receiver:
-            if not _can_load(request, frozen.machine):  # it got its level just before the freeze
+            # The shard's format level rose just before it was frozen.
+            if not _can_load(request, frozen.machine):
                 self._refuse(link, request, WAIT)
             elif request.digest == frozen.machine.digest:  # the copy is complete already
                 content = request.copy, request.position, (), request.digest
@@ -409,7 +410,9 @@ class ShardMover:
         elif (state.configuration.owners[shard], state.configuration.since[shard]) != receiver:
             self._refuse(link, request, SUPERSEDED)
         elif not _can_load(request, served.machine):
-            self._refuse(link, request, WAIT)  # once frozen, no group would serve the shard
+            # The receiver's format level is too low to load the shard. Freezing it now would leave
+            # it served by no group.
+            self._refuse(link, request, WAIT)
         else:
             self._send_part(link, request, served.machine)
 

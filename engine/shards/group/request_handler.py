@@ -153,7 +153,8 @@ class ShardRequestHandler(ControllerRequestHandler):
             return NO_CONTROLLER
         if expected is None:
             return ""
-        if state is None or state.registry is None:  # entries that follow may show the store
+        # The store's identity may be in entries that are not applied yet.
+        if state is None or state.registry is None:
             return "" if self._is_up_to_date else NO_LEADER
         if state.registry.store != expected:
             return FOREIGN_STORE
@@ -219,7 +220,9 @@ class ShardRequestHandler(ControllerRequestHandler):
         self._expected_stores.pop(link, None)
 
     def reply_rejected(self, requests: Frames, reason: str, leader: int, *, unknown: bool) -> None:
-        if self.is_sharded and not unknown:  # without a leader, too, clients learn of other groups
+        # Tell unaware clients that the store is sharded even if this group has no leader, so that
+        # they find the other groups.
+        if self.is_sharded and not unknown:
             unsharded = [row for row in requests if shard_of_frame(row[1]) == UNSHARDED]
             super().reply_rejected(unsharded, SHARDED_STORE, NO_NODE, unknown=False)
             requests = [row for row in requests if shard_of_frame(row[1]) != UNSHARDED]
