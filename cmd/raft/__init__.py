@@ -50,10 +50,12 @@ submit and look, admin endpoints for the other commands.
 def init(argv: list[str]) -> int:
     """create data folders and print their member IDs"""
     parser = RAFT.parser(
-        "init", "Create a member's data folder and print its random ID; an existing one is kept."
+        "init",
+        "Create the data folder of each member, and print its random member ID. A folder that "
+        "exists already keeps its ID.",
     )
-    parser.add_argument("folders", metavar="DIR", nargs="+")
-    parser.flag("--json", "one JSON object, errors too")
+    parser.add_argument("folders", metavar="DIR", nargs="+", help="data folder of a member")
+    parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     from engine.storage.member_dir import create_member_dir
 
@@ -67,10 +69,10 @@ def serve(argv: list[str]) -> int:
     """run a member until it is stopped"""
     parser = RAFT.parser("serve", "Run the member of this data folder until it is stopped.")
     add_replica_flags(parser)
-    help_text = "entries between snapshots (default: 100000); 0 for none"
+    help_text = "log entries between snapshots (default: 100000); 0 for no snapshots"
     parser.option("--snapshot-every", "N", help_text, type=non_negative_int, default=100_000)
     parser.option("--trace", "FILE", "write an event trace for `engine verify`", default="")
-    parser.flag("--json", "print one JSON object when it is ready")
+    parser.flag("--json", "print one JSON object when the member is ready")
     connection_flags(parser, "; created if missing")
     flags = parser.parse_args(argv)
     from engine.replica.config import ServerLimits
@@ -87,7 +89,7 @@ def serve(argv: list[str]) -> int:
 
 def submit(argv: list[str]) -> int:
     """append a command and print its number in the log"""
-    parser = RAFT.parser("submit", "Append a command; returns when it is committed.")
+    parser = RAFT.parser("submit", "Append a command to the log, and wait until it is committed.")
     parser.add_argument("command", metavar="COMMAND", help="the text, or - to read stdin")
     flags = parse_client_flags(parser, argv, CLIENT_ENDPOINTS)
     command = flags.command.encode("utf-8", "surrogateescape")
@@ -103,7 +105,10 @@ def submit(argv: list[str]) -> int:
 
 def look(argv: list[str]) -> int:
     """print the number of commands in the log"""
-    description = "Print the number of commands, including all that were completed before."
+    description = (
+        "Print the number of commands in the log. The read is linearizable: it includes every "
+        "command that was committed before."
+    )
     flags = parse_client_flags(RAFT.parser("look", description), argv, CLIENT_ENDPOINTS)
     with _connect(flags) as client:
         count = client.count_commands()
@@ -158,9 +163,7 @@ def metrics(argv: list[str]) -> int:
     """print metrics for Prometheus, or serve them"""
     parser = RAFT.parser("metrics", "Print metrics as Prometheus text, or serve them.")
     client_flags(parser, ADMIN_ENDPOINTS)
-    parser.option(
-        "--listen", "127.0.0.1:PORT", "serve them at /metrics instead, until it is stopped"
-    )
+    parser.option("--listen", "127.0.0.1:PORT", "serve the metrics at /metrics until stopped")
     flags = parser.parse_args(argv)
     from engine.replica.metrics import render_metrics
 

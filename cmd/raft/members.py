@@ -28,7 +28,8 @@ examples:
   engine raft member replace 11 15=ipc://$PWD/e/peers --cluster a,b,c,d
   engine raft member lead 14 --cluster b,c,d,e
 
-A change returns when it is in the log. For the folder of a store, use `engine kv member`.
+Each command returns once the change is in the leader's log.
+For the folder of a key/value store, use `engine kv member`.
 """
 PLACED = "MEMBER=ENDPOINT"
 
@@ -40,7 +41,7 @@ def member(argv: list[str]) -> int:
 
 def list_(argv: list[str]) -> int:
     """print the ID, the peer endpoint and the role of each member"""
-    parser = MEMBER.parser("list", "Print the members that the leader has.")
+    parser = MEMBER.parser("list", "Print the members of the group, as the leader knows them.")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     seats = _find_leader(flags)[1].seats
     rows = [{"id": seat.id, "address": seat.address, "role": seat.role} for seat in seats]
@@ -53,7 +54,7 @@ def add(argv: list[str]) -> int:
     """add members, or promote learners"""
     parser = MEMBER.parser("add", "Add members, which vote once they have caught up.")
     parser.positionals("new", PLACED, "the ID from `engine raft init`, and the peer endpoint")
-    parser.flag("--learner", "they receive the log, and do not vote")
+    parser.flag("--learner", "add them as learners, which receive the log but do not vote")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     return _change(flags, learners=flags.new) if flags.learner else _change(flags, voters=flags.new)
 
@@ -61,7 +62,9 @@ def add(argv: list[str]) -> int:
 def remove(argv: list[str]) -> int:
     """remove members"""
     parser = MEMBER.parser("remove", "Remove members.")
-    parser.add_argument("old", metavar="MEMBER", type=non_negative_int, nargs="+")
+    parser.add_argument(
+        "old", metavar="MEMBER", type=non_negative_int, nargs="+", help="ID of a member"
+    )
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     return _change(flags, removed=flags.old)
 
@@ -69,15 +72,15 @@ def remove(argv: list[str]) -> int:
 def replace(argv: list[str]) -> int:
     """replace a member by another"""
     parser = MEMBER.parser("replace", "Remove a member and add a voter in one request.")
-    parser.add_argument("old", metavar="MEMBER", type=non_negative_int)
-    parser.positional("new", PLACED, "the new member")
+    parser.add_argument("old", metavar="MEMBER", type=non_negative_int, help="ID of the old member")
+    parser.positional("new", PLACED, "ID and peer endpoint of the new member")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     return _change(flags, removed=[flags.old], voters=[flags.new])
 
 
 def move(argv: list[str]) -> int:
     """change the peer endpoint of members"""
-    parser = MEMBER.parser("move", "Record another peer endpoint of members; their roles stay.")
+    parser = MEMBER.parser("move", "Change the peer endpoint of members; they keep their roles.")
     parser.positionals("moved", PLACED, "a member and its new endpoint")
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)
     return _change(flags, moved=flags.moved)
@@ -85,7 +88,7 @@ def move(argv: list[str]) -> int:
 
 def lead(argv: list[str]) -> int:
     """transfer leadership to another member"""
-    description = "Transfer leadership to a member, or to the most up-to-date one."
+    description = "Transfer leadership to MEMBER, by default to the most up-to-date voter."
     parser = MEMBER.parser("lead", description)
     parser.add_argument("member", metavar="MEMBER", type=non_negative_int, nargs="?", default=0)
     flags = parse_client_flags(parser, argv, ADMIN_ENDPOINTS)

@@ -33,10 +33,11 @@ examples:
   engine raft call app.py:Bank transfer alice bob amount=10 --cluster data
   engine raft call app.py:Queue push "{'id': 7, 'tags': ('a', 'b')}"
 
-An argument is converted to the annotation of its parameter: 1.50 to a Decimal, a name or a value to
-a member of an enum, 2030-01-31 to a date, seconds to a timedelta, "{'sku': 'a'}" to a dataclass.
-Without an annotation it is a Python literal, or else a text. NAME=VALUE is a keyword if the method
-has that parameter. The exit code is 1 if the method raises an exception.
+Each argument is converted to the type with which its parameter is annotated: 1.50 to a Decimal,
+2030-01-31 to a date, a number of seconds to a timedelta, "{'sku': 'a'}" to a dataclass, and a
+member's name or value to an enum. Without an annotation, an argument is read as a Python literal
+if it is one, and otherwise as a string. NAME=VALUE is a keyword argument if the method has a
+parameter NAME. The exit code is 1 if the method raises an exception.
 """
 
 
@@ -56,11 +57,14 @@ def up(argv: list[str]) -> int:
     from engine_cmd.kv.serve import parent_flag
     from engine_cmd.replica_flags import election_timeout_arguments, election_timeout_flag
 
-    description = "Start and supervise the replicas of a class with marked commands and queries."
+    description = (
+        "Start and supervise the replicas of a class that has @command and @query methods."
+    )
     parser = Parser(prog="engine raft up", description=description)
     parser.positional("name", "CLASS", CLASS_HELP)
-    parser.option("--dir", "DIR", "keeps the object; created if missing (default: CLASS.raft)")
-    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=int_between(1, 9), default=0)
+    parser.option("--dir", "DIR", "data folder; created if missing (default: CLASS.raft)")
+    help_text = "number of replicas, 1 to 9 (default: 3)"
+    parser.option("--replicas", "N", help_text, type=int_between(1, 9), default=0)
     parser.flag("--detach", "return once a leader is elected")
     help_text = "log size at which a snapshot is taken (default: 4 MiB); 0 for never"
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=4 << 20)
@@ -117,9 +121,9 @@ def down(argv: list[str]) -> int:
     """stop the replicas of a class"""
     from engine_cmd.kv import admin as kv_admin
 
-    parser = Parser(prog="engine raft down", description="Stop the replicas; the object stays.")
+    parser = Parser(prog="engine raft down", description="Stop the replicas; their data is kept.")
     folder_flag(parser, "folder of `engine raft up`")
-    parser.flag("--json", "one JSON object, errors too")
+    parser.flag("--json", "print one JSON object, also for errors")
     parser.parse_args(argv)
     return kv_admin.down(argv)
 
@@ -131,7 +135,7 @@ def call(argv: list[str]) -> int:
     parser.positional("name", "CLASS", CLASS_HELP)
     parser.positional("method", "METHOD", "a command or a query")
     parser.add_argument("arguments", metavar="ARGUMENT", nargs="*", help="VALUE, or NAME=VALUE")
-    flags = parse_client_flags(parser, argv, "folder or endpoints; without any, CLASS.raft")
+    flags = parse_client_flags(parser, argv, "the replicas' folder or endpoints, else CLASS.raft")
     from engine.replicated.definition import load_class
 
     definition = load_class(flags.name)

@@ -13,16 +13,16 @@ examples:
   engine kv put greeting hello
   engine shards status
   engine shards join --wait                             # start another group
-  engine shards leave 2 --wait                          # before `remove 2`
+  engine shards leave 2 --wait                          # move all shards off group 2
   engine shards rebalance --dry-run
   engine shards backup store.backup
   engine shards init cluster --hosts db1,db2,db3        # for several hosts
 
-The verbs of `engine kv` for keys, leases, locks, members and monitoring work on a sharded store.
-To stop it, back it up and restore it, use the verbs above.
+The verbs of `engine kv` for keys, leases, locks, members and monitoring also work on a sharded
+store. To stop, back up or restore one, use the verbs above.
 
-`up` also takes the folder of a store that is up under `engine kv up`: it becomes the first group
-and keeps serving.
+`up` can also shard a store that is running under `engine kv up`. Give it that store's folder: the
+store becomes the first group and keeps serving.
 """
 
 VERBS = (*up.VERBS, *hosts.VERBS, show_status, *changes.VERBS, *backup.VERBS)

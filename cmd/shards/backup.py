@@ -32,8 +32,8 @@ def backup(argv: list[str]) -> int:
     """write a backup of all groups to a file"""
     parser = store_parser(
         "backup",
-        "Write a backup of all groups to a new file, while they serve. It contains all writes that "
-        "are acknowledged by now. The shard controller is not needed.",
+        "Write a backup of all groups to a new file, while they keep serving. It contains every "
+        "write that was acknowledged before the backup began. The shard controller need not run.",
     )
     parser.add_argument("file", metavar="FILE")
     help_text = f"timeout for the snapshot of a group in seconds, or never (default: {TIMEOUT:g})"
@@ -53,20 +53,22 @@ def restore(argv: list[str]) -> int:
     """create a new sharded store from a backup, or restore a lost group"""
     parser = folder_parser(
         "restore",
-        "Create a sharded store from a backup in the new folder --dir, for `engine shards up` or "
-        "for --hosts. With --group, restore only a lost group of the existing store --cluster: the "
-        "other groups keep their data.",
-        "the new folder; with --group, the store's folder, cluster file or --clients endpoints",
+        "Create a sharded store from a backup, in the new folder --dir. Start it with `engine "
+        "shards up`, or give --hosts to create it for several hosts. With --group, restore only a "
+        "lost group of the existing store that --cluster names; the other groups keep their data.",
+        "the new folder; with --group, the store's folder, cluster file or client endpoints",
         ("--dir", "--cluster"),
     )
     connection_flags(parser, "")
     parser.add_argument("file", metavar="FILE")
-    help_text = "the lost group; repeat the flag if several are lost"
+    help_text = "number of the lost group; repeat the flag if several are lost"
     parser.option("--group", "N", help_text, type=int_between(1, 2**31 - 1), action="append")
     help_text = "number of groups of a new store (default: as in the backup)"
     parser.option("--groups", "N", help_text, type=int_between(0, GROUPS_MAX), default=0)
     _replica_flags(parser, "replicas of each group, 1 to 9 (default: 3; with --group, as before)")
-    parser.flag("--force", "with --group, accept the backup from which the store was restored")
+    parser.flag(
+        "--force", "with --group, accept a backup of the store that this one was restored from"
+    )
     flags = parser.parse_args(argv)
     if flags.group and flags.groups:
         parser.error("--groups is for a new store, and --group for a lost group: give one of them")
@@ -134,8 +136,8 @@ def rebuild_controller(argv: list[str]) -> int:
     """rebuild a lost shard controller from the groups"""
     parser = store_parser(
         "rebuild-controller",
-        "Replace a shard controller that has lost its folder or most of its replicas by a new one, "
-        "with the newest configuration that a group follows. No key is lost.",
+        "Replace a shard controller that has lost its folder or most of its replicas. The new "
+        "controller starts from the newest configuration that any group knows. No key is lost.",
     )
     help_text = "go on although this group is down; the flag may be repeated"
     parser.option(

@@ -33,8 +33,10 @@ if TYPE_CHECKING:
 
 def join(argv: list[str]) -> int:
     """add a new group, or let a group that has left join again"""
-    parser = store_parser("join", "Start another group, or let an existing one join again.")
-    parser.add_argument("group", metavar="GROUP", nargs="*", type=int)
+    description = "Add a group to the store, and distribute the shards evenly over all groups."
+    parser = store_parser("join", description)
+    help_text = "number of an existing group that is to join; without it, a new group is created"
+    parser.add_argument("group", metavar="GROUP", nargs="*", type=int, help=help_text)
     replicas_option(parser)
     wait_flags(parser)
     hosts.hosts_flag(parser)
@@ -69,7 +71,10 @@ def join(argv: list[str]) -> int:
 
 def leave(argv: list[str]) -> int:
     """move all shards of groups to the other groups"""
-    description = "Move the shards of groups to the others. Then `engine shards remove` stops them."
+    description = (
+        "Move all shards of these groups to the other groups. Afterwards, `engine shards remove` "
+        "stops a group that has left."
+    )
     parser = store_parser("leave", description)
     parser.add_argument("group", metavar="GROUP", nargs="+", type=int)
     wait_flags(parser)
@@ -120,11 +125,17 @@ def rebalance(argv: list[str]) -> int:
 def cancel(argv: list[str]) -> int:
     """cancel shard moves that have not been handed over yet"""
     description = (
-        "Call off moves that have not handed over: each shard stays with the group that serves it, "
-        "which joins again if it has left."
+        "Cancel shard moves, unless the old group has already handed the shard over. Each shard "
+        "stays with the group that serves it; if that group has left, it joins again."
     )
     parser = store_parser("cancel", description)
-    parser.add_argument("shard", metavar="SHARD", nargs="?", type=int, help="default: all")
+    parser.add_argument(
+        "shard",
+        metavar="SHARD",
+        nargs="?",
+        type=int,
+        help="the shard whose move to cancel (default: all)",
+    )
     flags = parser.parse_args(argv)
     from engine.shards.admin.operations import unreachable_sources
     from engine.shards.admin.shard_map import format_shards
@@ -149,7 +160,7 @@ def cancel(argv: list[str]) -> int:
 
 def remove(argv: list[str]) -> int:
     """stop and remove a group that has left"""
-    description = "Remove a group that has left and holds nothing. Its number is not used again."
+    description = "Remove a group that has left and holds no shards. Its number is not used again."
     parser = store_parser("remove", description)
     parser.add_argument("group", metavar="GROUP", type=int)
     flags = parser.parse_args(argv)
@@ -162,7 +173,7 @@ def remove(argv: list[str]) -> int:
 
 def query(argv: list[str]) -> int:
     """print which group owns which shards"""
-    description = "Print a configuration: the newest, or the one with this number."
+    description = "Print which group owns which shards in configuration NUMBER (default: newest)."
     parser = store_parser("query", description)
     parser.add_argument("number", metavar="NUMBER", nargs="?", type=non_negative_int, default=-1)
     flags = parser.parse_args(argv)

@@ -45,7 +45,9 @@ def folder_parser(
 
 def store_parser(verb: str, description: str) -> Parser:
     """Return the parser of a verb that connects to a store with `open_store`."""
-    parser = folder_parser(verb, description, "folder, cluster file or --clients endpoints")
+    parser = folder_parser(
+        verb, description, "the store's folder, cluster file or client endpoints"
+    )
     connection_flags(parser, "")
     return parser
 
@@ -63,8 +65,8 @@ def replicas_option(parser: Parser) -> None:
 
 
 def wait_flags(parser: Parser) -> None:
-    parser.flag("--wait", "follow the moves to their end, with progress on stderr")
-    help_text = f"seconds for which a group may fail to answer, or never (default: {TIMEOUT:g})"
+    parser.flag("--wait", "wait until the shards have moved, with progress on stderr")
+    help_text = f"seconds to wait for a group that does not answer, or never (default: {TIMEOUT:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
 
 

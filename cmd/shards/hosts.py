@@ -30,7 +30,7 @@ def init(argv: list[str]) -> int:
     hosts_flag(parser, required=True)
     help_text = f"number of groups (default: {GROUPS})"
     parser.option("--groups", "N", help_text, type=int_between(1, GROUPS_MAX), default=GROUPS)
-    help_text = "replicas of each group, 1 to 9 (default: 3, or one on each host if they are fewer)"
+    help_text = "replicas of each group, 1 to 9 (default: 3, or the number of hosts if fewer)"
     parser.option("--replicas", "N", help_text, type=int_between(1, 9), default=0)
     help_text = f"number of shards, which cannot be changed (default: {SHARDS})"
     parser.option("--shards", "N", help_text, type=int_between(1, SHARDS_MAX), default=SHARDS)
@@ -59,8 +59,8 @@ def upgrade(argv: list[str]) -> int:
 
 def hosts_flag(parser: Parser, *, required: bool = False) -> None:
     help_text = (
-        "name, IPv4 or [IPv6] address of each host; its replicas use three ports each, from PORT "
-        "on (default: 7000)"
+        "name, IPv4 or [IPv6] address of each host; each replica on a host uses three ports, "
+        "starting at PORT (default: 7000)"
     )
     parser.option("--hosts", "HOST[:PORT],…", help_text, required=required)
 

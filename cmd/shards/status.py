@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from engine.shards.admin.overview import GroupFault, Overview
 
 DESCRIPTION = """\
-Show the owner, the size and the state of each shard. The exit code is 4 if a group that the store
-needs is down, or the shard controller. Warnings are those of `engine kv status`."""
+Show the owner, the size and the state of each shard. The exit code is 4 if the shard controller is
+down, or a group that the store needs. The warnings are the same as in `engine kv status`."""
 
 
 def status(argv: list[str]) -> int:

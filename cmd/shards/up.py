@@ -47,8 +47,8 @@ def up(argv: list[str]) -> int:
 
     parser = folder_parser(
         "up",
-        "Start the groups and the shard controller in a folder, which is created if missing. A "
-        "store that exists there becomes the first group, without being stopped.",
+        "Start the groups and the shard controller in a folder, which is created if missing. An "
+        "unsharded store in that folder becomes the first group, without being stopped.",
         names=("--dir", Old("--cluster")),
     )
     help_text = "number of groups (default: those that exist, or 2)"
@@ -57,7 +57,7 @@ def up(argv: list[str]) -> int:
     help_text = f"number of shards of a new store, which cannot be changed (default: {SHARDS})"
     parser.option("--shards", "N", help_text, type=int_between(1, SHARDS_MAX))
     parser.flag("--detach", "return once all groups serve")
-    parser.flag("--yes", "shard a store that has keys")
+    parser.flag("--yes", "confirm sharding a store that has keys, which cannot be undone")
     quota_flag(parser)
     health_flags.group_flag(parser)
     redis_flags.group_flags(parser)
@@ -218,7 +218,7 @@ def _print_started(
 
 def down(argv: list[str]) -> int:
     """stop a sharded store"""
-    description = "Stop all groups and the controller of a folder; the data stays."
+    description = "Stop all groups and the shard controller of a store; their data is kept."
     flags = folder_parser("down", description).parse_args(argv)
     from engine.shards.deployments.local_store import stop_stores
 
