@@ -79,7 +79,8 @@ def up(argv: list[str]) -> int:
 
 
 def _check_local(folder: str, advice: str) -> None:
-    """Raise RefusedError if a folder has a cluster file."""
+    """Raise RefusedError, with `advice`, if a folder belongs to a store on several hosts rather
+    than on this machine."""
     from engine.kv.cluster_config import has_cluster_file
 
     if os.path.isdir(folder) and has_cluster_file(folder):

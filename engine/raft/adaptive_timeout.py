@@ -12,7 +12,8 @@ from engine.raft.config import Timeouts
 from engine.sansio import SECOND, Nanos
 
 SAFETY = 3
-"""The timeout allows for this multiple of the largest delay."""
+"""Safety factor: the election timeout is extended to cover this many times the largest measured
+message delay."""
 EXTENSION_MAX = 4
 TIMEOUT_MAX: Nanos = SECOND
 """Limits of the extension: the shortest election timeout grows to at most `EXTENSION_MAX` times its

@@ -74,7 +74,8 @@ class Follower(Role):
             self.raft.campaign(pre_vote=False, transfer=True)
 
     def _on_leader_message(self, leader: int) -> None:
-        """Reset the election timer. Messages in quick succession share one random timeout."""
+        """Restart the election timer after a message from the leader. A new random timeout is drawn
+        at most twice per heartbeat interval."""
         raft = self.raft
         raft.on_leader_contact(leader)
         self._idle_reply = None

@@ -301,7 +301,8 @@ class Leader(Role):
             progress.state, progress.paused = STREAM, False
 
     def _on_append_rejected(self, progress: Progress, reply: AppendReply) -> None:
-        """Back up by one term (end of 5.3). Ignore replies to earlier probes."""
+        """Handle a follower's rejection of entries: probe its log again, one whole term further
+        back (Raft, end of 5.3). Rejections of earlier probes are ignored."""
         if reply.lost and reply.hint < progress.match:
             # The follower lost entries that it had acknowledged. Entries committed with its help
             # stay committed, since it does not vote until it has them again.
@@ -463,7 +464,8 @@ class Leader(Role):
         return progress.chunk_retry_at(heartbeat)
 
     def _stream(self, member: int, progress: Progress) -> None:
-        """Send new entries, as far as flow control allows and they are not deferred."""
+        """Send a follower its new entries, as far as flow control allows, unless they are
+        deferred."""
         raft, in_flight = self.raft, progress.in_flight
         while progress.next <= raft.log.last:
             if progress.disk_full and raft.log.last_without_body(progress.next) < progress.next:

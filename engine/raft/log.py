@@ -39,8 +39,8 @@ class LogView:
         return LogEnd(self.last_term, self.last)
 
     def term(self, index: int) -> int:
-        """Return the term of this entry; -1 if it is unknown, before the base or after the end.
-        Index 0, before the first entry, has term 0."""
+        """Return the term of the entry at `index`; -1 if the index lies before `base` or after the
+        end of the log. Index 0, before the first entry, has term 0."""
         if self.base < index <= self.last:
             return self.terms[index - self.base - 1]
         if index == self.base:

@@ -92,7 +92,8 @@ def requested_configuration(
 
 
 def next_configuration(current: Configuration, wanted: Configuration) -> Configuration:
-    """Return the wanted configuration, or first the joint one if more than one voter changes."""
+    """Return the configuration to append next on the way to `wanted`. That is `wanted` itself if at
+    most one voter changes, and otherwise the joint configuration of both."""
     before, after = set(current.voters), set(wanted.voters)
     if len(before ^ after) <= 1:
         return wanted

@@ -119,7 +119,8 @@ class Raft:
         """
         self.disk_full = False
         self.entries_fit = True
-        """False if the leader's entries are dropped for lack of space."""
+        """False while this member's disk is too full to accept the entries that the leader
+        sends."""
         self.leader = NO_NODE
         self.leader_seen_at: Nanos = LONG_AGO
         """Time of the last message from the leader."""
@@ -336,7 +337,8 @@ class Raft:
         self._applies = (ApplyRange(index, index, True),)
 
     def initial_restore(self) -> ApplyRange | None:
-        """Remove and return the request to restore the initial snapshot, if there is one."""
+        """Return the pending instruction to load the state machine from the snapshot that was found
+        at start-up, and clear it. Return None if there is no snapshot."""
         spans, self._applies = self._applies, ()
         return spans[0] if spans else None
 

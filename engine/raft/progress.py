@@ -67,7 +67,8 @@ class Progress:
         chunk."""
         self.offset = 0
         self.disk_full = False
-        """True if the follower's disk is full; it is probed from time to time."""
+        """True if the follower's last reply has reported a full disk. Its replies to later
+        heartbeats show when it has space again."""
 
     def advance_match(self, index: int, now: Nanos) -> None:
         """Record that the follower has all entries up to this index."""

@@ -64,7 +64,8 @@ class ReadIndexQueue:
                 self._ask_all()
 
     def force_round(self) -> int:
-        """Start a round with all followers even if no reads are waiting, and return its number."""
+        """Start a round of heartbeats to all followers even if no reads are waiting, and return its
+        number. A membership change uses this to find out which voters respond."""
         self.round += 1
         self._ask_all()
         return self.round

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from engine.raft.node import Raft
 
 FIRST_ROUND = 1 << 61
-"""Lowest round number of a probe; the node's own rounds never reach it."""
+"""Lowest round number that read probes use. The Raft node's own ReadIndex rounds never get this
+high, so replies to the two cannot be confused."""
 PROBE_TIMEOUT: Nanos = 10 * MILLISECOND
 PROBE_PAUSE: Nanos = SECOND
 """Time for which the leader stops using probes after a round that asked all followers has timed
@@ -114,7 +115,8 @@ class ReadProbes:
         return RequestReadIndex(self._read.context)
 
     def reply_to(self, probe: AppendEntries) -> AppendReply | None:
-        """Return the reply to a probe of the known leader; None if the node has to handle it."""
+        """On a follower, return the reply to a read probe from the current leader. Return None if
+        the probe must go to the Raft node instead, for example because its term differs."""
         raft = self._raft
         term, sender, to = probe.term, probe.sender, probe.to
         if term != raft.term or sender != raft.leader or to != raft.node_id:

@@ -213,8 +213,8 @@ class Gateway:
         return self.listener.connection_count, self.listener.clients_max
 
     def poll(self, frames: int, size: int) -> list[Event]:
-        """Handle what has arrived, and return request frames for this replica's own request
-        handler."""
+        """Process the input from Redis clients and the responses from other replicas. Return the
+        request frames that are meant for this replica's own request handler."""
         now = time.monotonic_ns()
         if self._must_use_shards:
             self._use_shards()
@@ -287,7 +287,8 @@ class Gateway:
             self.listener.mark_writable(client)
 
     def _can_take_over(self) -> bool:
-        """Return whether this replica votes and has caught up."""
+        """Return whether this replica is a voter and has caught up, so that it can take over the
+        Redis port from the replica that it replaces."""
         raft = self.replica.raft
         return raft.membership.is_voter and self.replica.applied_index >= raft.commit_index
 

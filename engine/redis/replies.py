@@ -34,7 +34,8 @@ TRY_AGAIN = "TRYAGAIN other clients keep writing these keys; nothing was execute
 
 
 REPLY_BYTES_MAX = 64 << 20
-"""Maximum bytes of the reply to MGET, which is read in parts."""
+"""Maximal size of a reply that the gateway assembles from several reads, such as that to a long
+MGET or to KEYS."""
 REPLY_TOO_LONG = "ERR the reply would be longer than 64 MiB"
 TASK_BYTES_MAX = 9 << 20
 """Limit on the bytes that one command, transaction or script writes and replies with, taken

@@ -1,5 +1,5 @@
-"""Client of a replicated class for asyncio. Concurrent commands share a request, so sessions,
-retries and timeouts cost once for all of them."""
+"""Client of a replicated class for asyncio. Concurrent commands are batched into one request, so
+the overhead of sessions, retries and timeouts is paid once per batch."""
 
 from __future__ import annotations
 

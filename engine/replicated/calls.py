@@ -193,7 +193,8 @@ def _rebuild(
 
 
 def _copyable(error: Exception) -> Exception:
-    """Let an exception survive `pickle` and `copy` if its constructor does not take its `args`."""
+    """Return an exception, patched if necessary so that `pickle` and `copy` can recreate it. By
+    default they fail if its constructor does not accept its `args`."""
     try:
         is_copyable = error.__class__.__module__ == "builtins" or copy(error).args == error.args
     except Exception:

@@ -20,7 +20,8 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 COMMAND, QUERY = "command", "query"
 _MARK = "_engine_replicated"
 _SUSPENDS = 0x20 | 0x80 | 0x200
-"""Flags of the code of generators, coroutines and asynchronous generators."""
+"""Bits of `co_flags` that mark a function as a generator, a coroutine or an asynchronous
+generator."""
 
 _importing: list[str] = []
 """Name of the class whose module is being imported, if there is one."""

@@ -194,8 +194,9 @@ class ReachedCode:
                 yield name
 
     def _imported_places(self, module: str, nodes: Iterable[ast.AST]) -> Iterator[Place]:
-        """Yield what import statements depend on: each imported module of the user as a whole, but
-        only the imported names of the module that defines the replicated class."""
+        """Yield (module, name) for the code on which the import statements among `nodes` depend. An
+        imported module of the user counts as a whole. The exception is the replicated class's own
+        module, of which only the imported names count."""
         for node in nodes:
             for name in self._imports(module, [node]):
                 if name != self._home:
@@ -214,7 +215,8 @@ class ReachedCode:
         return Fingerprint(self._definition.name, tuple(self._commands), parts)
 
     def _names(self, module: str) -> dict[str, list[ast.AST]]:
-        """Return the statements at the top of a module by the names that they set."""
+        """Parse a module, once, and return a map from each global name to the top-level statements
+        that set it."""
         if module not in self._modules:
             path = getattr(sys.modules.get(module), "__file__", None) or module
             path = self._paths.setdefault(module, path)

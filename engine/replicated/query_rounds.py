@@ -68,7 +68,7 @@ class QueryRequestHandler(KvRequestHandler):
         resent them before the answer arrived, and such copies must not run again."""
 
     def reason_to_wait(self) -> str:
-        """Return why no call may be carried out now, or ""."""
+        """Return the reason why calls cannot be carried out at present; "" if they can."""
         raise NotImplementedError
 
     def _answer_reads(self) -> None:

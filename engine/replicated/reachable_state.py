@@ -151,7 +151,8 @@ class ReachableState:
         return crc32c(data, checksum)
 
     def _constant(self, value: Any) -> bytes | int:
-        """Return the encoding of an opaque object, or its id if it is excluded or unsupported."""
+        """Return what stands for an object in the checksum if its contents are not followed: its
+        encoding, or its id if it is ignored or cannot be encoded."""
         if id(value) not in self._ignored and not self._is_excluded(value):
             with suppress(UnsupportedValue):
                 return self._codec.save(value)

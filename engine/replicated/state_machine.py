@@ -10,8 +10,8 @@ There are three kinds of log entry in addition to those of the store::
     03 "halt" TEXT    the replicas differ: all calls are refused from here on, with this reason
     03 "resume"       ends a halt, if the binding has version 2
 
-The digest is computed exactly as in release 0.3, even for calls that failed there and succeed in
-this release. Both releases may run in one group, and a replay must arrive at the digest that it had
+The digest is computed exactly as in release 0.3, even where this release gives a call a better
+outcome. Both releases may run in one group, and a replay must arrive at the digest that it had
 before.
 
 A snapshot begins with the following chunks. The chunks of an empty store come after them, and hold
@@ -121,7 +121,7 @@ class ClassStateMachine(KvStateMachine):
         self._queries = self._by_wire_name(n for n, k in definition.methods.items() if k == QUERY)
         self._command_checks = CheckSchedule()
         self._is_checked = False
-        """Set if the object was encoded without an error after the last command."""
+        """True if a checksum of the whole object was taken successfully after the last command."""
         self._saved: bytes | None = None
         """Encoding of the object after the last command, which is used to detect and undo changes
         by queries. None until a query needs it."""

@@ -53,7 +53,7 @@ def describe_difference(ours: Iterable[tuple[int, Row]], theirs: dict[int, Row])
     """Compare the command checksums of two replicas, given by command number, and return a sentence
     that names the command at which they begin to differ. Return "" if they agree."""
     suspects: dict[str, None] = {}
-    """Commands since the objects were last known to be equal."""
+    """Names of the methods that have run since the two objects were last known to be equal."""
     has_agreed = False
     for number, (digest, method, before, outcome, after) in ours:
         if (other := theirs.get(number)) is None:

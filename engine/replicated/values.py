@@ -420,7 +420,8 @@ class ValueCodec:
         return data
 
     def save(self, value: Any) -> bytes:
-        """Encode a value for `load`, which keeps objects that occur twice as one."""
+        """Encode a value for a snapshot. An object that is referenced twice is stored once, and is
+        still shared after `load`."""
         return self.pack_tree(value) if self._is_tree(value) else self._save_rows(value, None)
 
     def capture(self, attributes: dict[str, Any], kept: dict[int, Any]) -> bytes:
@@ -626,7 +627,8 @@ class ValueCodec:
     # --- decoding ---------------------------------------------------------------------------------
 
     def find(self, module: str, name: str) -> Any:
-        """Return a class or a function of a module that is imported, or None."""
+        """Return the class or function `name` in an already imported module; None if there is none.
+        A `module` of "" means that of the replicated class."""
         found: Any = sys.modules.get(module or self._home)
         for part in name.split("."):
             found = getattr(found, part, None)

@@ -99,7 +99,7 @@ class ControllerStore:
             return None
 
     def registry(self) -> Registry | None:
-        """Return the registry, or None if there is none."""
+        """Return the registry of group identities; None if this store has none."""
         body = self._machine.key_table.value(REGISTRY_KEY)
         try:
             return None if body is None else decode_registry(body)

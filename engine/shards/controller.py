@@ -281,7 +281,8 @@ class ShardController(Closeable):
         return decode_sharding(found.value), found.modified
 
     def _registry(self) -> tuple[Registry | None, int]:
-        """Return the registry and the revision at which it was written."""
+        """Return the registry of group identities and the revision at which it was written; (None,
+        0) if there is none."""
         found = self._store.get(REGISTRY_KEY)
         return (None, 0) if found is None else (decode_registry(found.value), found.modified)
 

@@ -134,7 +134,8 @@ class DashboardData:
 
 
 def format_rates(time: float, rates: Iterable[RequestRates]) -> dict[str, Any]:
-    """Return request rates for JSON, with their time in seconds before the last sample."""
+    """Return the history of request rates as a dict for JSON. `before` has the age of each point in
+    seconds, relative to `time`."""
     samples = list(rates)
     return {
         "kept_seconds": HISTORY_SECONDS,

@@ -85,7 +85,8 @@ class StatusResponder:
         return Response(HTML, render_page(status, live=True), POLICY)
 
     def next_response(self) -> Response:
-        """Return the content of the page after a moment, or at once when the job ends."""
+        """Answer a browser's request for an update: wait for `REFRESH_SECONDS`, or until the job
+        ends, and return the changing parts of the page."""
         with self._changed:
             self._held += 1
             if self._expected:

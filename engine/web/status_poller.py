@@ -59,8 +59,8 @@ class ClusterStatus(Record):
 
 
 class PollCall(RetryingCall[dict[str, Any]]):
-    """One read request to each of several replicas; it ends with the replies received before the
-    timeout, by address."""
+    """Call that sends one read request to each of several replicas. Its result has the replies that
+    arrived before the timeout, by address."""
 
     retry_interval = SECOND  # a silent replica is polled once, and again on reconnect
 

@@ -68,8 +68,9 @@ def make_extend(*, deletes: bool) -> Callable[[Keyspace, bytes, Argv], int]:
     time to live of 0 or less deletes the lock, as in redis-py before 8.2."""
 
     def extend(space: Keyspace, key: bytes, argv: Argv) -> int:
-        """Add to the lock's time to live, or replace it: argv is the token, milliseconds, and "0"
-        to add."""
+        """Extend a lock's time to live if the lock still holds the caller's token. `argv` is the
+        token, a time in milliseconds, and a flag: "0" adds that time to the remaining one, anything
+        else replaces it."""
         token, time, replace = argv
         expiry = space.expiry(key) if space.value(key) == token else None
         if expiry is None:
@@ -109,7 +110,7 @@ def _expire(space: Keyspace, key: bytes, time: bytes, deletes: bool) -> int:
 
 
 def _number(text: bytes) -> float:
-    """Return the number that Lua reads in an argument. Raises CommandError if there is none."""
+    """Convert an argument to a number, as Lua would. Raises CommandError if it is not a number."""
     try:
         return float(text)
     except ValueError:

@@ -79,7 +79,7 @@ class Sentinel:
         client.busy, self._poll_at = True, 0
 
     def next_wakeup(self) -> Nanos:
-        """Return the time for `poll`."""
+        """Return the time at which `poll` should be called next."""
         if self._leader != self._gateway.replica.raft.leader:
             return 0
         return self._poll_at if self._waiting else NEVER

@@ -23,8 +23,8 @@ def syntax_error() -> CommandError:
 
 
 def parse_integer(text: bytes, error: str = "", minimum: int = INT64_MIN) -> int:
-    """Return a 64-bit integer of at least `minimum`. Raises CommandError, with the text `error` if
-    that is given."""
+    """Parse a 64-bit integer that is at least `minimum`. Otherwise raise CommandError, with the
+    text `error` if that is given."""
     if _INTEGER.fullmatch(text):
         number = int(text)
         if minimum <= number <= INT64_MAX:
@@ -59,8 +59,8 @@ def parse_signed_count(text: bytes) -> int:
 
 
 def parse_float(text: bytes, error: str = NOT_A_FLOAT) -> float:
-    """Return a double in any notation of C's `strtod`. Raises CommandError for NaN, and for a
-    number that is too large or too small for a double."""
+    """Parse a double in any notation of C's `strtod`. Raises CommandError for NaN, and for a number
+    that is too large or too small for a double."""
     if (match := FLOAT.fullmatch(text)) is None:
         raise CommandError(error)
     try:

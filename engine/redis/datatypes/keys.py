@@ -79,7 +79,8 @@ def copy(space: Keyspace, args: Args) -> Reply:
 
 
 def _parse_copy_options(options: Args, database: int) -> tuple[bool, int]:
-    """Return whether the target may be replaced, and its database. Raises CommandError."""
+    """Parse the options of COPY. Return whether REPLACE is given, and the target database, by
+    default `database`. Raises CommandError."""
     replace, words = False, iter(options)
     for word in words:
         if word.upper() == b"REPLACE":

@@ -333,7 +333,8 @@ class Keyspace:
         self._stored: dict[bytes, _Entry] = {}
         self._key_undo: list[tuple[bytes, _Entry | None]] = []
         self._row_undo: list[tuple[OrderedHashTable, bytes, Any]] = []
-        """Table, key and old value of each changed row, or a `_Removal` in place of the value."""
+        """Undo log of the batch's row changes: (table, row key, old value). For the removal of a
+        range, a `_Removal` takes the place of the old value."""
         self._redo: list[tuple[bytes, Any]] | None = None
         """Row changes that `_undo_in_order` has undone, the latest first. `resume` applies them
         again."""
@@ -356,7 +357,8 @@ class Keyspace:
     # --- for commands -----------------------------------------------------------------------------
 
     def kind(self, key: bytes) -> int | None:
-        """Return the kind of a key (`engine.kv.containers`), or None if it does not exist."""
+        """Return the Redis type of a key, as a constant of `engine.kv.containers`; None if the key
+        does not exist."""
         kind = self._entry(self.prefix + key).kind
         return None if kind == _ABSENT else kind
 
@@ -399,13 +401,14 @@ class Keyspace:
         return Expiry(self.now + max(1, lease.remaining(self._time)), False)
 
     def set_expiry(self, key: bytes, expiry: Expiry | None) -> None:
-        """Change the expiry of a key that exists. One that has passed deletes the key."""
+        """Set or remove the expiry of a key that exists. An expiry in the past deletes the key."""
         name = self.prefix + key
         kind, value, _ = self._entry(name)
         self._write(name, _Entry(kind, value, expiry))
 
     def container(self, key: bytes, kind: int) -> Container | None:
-        """Return the container of a key, or None if the key does not exist."""
+        """Return the hash, list or other container of type `kind` at a key; None if the key does
+        not exist. Raises `WRONG_TYPE` if the key has another type."""
         name = self.prefix + key
         found, value, expiry = self._entry(name)
         if found == kind and value is not None:
@@ -626,7 +629,8 @@ class Keyspace:
             self.removed_rows += self.postponed.pop(container).run(self._table)
 
     def count_read(self, rows: Int64, size: Int64) -> None:
-        """Count rows and bytes that the transaction reads."""
+        """Add rows and bytes to what the transaction has read, and raise AbortError if that exceeds
+        its limits."""
         self._rows_read += rows
         self._bytes_read += size
         if self._rows_read > ROWS_READ_MAX or self._bytes_read > READ_BYTES_MAX:
@@ -789,7 +793,8 @@ class Keyspace:
                 step.run(self._table)
 
     def writes(self) -> Sequence[tuple[Any, ...]]:
-        """Suspend the keyspace, and return the writes for `engine.kv.state.effects`."""
+        """Take the batch's changes out of the shard's state (`suspend`), and return them as writes
+        for the log, in the format of `engine.kv.state.effects`."""
         changes: dict[bytes, tuple[list[bytes], list[bytes | None]]] = {}
         for key, value in self.suspend().items():
             rows, values = changes.setdefault(key[:ID_BYTES], ([], []))

@@ -26,7 +26,8 @@ _DECIMALS = 17
 
 
 def parse_long_double(text: bytes, error: str) -> Fraction | None:
-    """Return a number, or None for an infinity. Raises CommandError."""
+    """Parse a number and round it to a `long double`. Return None for infinity. Raises CommandError
+    with the text `error` if it is invalid or out of range."""
     if len(text) > _TEXT_BYTES_MAX or (match := FLOAT.fullmatch(text)) is None:
         raise CommandError(error)
     digits = match["hex"] or match["decimal"]

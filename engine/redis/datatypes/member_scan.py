@@ -76,8 +76,8 @@ def scan_members(
 def scan_rows(
     container: Container, first: int, last: int, cursor: int, count: int
 ) -> tuple[int, list[bytes], list[bytes]]:
-    """Return the next cursor, and a page of the rows with ranks from `first` to before `last`,
-    with their values."""
+    """Scan one page of a container's rows, limited to the positions `first` up to, but excluding,
+    `last`. Return the next cursor (0 at the end), the rows and their values."""
     if last - first <= WHOLE_MAX:
         return 0, *container.items(first, last)
     rank, restarts = divmod(cursor >> _CHECKSUM_BITS, 1 << _RESTART_BITS)

@@ -14,7 +14,8 @@ GLOB_CHARACTER = re.compile(rb"[*?\[\\]")
 
 
 def key_bounds(pattern: bytes) -> tuple[bytes, bytes]:
-    """Return the first key and the end of the range that contains all matching keys."""
+    """Return a key range (start, exclusive end) that contains all keys that a glob pattern can
+    match, based on the pattern's literal prefix. An end of b"" means no limit."""
     prefix = GLOB_CHARACTER.split(pattern, maxsplit=1)[0]
     if prefix == pattern:
         return prefix, commands.next_key(prefix)
@@ -29,7 +30,8 @@ def check_pattern(pattern: bytes) -> bytes:
 
 
 def matching_keys(pattern: bytes, keys: Sequence[bytes]) -> list[bytes]:
-    """Return the keys that match; all of them must be within `key_bounds`."""
+    """Return the keys that match a glob pattern. All `keys` must lie within `key_bounds(pattern)`,
+    since a simple prefix pattern is not checked again."""
     if pattern[-1:] == b"*" and not GLOB_CHARACTER.search(pattern[:-1]):
         return list(keys)
     return list(filter(compile_glob(pattern).fullmatch, keys))
@@ -45,10 +47,10 @@ def glob_matches(pattern: bytes, key: bytes) -> bool:
 
 @lru_cache(16)
 def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
-    """Translate a glob into a regular expression.
+    """Translate a Redis glob into a regular expression that cannot backtrack exponentially.
 
-    What is between two stars is searched for in an atomic group: its first match is the best one,
-    and no other is tried.
+    Each piece between two stars becomes an atomic group. Its earliest match is always the best one,
+    so no later match is tried.
     """
     parts = [b""]
     index = 0

@@ -13,7 +13,8 @@ _random = Random()
 
 
 def parse_sample_options(args: Args, option: bytes) -> tuple[int, bool]:
-    """Return the count after the key, and whether `option` follows it. Raises CommandError."""
+    """Parse the arguments after the key of HRANDFIELD or ZRANDMEMBER. Return the count, and whether
+    the keyword `option`, such as WITHVALUES, follows it. Raises CommandError."""
     count, has_option = parse_signed_count(args[2]), len(args) > 3
     if len(args) > 4 or (has_option and args[3].upper() != option):
         raise syntax_error()

@@ -21,7 +21,8 @@ from engine.redis.datatypes.sorted_set_rows import (
 from engine.redis.replies import CommandError, Pairs, Reply
 
 _PAGE_ROWS = 256
-"""Members that are read at once, so that ZINTERCARD can stop at its limit."""
+"""Number of members that are read at a time. Reading in pages lets ZINTERCARD stop early at its
+LIMIT."""
 
 
 class _Source:

@@ -62,7 +62,8 @@ class Group:
         self.stream.remove(group_row(self.name))
 
     def new_entries(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield row and fields of the entries after `last`."""
+        """Yield (ID, packed fields) for each entry of the stream that this group has not delivered
+        yet."""
         return _scan(self.stream, self.last + b"\0", CONSUMER_ROWS)
 
     # --- consumers --------------------------------------------------------------------------------
@@ -215,7 +216,7 @@ def quoted(word: bytes) -> str:
 
 
 def _end_of(prefix: bytes) -> bytes:
-    """Return the least row after all that begin with a prefix."""
+    """Return the smallest byte string that sorts after every string that begins with `prefix`."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1])
 
@@ -230,7 +231,8 @@ def _count(stream: Container, prefix: bytes) -> int:
 
 
 def _items(stream: Container, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the rows that begin with a prefix, without it, and their values."""
+    """Return (row, value) for each row that begins with `prefix`, with the prefix removed from the
+    row."""
     items = zip(*stream.items(*_ranks(stream, prefix)), strict=True)
     return [(row[len(prefix) :], value) for row, value in items]
 

@@ -95,10 +95,11 @@ def has_entry(stream: Container, row: bytes) -> bool:
 
 
 def first_row(stream: Container) -> bytes:
-    """Return the row of the first entry, or that of the ID 0 if there is none."""
+    """Return the ID of a stream's first entry in its 16-byte form; 0-0 if the stream is empty."""
     return stream.rows(1, 2)[0] if entry_count(stream) else ZERO_ROW
 
 
 def read_entries(stream: Container, first: int, last: int) -> list[Reply]:
-    """Return the entries with the ranks from `first` to before `last`."""
+    """Return a stream's entries at positions `first` up to, but excluding, `last`, formatted for a
+    reply. The first entry has position 1."""
     return list(map(format_entry, *stream.items(first, last, is_reply=True)))

@@ -47,7 +47,8 @@ class Batch:
         self.space, self._runner, self.queue, self._waiters = runner.space, runner, queue, waiters
         self._time, self._clock, self._deadline = time, clock, deadline
         self.taken: list[Request] = []
-        """Requests whose answers depend on this batch."""
+        """Requests that this batch has run. If it has writes, they are answered only once its
+        changes have been applied."""
         self.settled: list[Request] = []
         """Requests that were answered without running, because the session table shows them to be
         repeated or stale, or cannot accept their session."""

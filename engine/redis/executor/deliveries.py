@@ -53,8 +53,8 @@ _log = ThrottledLog(log_warning)
 
 
 def find_pops(tasks: Sequence[Task], results: Sequence[Result]) -> list[Pop]:
-    """Return (position, database, commands) of each task that consists of `POPS` and may have
-    removed elements."""
+    """Return (position, database, commands) for each command or transaction among `tasks` that
+    consists only of pops and, judging by its result, may have removed elements."""
     pops = []
     for position, result in enumerate(results):
         task = tasks[position]

@@ -272,7 +272,9 @@ class Executor:
     # --- batches ----------------------------------------------------------------------------------
 
     def _start(self, queue: ShardQueue, requests: deque[Request], deadline: Nanos) -> None:
-        """Start a batch, unless the time of this iteration is used up."""
+        """Start a batch that runs the reads or writes in `requests`, unless this loop iteration's
+        time budget is used up. If the group does not serve the shard, refuse its requests instead.
+        """
         handler, clock = self._handler, self._handler.replica.environment.now
         served, now = handler.served_shard(queue.shard), clock()
         if served is None:

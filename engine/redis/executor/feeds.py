@@ -45,7 +45,8 @@ class Feeds:
         self.subscribers.forget(link)
 
     def take_answered(self) -> list[Request]:
-        """Return the requests for which there are messages now."""
+        """Remove and return the waiting polls for which messages have been published, with their
+        answers set."""
         answered = [request for request in self.waiting.values() if self._has_news(request)]
         for request in answered:
             self._answer(self.waiting.pop(request.link))

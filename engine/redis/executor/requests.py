@@ -112,7 +112,8 @@ class Request:
 
     @property
     def origin(self) -> tuple[Link, bytes]:
-        """Return the sender's link, and a stub frame with only the number that a reply needs."""
+        """Return what the request handler needs to address a reply: the sender's connection, and a
+        stub frame that holds only the request's number."""
         return self.link, b"\x91\xcf" + self.number.to_bytes(8)
 
     def answer_frame(self, answer: bytes) -> bytes:

@@ -57,7 +57,8 @@ class ShardQueue:
 
     @property
     def has_writes(self) -> bool:
-        """Return whether the next entry has work for this queue."""
+        """Return whether this queue has writes to run or to propose when the leader builds its next
+        log entry."""
         if self.complete is not None:
             return not self.is_proposed
         return self.running is None and bool(self.writes or self.waiters.ready)
@@ -102,7 +103,8 @@ class ShardQueue:
             self.add(request)
 
     def forget(self, requests: Iterable[Request]) -> None:
-        """Note that requests were answered or rejected."""
+        """Stop tracking requests that have been answered or rejected, so that a repetition of one
+        is queued as a new request."""
         for request in requests:
             self._known.pop((request.session, request.sequence), None)
 

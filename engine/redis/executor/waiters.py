@@ -42,7 +42,7 @@ class Waiters:
         request.awaited = None
 
     def wake(self, names: Iterable[bytes]) -> None:
-        """Note that these keys were written."""
+        """Mark keys as written, so that the requests that are blocked on them are tried again."""
         for name in names:
             if name in self._by_name:
                 self.ready[name] = None

@@ -43,7 +43,8 @@ POLL_INTERVAL: Nanos = SECOND // 1000
 TEXT_BYTES_MAX = 16 << 20
 WORKER = "engine.redis.lua.worker"
 INHERITED_VARIABLES = ("PYTHON", "HOME", "LD_LIBRARY_PATH")
-"""Prefixes of the environment variables that Python needs; others may hold secrets."""
+"""Prefixes of the environment variables that the Lua process inherits. It gets only those that
+Python needs, since others may hold secrets."""
 
 NEEDS_LUA = "ERR this script needs Lua on the hosts of the replicas"
 TIME_LIMIT = f"ERR the script exceeded {CPU_SECONDS_MAX:g} s of CPU time; nothing was executed"
@@ -126,7 +127,8 @@ class LuaProcess:
 
     @property
     def has_lupa(self) -> bool:
-        """Return whether lupa is installed; it may be installed while the replica runs."""
+        """Return whether the package lupa is installed. Only a positive result is cached, since
+        lupa may be installed while the replica runs."""
         if not self._has_lupa:
             from importlib.util import find_spec
 

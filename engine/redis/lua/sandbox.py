@@ -21,7 +21,8 @@ from engine.runtime.stderr_log import log_info
 MEMORY_MAX = 64 << 20
 """Limit of Lua's memory, including garbage that is not collected yet."""
 GARBAGE_MAX = 8 << 20
-"""Memory in use after which the interpreter is replaced before the next script."""
+"""If the Lua interpreter uses more memory than this between two scripts, it is replaced by a new
+one."""
 REPLY_BYTES_MAX = 8 << 20
 REPLY_DEPTH_MAX = 100
 LOG_LINES_MAX, LOG_LINE_BYTES_MAX = 10, 1000
@@ -186,8 +187,8 @@ def _replies_ok(words: tuple[bytes, ...]) -> bool:
 
 
 def _split_shebang(text: bytes) -> tuple[set[bytes] | None, bytes]:
-    """Return the flags in a first line such as `#!lua flags=no-writes`, or None without such a
-    line, and the code. Raises CommandError."""
+    """Split a first line such as `#!lua flags=no-writes` off a script. Return the set of its flags
+    (None if there is no such line), and the Lua code. Raises CommandError."""
     if not text.startswith(b"#!"):
         return None, text
     line, newline, code = text.partition(b"\n")

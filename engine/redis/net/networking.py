@@ -54,7 +54,8 @@ blocking command stops waiting for elements."""
 USERS = "Redis clients"
 MAX_CLIENTS_ERROR = b"-ERR max number of clients reached\r\n"
 RESERVED_DESCRIPTORS = 200
-"""File descriptors that are left to the replica itself."""
+"""Number of file descriptors that are kept free for the replica's own files and sockets, and so
+cannot be used by Redis clients."""
 _TCP_INFO, _ESTABLISHED = struct.Struct("B51xI"), 1
 """Layout of two fields of the socket option `TCP_INFO`: the connection's state, and the
 milliseconds since data last arrived. `_ESTABLISHED` is the state of an open connection."""
@@ -71,8 +72,9 @@ class Client:
         self.stream = RespStream(self, BULK_MAX)
         self.address, self.local_address = accepted.getpeername(), accepted.getsockname()
         self.active_at, self.last_input = now, b""
-        """Time and first bytes of the last input, for CLIENT LIST: commands on the fast path never
-        reach Python one by one."""
+        """Time and first bytes of the client's latest input, for the `idle` and `cmd` fields of
+        CLIENT LIST. Raw input is kept because commands on the compiled fast path never reach Python
+        one by one."""
         self.name = b""
         self.library_info = {b"lib-name": b"", b"lib-ver": b""}
         self.has_sent_info = False
@@ -100,7 +102,8 @@ class Client:
         yet. Its replies are held back until this is 0, so that a PUBLISH that follows the
         confirmation counts this subscriber correctly."""
         self.close_after_reply = False
-        """The connection is no longer read from, and is closed once all replies are sent."""
+        """True if the connection is no longer read from, and is to be closed once all replies are
+        sent."""
         self.postponed_batch: CommandBatch | None = None
         """Fast-path commands whose responses did not fit one frame: requested again once the client
         has read more replies."""

@@ -28,7 +28,8 @@ DIVISIBLE = {"mget", "exists", "touch", "del", "unlink"}
 """Names of the commands that can be split into several commands with fewer keys. All their
 arguments are keys."""
 SHORT_MGET_KEYS = 8
-"""Number of keys whose values are certain to fit one frame, within the default limits."""
+"""Number of keys up to which an MGET need not be split for size: with the store's default limits,
+their values are certain to fit into one response frame."""
 WHOLE_BYTES_MAX = 3 << 20
 """Total size of its keys up to which a command need not be split. Deleting up to `KEYS_MAX` keys of
 this total size is certain to fit into one log entry."""

@@ -70,7 +70,7 @@ class Forwarder:
         self._replica, self._connections = replica, connections
         self.counts = {"frames": 0, "repeated": 0, "late": 0}
         self.replicated_time: Nanos = 0
-        """Latest replicated time that another member has reported."""
+        """Latest value of the store's replicated clock that another replica has reported."""
         self._senders: dict[Sender, None] = {}
         self._in_flight: dict[int, InFlightFrame] = {}
         self._unsent: list[InFlightFrame] = []
@@ -129,7 +129,8 @@ class Forwarder:
         return wake_at
 
     def send_due(self, now: Nanos) -> list[bytes]:
-        """Send what is due. Returns the requests for this replica's own request handler."""
+        """Send the frames that are new or due for a retry, and fail those that have timed out.
+        Return the frames that are meant for this replica's own request handler."""
         raft, connections = self._replica.raft, self._connections
         connections.refresh(now)
         if self._known_leader != (raft.leader, raft.term):
@@ -240,8 +241,8 @@ class Forwarder:
     # --- receiving --------------------------------------------------------------------------------
 
     def receive(self, now: Nanos) -> list[Received]:
-        """Handle what other replicas have sent. Returns the messages of kinds that are unknown
-        here."""
+        """Handle the messages that other replicas have sent, and return those that the forwarder
+        does not handle itself."""
         unknown = []
         for event in self._connections.receive():
             if isinstance(event, LinkChanged):

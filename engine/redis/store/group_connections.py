@@ -85,7 +85,8 @@ class GroupConnections:
             self._update({})
 
     def on_configuration(self, configuration: ShardConfiguration) -> None:
-        """Also use the groups of a configuration that another replica has sent."""
+        """Also connect to the groups of a configuration that another replica has sent, if it is
+        newer than this replica's own."""
         if configuration.number > self._configuration:
             self._update({group: one.clients for group, one in configuration.groups.items()})
 

@@ -74,8 +74,8 @@ class InFlightFrame:
         return now + (RENEW_AFTER if self.may_wait else RETRY_AFTER)
 
     def on_response(self, response: bytes, now: Nanos) -> bool:
-        """Take a response, and return whether it is the last; if so, `finish` follows. Raises
-        ValueError if it is malformed."""
+        """Handle a response, and return whether it is the final one; if so, `finish` is called
+        next. Raises ValueError if it is malformed."""
         raise NotImplementedError
 
     def finish(self, error: bytes, now: Nanos) -> None:

@@ -106,7 +106,8 @@ class Pipeline:
         job.client, self.pop, self.scripts[CONFIRMS] = self.client, job, b""
 
     def add_reply(self, reply: bytes) -> None:
-        """Add the reply to a command that needs no job."""
+        """Append a reply that the gateway has produced itself, so that it is sent after the replies
+        to the pipeline's earlier commands."""
         self.slots.append(Slot(reply))
         self.size += len(reply) + 64
         self.is_closed |= self.size >= BYTES_MAX

@@ -159,7 +159,7 @@ class StoreAccess:
     # --- shards -----------------------------------------------------------------------------------
 
     def shard_of_slot(self, slot: int) -> int:
-        """Return the shard of a slot, also if other nodes serve it."""
+        """Return the shard that contains a hash slot, whichever group serves it."""
         return slot * self._shard_count // SLOTS if self.is_sharded else UNSHARDED
 
     def _find_shard(self, key: bytes) -> int | CommandError:

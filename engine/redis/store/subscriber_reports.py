@@ -20,7 +20,7 @@ from engine.redis.store.task_frames import TaskFrame
 from engine.sansio import NEVER, Nanos
 
 NAMES_MAX = 1000
-"""Number of channels and patterns in one report."""
+"""Maximal number of channels and patterns in one report of subscriber counts."""
 
 Subscription = tuple[int, bytes]
 """A channel or a pattern that clients subscribe to: (`CHANNELS` or `PATTERNS`, its name)."""

@@ -63,7 +63,8 @@ class TaskSessions:
         return bool(self._unwritten or self._owed or self._owed_in_flight)
 
     def take(self, now: Nanos) -> tuple[bytes, int]:
-        """Return a session and its next sequence."""
+        """Take a session from the pool, or create one, and return it with the sequence number for
+        its next frame."""
         if self._unwritten:
             self._check_answers(now)
         if self._free:

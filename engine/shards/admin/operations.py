@@ -23,7 +23,7 @@ PROGRESS_SECONDS = 2.0
 """Shortest interval between two lines about the progress of moves."""
 
 Moves = dict[int, tuple[int, int]]
-"""Old and new owner of each shard that moves."""
+"""Shard moves: for each shard that moves, the numbers of its old and its new group."""
 
 
 def changed_owners(before: ShardConfiguration, after: ShardConfiguration) -> Moves:

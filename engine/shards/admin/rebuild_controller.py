@@ -101,7 +101,8 @@ def rebuild_controller(
 def first_configurations(
     records: GroupRecords, controllers: tuple[str, ...]
 ) -> tuple[ShardConfiguration, ShardConfiguration]:
-    """Return the two configurations with which a rebuilt controller begins."""
+    """Return the two configurations with which a rebuilt controller begins. The first assigns each
+    shard to the group that serves it now, and the second restores the newest known assignment."""
     newest, served = records.configuration, shards_in_state(records.reports, "serving")
     number = (newest.number // NUMBER_GAP + 2) * NUMBER_GAP
     holders = tuple([served.get(shard, owner) for shard, owner in enumerate(newest.owners)])

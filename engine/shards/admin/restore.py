@@ -1,8 +1,9 @@
-"""Restored sharded stores: new groups and a new controller, created from a backup.
+"""Restoring of a whole sharded store from a backup, with new groups and a new shard controller.
 
-The store and its groups have new identities and members, and the groups divide the shards among
-them in configuration 0. Each shard has revisions that no other store has used
-(`engine.kv.admin.revision_bump`). `engine.shards.admin.restore_group` restores single groups.
+The store and its groups get new identities and members, and configuration 0 divides the shards
+among the groups. Each shard continues at revisions that no other store has used
+(`engine.kv.admin.revision_bump`). To restore single groups, see
+`engine.shards.admin.restore_group`.
 """
 
 from __future__ import annotations

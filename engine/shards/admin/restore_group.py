@@ -280,8 +280,9 @@ class _Restore:
     def _heir(
         self, shard: int, configuration: ShardConfiguration, reports: Mapping[int, GroupReport]
     ) -> int:
-        """Return the restored group that gets a lost shard: its owner if that was lost, or else an
-        earlier owner, or else any of the lost groups."""
+        """Return which restored group should receive a lost shard. That is its owner if the owner
+        is among the lost groups, otherwise a lost group that owned it earlier, and otherwise any
+        lost group."""
         owner = configuration.owners[shard]
         history = reports[owner].owner_history[shard] if owner in reports else ()
         return next(one for one in (owner, *history, *self._lost) if one in self._lost)

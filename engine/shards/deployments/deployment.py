@@ -41,8 +41,8 @@ class Deployment(ABC):
 
     @abstractmethod
     def group_numbers(self) -> list[int]:
-        """Return all groups in ascending order, also those that are lost, have left or have not
-        joined yet, but not those that were removed."""
+        """Return the numbers of all groups in ascending order. Groups that are lost, have left or
+        have not joined yet are included; removed groups are not."""
 
     @abstractmethod
     def admin(self, part: int) -> ClusterEndpoints:
@@ -113,11 +113,13 @@ class Deployment(ABC):
         return {group: answers.get(group) for group in numbers}
 
     def group_shards(self, groups: Iterable[int] | None = None) -> dict[int, GroupShards | None]:
-        """Return the shards of each group, by default of all; None if no replica answers."""
+        """Ask each of `groups` (by default all) which shards it stores. The result for a group is
+        None if none of its replicas answers."""
         return self.ask_groups(GroupClient.shards, groups)
 
     def group_reports(self, groups: Iterable[int] | None = None) -> dict[int, GroupReport | None]:
-        """Return the report of each group, by default of all; None if no replica answers."""
+        """Ask each of `groups` (by default all) for its `GroupReport`. The result for a group is
+        None if none of its replicas answers."""
         numbers = self.group_numbers() if groups is None else list(groups)
         asked = {n: self.endpoints(n).clients for n in numbers if not self.known_problem(n)}
         reports = ask_groups(asked, timeout=ANSWER_SECONDS, **self.connection_options)

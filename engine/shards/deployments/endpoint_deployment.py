@@ -68,7 +68,8 @@ class EndpointDeployment(Deployment):
         return self._parts[part]
 
     def prepare_group(self, group: int, timeout: float | None) -> None:
-        """Do nothing: only groups that have joined before are known."""
+        """Do nothing. This deployment knows only groups that have joined before, and those need no
+        preparation."""
 
     def remove_group(self, group: int) -> str:
         return f"Stop the replicas of group {group}."

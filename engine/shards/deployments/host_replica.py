@@ -97,7 +97,8 @@ class _GroupsAsWitness(_StoreWitness):
         return adopted.number > _first_configuration(initial_folder(store.location, self._replica))
 
     def record_start(self) -> None:
-        """Do nothing: the groups follow the controller by themselves."""
+        """Do nothing. No record is needed, since the configurations that the groups adopt show that
+        the controller has run."""
 
 
 def _first_configuration(folder: str) -> int:

@@ -19,7 +19,8 @@ from engine.waiting import Deadline
 
 
 def is_running(path: str) -> bool:
-    """Return whether a supervisor runs in a folder, which may be missing."""
+    """Return whether a store's supervisor is running in a folder; False if the folder does not
+    exist."""
     return os.path.exists(os.path.join(path, "lock")) and bool(supervisor_pid(path))
 
 

@@ -32,7 +32,8 @@ class GroupIdentity(Record):
 
 
 def sharding_refusal(state: GroupState | None, request: RequestSharding) -> str:
-    """Return why a store is not the group that an operator has requested, or ""."""
+    """Return the reason why a store has not become the group that an operator's request asks for;
+    "" if it has. `state` is None if the store is still unsharded."""
     if state is None:
         return HAS_KEYS
     if (state.group, state.shard_count) != (request.group, request.shard_count):
@@ -80,7 +81,8 @@ class Conversion:
         self._operators = {key: one for key, one in self._operators.items() if key[0] != link}
 
     def step(self, now: Nanos) -> list[EnableSharding]:
-        """Ask the controller if that is due, and return the commands to append to the log."""
+        """Poll the shard controller if the conversion is waiting for its answer, and return any
+        `EnableSharding` commands to append to the log."""
         request = self._unconfirmed
         if request is not None and now >= self._deadline:
             self.fail(NO_CONSENT)

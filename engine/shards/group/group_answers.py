@@ -18,7 +18,8 @@ RETIRED = "the group was taken for lost, and a restored one has its number: stop
 
 
 def shard_figures(state: GroupState) -> tuple[ShardFigures, ...]:
-    """Return the shards that a group has stored."""
+    """Return the state, the number of keys, the size and the revision of each shard that a group
+    stores, including frozen and arriving ones."""
     rows = [(shard, "serving", 0, one.machine) for shard, one in state.serving.items()]
     rows += [(shard, "frozen", one.group, one.machine) for shard, one in state.frozen.items()]
     rows += [

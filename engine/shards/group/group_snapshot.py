@@ -83,7 +83,8 @@ class ShardHead(Record):
 
     @property
     def is_complete(self) -> bool:
-        """Return whether the copy has all keys that the shard had at some moment."""
+        """Return whether this copy of a shard has all keys that the shard had at some moment. That
+        is False only for an arriving shard whose snapshot has not been received completely."""
         return self.state != _ARRIVING or self.last_kind == STORE_END
 
 

@@ -425,7 +425,8 @@ class GroupState:
     # --- figures ----------------------------------------------------------------------------------
 
     def info(self) -> StateInfo:
-        """Return the sums over all shards that this group serves."""
+        """Return the store's statistics, such as its number of keys, summed over the shards that
+        this group serves."""
         infos = [served.machine.info() for served in self.serving.values()]
         columns = zip(*infos, strict=True) if infos else [(0,)] * len(StateInfo._fields)
         return StateInfo(*map(sum, columns))._replace(time=self.time)

@@ -30,7 +30,8 @@ ShardItem: TypeAlias = tuple[int, tuple[bytes, ...]]
 
 
 def item_bytes(item: ShardItem) -> int:
-    """Return the size of the chunk or the frames of an item."""
+    """Return the size in bytes of one item of a shard transfer: a snapshot chunk, or the frames of
+    a log entry."""
     return sum(map(len, item[1]))
 
 
@@ -49,7 +50,7 @@ class EnableSharding(Record):
 
 @register_message(191)
 class AdoptConfiguration(Record):
-    """Adopt the next configuration."""
+    """Log command that makes the group adopt the next shard configuration."""
 
     time: int
     configuration: ShardConfiguration
@@ -75,7 +76,7 @@ class LoadShard(Record):
 
 @register_message(193)
 class FreezeShard(Record):
-    """Stop serving a shard, which `group` takes over."""
+    """Log command that makes this group stop serving a shard, so that `group` can take it over."""
 
     time: int
     shard: int
@@ -85,7 +86,8 @@ class FreezeShard(Record):
 
 @register_message(194)
 class ResumeShard(Record):
-    """Serve a frozen shard again: the group that it was frozen for will never take it over."""
+    """Log command that makes this group serve a frozen shard again, because the group for which it
+    was frozen will never take it over."""
 
     time: int
     shard: int
@@ -94,7 +96,7 @@ class ResumeShard(Record):
 
 @register_message(195)
 class DeleteShard(Record):
-    """Delete a frozen shard, which its new owner has stored durably."""
+    """Log command that deletes a frozen shard, once its new owner has stored it durably."""
 
     time: int
     shard: int
@@ -140,7 +142,8 @@ def encode_command(command: LogCommand) -> bytes:
 
 
 def decode_command(entry: bytes) -> LogCommand | None:
-    """Decode the body of an entry. Returns None for any other or an invalid one."""
+    """Decode the body of a log entry as a sharding command. Return None if it is another kind of
+    entry, or is invalid."""
     if len(entry) < 2 or entry[0] != COMMAND_VERSION or entry[1] not in _KINDS:
         return None
     try:

@@ -177,8 +177,8 @@ class ShardMover:
         """Time of the next step if nothing arrives."""
 
     def step(self, now: Nanos) -> list[LogCommand]:
-        """Do what is due, and return the commands to append to the log. The caller sets their
-        time."""
+        """Poll the controller and advance the shard moves, as far as that is due. Return the
+        commands to append to the log; the caller must fill in their `time`."""
         self._now = now
         if self.next_wakeup is not None and now >= self.next_wakeup:
             self.follower.poll(now)
@@ -224,7 +224,7 @@ class ShardMover:
             self._commands.append(command)
 
     def on_refused(self, command: LogCommand) -> None:
-        """Handle that a command was not appended; it is proposed again when it is due."""
+        """Handle a command that Raft has refused to append. It is proposed again later."""
         self._in_flight.discard(_command_key(command))
         if isinstance(command, LoadShard):
             self._end_load(command, RETRY_INTERVAL)
@@ -350,7 +350,8 @@ class ShardMover:
         return self._fetches[shard].group if shard in self._fetches else 0
 
     def _yield_turn(self, shard: int) -> None:
-        """Suspend a copy that makes no progress, if other shards are waiting to be fetched."""
+        """Pause the fetching of a shard that makes no progress, if other shards are waiting for
+        their turn."""
         if len(self._state.arriving) > FETCHES_MAX:
             self._active.discard(shard)
 

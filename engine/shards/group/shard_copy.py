@@ -16,14 +16,15 @@ catches up with the clients' writes to the shard."""
 
 
 class ShardCopy:
-    """Copy of a shard for its new owner: the chunks of a snapshot, and the entries since."""
+    """Outgoing transfer of a shard to its new owner. It consists of the chunks of a snapshot,
+    followed by the log entries that were applied to the shard since that snapshot."""
 
     def __init__(self, number: int, request: FetchShard, machine: KvStateMachine) -> None:
         self.number, self.receiver = number, (request.group, request.since)
         self.machine = machine
         self.tap: Tap = []
         self.position = 0
-        """Position after the last item that was sent."""
+        """Number of items, that is snapshot chunks and log entries, that have been sent so far."""
         self.last_part: ShardPart | None = None
         """Part of the shard that was sent last. It is sent again if the receiver repeats its
         request."""
