@@ -13,7 +13,7 @@ examples:
   engine kv put greeting hello
   engine shards status
   engine shards join --wait                             # start another group
-  engine shards leave 2 --wait                          # move all shards off group 2
+  engine shards leave 2 --wait                          # move its shards away
   engine shards rebalance --dry-run
   engine shards backup store.backup
   engine shards init cluster --hosts db1,db2,db3        # for several hosts

@@ -35,7 +35,7 @@ def backup(argv: list[str]) -> int:
         "Write a backup of all groups to a new file, while they keep serving. It contains every "
         "write that was acknowledged before the backup began. The shard controller need not run.",
     )
-    parser.add_argument("file", metavar="FILE")
+    parser.add_argument("file", metavar="FILE", help="the backup file to write")
     help_text = f"timeout for the snapshot of a group in seconds, or never (default: {TIMEOUT:g})"
     parser.option("--timeout", "S", help_text, type=seconds, default=TIMEOUT)
     parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
@@ -60,7 +60,7 @@ def restore(argv: list[str]) -> int:
         ("--dir", "--cluster"),
     )
     connection_flags(parser, "")
-    parser.add_argument("file", metavar="FILE")
+    parser.add_argument("file", metavar="FILE", help="a file from `engine shards backup`")
     help_text = "number of the lost group; repeat the flag if several are lost"
     parser.option("--group", "N", help_text, type=int_between(1, 2**31 - 1), action="append")
     help_text = "number of groups of a new store (default: as in the backup)"

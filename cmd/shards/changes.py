@@ -76,7 +76,7 @@ def leave(argv: list[str]) -> int:
         "stops a group that has left."
     )
     parser = store_parser("leave", description)
-    parser.add_argument("group", metavar="GROUP", nargs="+", type=int)
+    parser.add_argument("group", metavar="GROUP", nargs="+", type=int, help="number of a group")
     wait_flags(parser)
     flags = parser.parse_args(argv)
     from engine.shards.configurations import leave_groups
@@ -92,8 +92,8 @@ def leave(argv: list[str]) -> int:
 def move(argv: list[str]) -> int:
     """move a shard to a group"""
     parser = store_parser("move", "Move a shard to a group.")
-    parser.add_argument("shard", metavar="SHARD", type=int)
-    parser.add_argument("group", metavar="GROUP", type=int)
+    parser.add_argument("shard", metavar="SHARD", type=int, help="number of the shard")
+    parser.add_argument("group", metavar="GROUP", type=int, help="number of its new group")
     wait_flags(parser)
     flags = parser.parse_args(argv)
     from engine.shards.configurations import assign_shard
@@ -162,7 +162,7 @@ def remove(argv: list[str]) -> int:
     """stop and remove a group that has left"""
     description = "Remove a group that has left and holds no shards. Its number is not used again."
     parser = store_parser("remove", description)
-    parser.add_argument("group", metavar="GROUP", type=int)
+    parser.add_argument("group", metavar="GROUP", type=int, help="number of the group")
     flags = parser.parse_args(argv)
     from engine.shards.admin.operations import remove_group
 
