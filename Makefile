@@ -55,7 +55,9 @@ wordcount: $(VENV)/.ready  ## fetch the books and count their words into out/wor
 
 # Tests that start processes often wait, so there is one more worker than there are cores.
 TEST_WORKERS ?= $(shell expr $(WORKERS) + 1)
-PYTEST = $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope
+# Whatever a test has started ends with the run, also if that is interrupted or killed.
+SUPERVISED = $(PY) .ci/supervise.py
+PYTEST = $(SUPERVISED) $(PY) -m pytest -n $(TEST_WORKERS) --dist loadscope
 
 test: $(TOOLS)  ## the quick tests of every part: about six minutes on two cores
 	$(PYTEST) --suite quick $(PYTEST_ARGS)
@@ -133,7 +135,7 @@ lowest: $(VENV)/.ready  ## test with the lowest versions that pyproject.toml all
 	$(PY) .ci/lowest.py $(LOWEST_EXTRAS) > $(LOWEST)/requirements.txt
 	$(PY) -m pip --python $(LOWEST)/bin/python install --quiet --no-compile --requirement $(LOWEST)/requirements.txt
 	cp -R $(VENV)/lib/*/site-packages/__editable__*engine* $(LOWEST)/lib/*/site-packages
-	CI= $(LOWEST)/bin/python -m pytest -n 3 --dist loadscope --timeout 300 $(LOWEST_TESTS) $(PYTEST_ARGS)
+	CI= $(SUPERVISED) $(LOWEST)/bin/python -m pytest -n 3 --dist loadscope --timeout 300 $(LOWEST_TESTS) $(PYTEST_ARGS)
 
 # In a clone of its own as well, and without optimization, which shortens the build. Not all
 # versions of constraints.txt have wheels for every Python, so pip chooses the newest that do.
@@ -147,7 +149,7 @@ compat:  ## make compat PYTHON=python3.14t: build and test the last commit with 
 	$(PYTHON) -m venv $(COMPAT)/$(VENV)
 	cd $(COMPAT) && ENGINE_CFLAGS=-O0 $(PY) -m pip install --quiet --prefer-binary \
 		--editable '.[zstd]' pytest pytest-xdist pytest-timeout hypothesis cython setuptools
-	cd $(COMPAT) && CI= $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
+	cd $(COMPAT) && CI= $(SUPERVISED) $(PY) -m pytest -n $(WORKERS) --dist loadscope --timeout 600 $(COMPAT_TESTS) $(PYTEST_ARGS)
 
 # Measured as users have it: installed from a wheel, not from the clone. PEERS=all also installs the
 # peers in Python, which take gigabytes.
@@ -174,7 +176,7 @@ screenshots: $(TOOLS)  ## draw the manual's screenshots from real runs; ONLY='jo
 	PYTHONPATH=tests:tests/shared:tests/redis $(PY) -m web.browser.screenshots $(ONLY)
 
 soak: $(TOOLS)  ## make soak SLICE=next: fresh seeds, all planted bugs and stalls, one slice at a time
-	@MAKEFLAGS= $(PY) .ci/suite_runs.py soak $(SLICE)
+	@MAKEFLAGS= $(SUPERVISED) $(PY) .ci/suite_runs.py soak $(SLICE)
 
 soak-status: $(TOOLS)  ## when each slice of the soak was last green on this machine
 	@$(PY) .ci/suite_runs.py status
@@ -185,7 +187,7 @@ fuzz: $(TOOLS)  ## make fuzz TARGET=resp SECONDS=600: fuzz parsers with coverage
 	ENGINE_INTERPRETED=1 $(PY) tests/fuzz/long_run.py $(TARGET) $(or $(SECONDS),600)
 
 lab: $(TOOLS)  ## make lab LAB=mr N=5 IMPL=mine:make: one lab's tests, N times, until one fails
-	@for i in $$(seq 1 $(or $(N),1)); do $(PY) -m pytest -q -m '$(or $(LAB),mr)' $(if $(IMPL),--impl '$(IMPL)') tests/labs || exit 1; done
+	@for i in $$(seq 1 $(or $(N),1)); do $(SUPERVISED) $(PY) -m pytest -q -m '$(or $(LAB),mr)' $(if $(IMPL),--impl '$(IMPL)') tests/labs || exit 1; done
 
 clean:  ## remove what the other targets made
 	rm -rf $(VENV) build dist *.egg-info out benchmarks/out .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -1,7 +1,7 @@
 """Run the suites of CI or slices of the soak, and remember what has passed on this machine.
 
     suite_runs.py ci               the quick suite, and the others unless they have passed
-    suite_runs.py soak [SLICE…]    these slices; `next`: that which was green longest ago
+    suite_runs.py soak [SLICE…]    these slices; `next` is the slice that was green longest ago
     suite_runs.py status           when each slice was last green
 
 A suite's key is a hash of all files that it can reach (`tests/shared/suites.py`), of the Python and
@@ -79,6 +79,8 @@ class Run(NamedTuple):
     name: str
     passed: bool
     seconds: float
+    cpu_seconds: float
+    """CPU time of all its processes."""
     tests: dict[str, float]
     """Seconds of each test that was not skipped."""
     note: str = ""
@@ -93,15 +95,18 @@ def run_suite(name: str, suite: str, flags: str = "", *, alone: bool, **variable
     output = {} if alone else {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     command += [] if alone else [f"TEST_WORKERS={os.cpu_count()}"]
     start = time.monotonic()
-    ran = subprocess.run(command, cwd=ROOT, env=os.environ | variables, **output)
-    sys.stdout.buffer.write(ran.stdout or b"")
-    sys.stdout.flush()
+    with subprocess.Popen(command, cwd=ROOT, env=os.environ | variables, **output) as make:
+        if make.stdout:
+            sys.stdout.buffer.write(make.stdout.read())
+            sys.stdout.flush()
+        _, status, usage = os.wait4(make.pid, 0)
+    seconds, cpu_seconds = time.monotonic() - start, usage.ru_utime + usage.ru_stime
     tests = {
         f"{case.get('classname')}::{case.get('name')}": float(case.get("time", 0))
         for case in (ElementTree.parse(report).iter("testcase") if report.exists() else ())
         if case.find("skipped") is None
     }
-    return Run(name, ran.returncode == 0 and bool(tests), time.monotonic() - start, tests)
+    return Run(name, status == 0 and bool(tests), seconds, cpu_seconds, tests)
 
 
 def minutes(seconds: float) -> str:
@@ -114,12 +119,13 @@ def summarize(runs: list[Run], skipped: dict[str, str]) -> int:
     print("\nslowest tests")
     for seconds, name in reversed(tests[-SLOWEST_TESTS:]):
         print(f"{minutes(seconds):>7}  {name[:110]}")
-    print("\nsuites")
+    print(f"\n{'time':>7}{'CPU':>7}  suite")
     for run in runs:
         verdict = "passed" if run.passed else "FAILED"
-        print(f"{minutes(run.seconds):>7}  {run.name}: {verdict}, {len(run.tests)} tests{run.note}")
+        times = f"{minutes(run.seconds):>7}{minutes(run.cpu_seconds):>7}"
+        print(f"{times}  {run.name}: {verdict}, {len(run.tests)} tests{run.note}")
     for name, commit in skipped.items():
-        print(f"{'':>7}  {name}: skipped, passed at {commit}")
+        print(f"{'':>14}  {name}: skipped, passed at {commit}")
     return int(not all(run.passed for run in runs))
 
 
@@ -221,7 +227,8 @@ def print_status() -> int:
         text = "{time} UTC at {commit}, in {took}".format(**record) if record else "never"
         if record.get("key") != key_of(suite, files):
             outdated += 1
-            text += "; changed since" * bool(record)
+            if record:
+                text += "; changed since"
         print(f"{name:<20}{text}")
     print(f"{outdated} slices have not been green with this code." if outdated else "All green.")
     return int(outdated > 0)

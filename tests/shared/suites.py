@@ -74,7 +74,12 @@ SUITES = {
         soak_slices=3,
     ),
     # The longest come first, so that no core waits for the end of one.
-    "spark": Suite("jobs on a Spark cluster; needs Java", "mapreduce/spark/", "jobs spark", 2),
+    "spark": Suite(
+        "jobs on a Spark cluster; needs Java",
+        "mapreduce/spark/ project/test_interrupted_runs",
+        "jobs spark",
+        soak_slices=2,
+    ),
     "redis": Suite(
         "Redis clients and libraries, beside a real Redis; needs Node.js",
         "redis/processes/ kv/processes/test_readers",
