@@ -17,7 +17,7 @@ WORKERS ?= $(shell getconf _NPROCESSORS_ONLN)
 # Tests start thousands of processes, which take three times as long to start without bytecode files.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: wordcount test test-setup test-all wheel wheels sdist release check-workflows docs lint newest lowest compat bench figures screenshots soak soak-status fuzz lab kernels clean help
+.PHONY: wordcount test test-setup test-all wheel wheels sdist release check-workflows references docs lint newest lowest compat bench figures screenshots soak soak-status fuzz lab kernels clean help
 
 help:  ## list the targets
 	@{ sed -nE 's/^([a-z-]+):.*## /\1	/p' Makefile; $(PYTHON) tests/shared/suites.py; } | expand -t 24
@@ -75,7 +75,11 @@ $(SUITES): test-%: $(TOOLS)
 test-setup: $(TOOLS) $(VENV)/.extras
 test-all: test $(SUITES)  ## all suites
 
-docs: $(TOOLS) $(VENV)/.docs  ## build the manual in build/docs; a broken link or a page outside mkdocs.yml fails
+references: $(VENV)/.ready  ## write docs/api.md and docs/commands.md from the docstrings and help texts
+	$(PY) .ci/reference_pages.py
+
+docs: $(TOOLS) $(VENV)/.docs  ## build the manual in build/docs; fails on a stale reference, a broken link or a page outside mkdocs.yml
+	$(PY) .ci/reference_pages.py --check
 	$(PY) -m mkdocs build --strict
 
 # In an environment of its own, since PYTHON chooses the version that the wheel is for.

@@ -6,9 +6,7 @@ theme:
   name: mkdocs
   highlightjs: false  # it would be loaded from another host
 extra_css: [manual.css]
-markdown_extensions: [attr_list]  # for the anchors of the Python API
 hooks:
-  - .ci/reference_pages.py
   - .ci/mkdocs_hooks.py
 validation:
   omitted_files: warn

@@ -1,4 +1,10 @@
-"""Hook of MkDocs that fills `api.md` from the docstrings, and `commands.md` from the parsers.
+"""Write `docs/api.md` from the docstrings, and `docs/commands.md` from the parsers.
+
+    reference_pages.py            replace the generated part of both pages
+    reference_pages.py --check    change nothing, and fail if a page is stale
+
+The pages are committed, so their Markdown must work both on GitHub and in MkDocs. They use lists
+instead of tables, because the two disagree on how a `|` is written in a cell.
 
 The API is parsed by the code that lists the public names of a release, so both have the same names.
 mkdocstrings would miss constants that are assigned together, and the constructor of a `Record`.
@@ -7,40 +13,32 @@ mkdocstrings would miss constants that are assigned together, and the constructo
 from __future__ import annotations
 
 import ast
-import logging
 import re
 import sys
-from argparse import SUPPRESS, Action, ArgumentParser, _AppendAction
-from collections.abc import Iterator
+from argparse import SUPPRESS, Action, ArgumentParser, HelpFormatter, _AppendAction
+from collections.abc import Iterable, Iterator
 from inspect import cleandoc
 from pathlib import Path
-
-from mkdocs.structure.pages import Page
 
 from engine_cmd import main as program
 from engine_cmd.command_tree import Command, CommandTree, with_modes
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests"))
-from public_api import generate as public_api
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.append(str(ROOT / "tests"))
 
-log = logging.getLogger("mkdocs.reference_pages")
+from public_api import generate as public_api  # noqa: E402
+
 Function = public_api.Function
 SIGNATURE_COLUMNS = 88
-
-
-def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Append the generated text to the written introduction."""
-    if page.file.src_uri == "api.md":
-        return "\n\n".join([markdown, *ApiPage().blocks()])
-    if page.file.src_uri == "commands.md":
-        return "\n\n".join([markdown, *command_blocks()])
-    return markdown
+MARKER = "<!-- `make references` writes the rest of this page: edit the source instead. -->"
+undescribed: list[str] = []
+"""The public names and flags that were found to have no docstring or help text."""
 
 
 def required_prose(subject: str, text: str) -> str:
-    """Return `prose`; without a text, log a warning, which fails `make docs`."""
+    """Return `prose(text)`. If the text is empty, add the subject to `undescribed`."""
     if not text:
-        log.warning("%s has no description: add a docstring or a help text.", subject)
+        undescribed.append(subject)
     return prose(text)
 
 
@@ -50,21 +48,30 @@ def prose(text: str) -> str:
     def convert(found: re.Match[str]) -> str:
         if page := found["page"]:
             return f"[{page}]({page})"
-        return found["code"] or f"&#{ord(found[0])};"
+        if found["code"]:
+            return found["code"]
+        return "&lt;" if found[0] == "<" else f"\\{found[0]}"
 
     page = r"`?docs/(?P<page>[\w/-]+\.md(#[\w-]+)?)`?"
-    code = r"(?P<code>(?<=\n\n)( {4}.*\n?)+|```[^`]+```|`[^`]+`|^ *\* |(?<!\S)\*\w[\w ]*\*)"
-    return re.sub(f"(?m){page}|{code}|[<*|[]", convert, text.replace("::\n", ":\n"))
+    code = r"(?P<code>(?<=\n\n)( {4}.*\n?)+|```[^`]+```|`[^`]+`|^ *\* |(?<!\S)\*+\w[\w ]*\*+)"
+    special = r"[<*\\]|\[(?=[^\]]*\][(\[])|(?<!\w)_"
+    return re.sub(f"(?m){page}|{code}|{special}", convert, text.replace("::\n", ":\n"))
 
 
 def code_block(text: str) -> str:
     return f"```\n{text.rstrip()}\n```"
 
 
-def table(subject: str, rows: list[tuple[str, str]]) -> str:
-    """Return a table of names and their descriptions, or "" if there are none."""
-    lines = [f"| {name} | {' '.join(text.split())} |" for name, text in rows]
-    return "\n".join([f"| {subject} | description |", "|---|---|", *lines]) if rows else ""
+def described_list(items: Iterable[tuple[str, str]]) -> str:
+    """Return a list with a line for each pair of a name and its description, which may be ""."""
+    lines = [f"* {name}: {' '.join(text.split())}" if text else f"* {name}" for name, text in items]
+    return "\n".join(lines)
+
+
+def link(text: str, heading: str) -> str:
+    """Return a link to a heading on the same page."""
+    anchor = re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-")
+    return f"[{text}](#{anchor})"
 
 
 # --- Python API ----------------------------------------------------------------------------------
@@ -83,9 +90,13 @@ def signature(name: str, node: Function) -> str:
         return f"{show(arg)} = {show(defaults[arg])}" if defaults.get(arg) else show(arg)
 
     words = [parameter(arg) for arg in positional if show(arg) not in ("self", "cls")]
-    words += [f"*{show(args.vararg)}"] if args.vararg else ["*"] * bool(args.kwonlyargs)
+    if args.vararg:
+        words.append(f"*{show(args.vararg)}")
+    elif args.kwonlyargs:
+        words.append("*")
     words += map(parameter, args.kwonlyargs)
-    words += [f"**{show(args.kwarg)}"] if args.kwarg else []
+    if args.kwarg:
+        words.append(f"**{show(args.kwarg)}")
     name = f"async {name}" if isinstance(node, ast.AsyncFunctionDef) else name
     return call(name, words, "" if node.name == "__init__" else f" -> {show(node.returns)}")
 
@@ -100,8 +111,8 @@ def call(name: str, parameters: list[str], result: str = "") -> str:
 def docstring(node: ast.AST, scope: ast.AST) -> str:
     """Return the docstring of a definition in a module or class.
 
-    That of a variable follows its assignment, or is the argument of its descriptor. Constants of a
-    module on consecutive lines share one.
+    The docstring of a variable follows its assignment, or is the argument of its descriptor.
+    Constants of a module on consecutive lines share one docstring.
     """
     match node:
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
@@ -127,8 +138,14 @@ def variable(name: str, node: ast.AST) -> str:
     return name
 
 
+def heading_of(module: str, name: str, node: ast.AST) -> str:
+    """Return the heading of a class or function. Anchors ignore case, so the word `class` keeps
+    `Count` apart from `count`."""
+    return f"class {module}.{name}" if isinstance(node, ast.ClassDef) else f"{module}.{name}"
+
+
 class ApiPage:
-    """The Markdown of all public names. The anchor of each is its full name."""
+    """The Markdown of all public names, by module."""
 
     def __init__(self) -> None:
         self._release = release = public_api.read_working_tree()
@@ -136,36 +153,42 @@ class ApiPage:
             module: {name: release.definition(module, name) for name in sorted(names)}
             for module, names in release.declared().items()
         }
-        self._anchors = {
-            node: f"{module}.{name}"
+        self._headings = {
+            node: heading_of(module, name, node)
             for module, definitions in self._modules.items()
             for name, (_, node) in definitions.items()
         }
 
     def blocks(self) -> Iterator[str]:
-        for module, definitions in self._modules.items():
-            sections, links, constants = [], [], {}
-            for name, (home, node) in definitions.items():
-                anchor = f"{module}.{name}"
-                text = required_prose(anchor, docstring(node, self._release.modules[home]))
-                if not isinstance(node, Function | ast.ClassDef):
-                    cell = f"`{variable(name, node)}`{{#{anchor}}}"
-                    constants.setdefault(text, []).append(cell)
-                    continue
-                links.append(f"[{name}](#{anchor})")
-                sections.append(f"### {name} {{#{anchor}}}")
-                if isinstance(node, Function):
-                    sections += code_block(signature(name, node)), text
-                else:
-                    sections += self._class(anchor, self._release.lineage(home, node), text)
-            yield from (f"## {module} {{#{module}}}", ", ".join(links) * (len(links) > 1))
-            yield from sections
-            if constants:
-                yield "### Constants and types"
-                yield table("name", [(", ".join(names), text) for text, names in constants.items()])
+        yield described_list((link(module, module), "") for module in self._modules)
+        for module in self._modules:
+            yield from self._module(module)
 
-    def _class(self, anchor: str, lineage: list[ast.ClassDef], text: str) -> Iterator[str]:
-        """Describe the last class of a lineage. Members of a public base are links to that."""
+    def _module(self, module: str) -> Iterator[str]:
+        sections, links, constants = [], [], {}
+        for name, (home, node) in self._modules[module].items():
+            text = required_prose(f"{module}.{name}", docstring(node, self._release.modules[home]))
+            if not isinstance(node, Function | ast.ClassDef):
+                constants.setdefault(text, []).append(f"`{variable(name, node)}`")
+                continue
+            heading = heading_of(module, name, node)
+            links.append(link(name, heading))
+            sections.append(f"### {heading}")
+            if isinstance(node, Function):
+                sections += code_block(signature(name, node)), text
+            else:
+                sections += self._class(f"{module}.{name}", self._release.lineage(home, node), text)
+        yield f"## {module}"
+        if len(links) > 1:
+            yield ", ".join(links)
+        yield from sections
+        if constants:
+            yield f"### Constants and types of {module}"
+            yield described_list((", ".join(names), text) for text, names in constants.items())
+
+    def _class(self, full_name: str, lineage: list[ast.ClassDef], text: str) -> Iterator[str]:
+        """Describe the last class of `lineage`, which lists its base classes before it. Members
+        that it inherits from a public class are only named, with a link to that class."""
         *bases, cls = lineage
         members = public_api.members(lineage)
         if public_api.is_record(cls):
@@ -175,36 +198,32 @@ class ApiPage:
             yield code_block(signature(cls.name, constructor))
             text += "\n\n" + prose(docstring(constructor, cls))
         yield text
-        public = [base for base in reversed(bases) if base in self._anchors]
+        public = [base for base in reversed(bases) if base in self._headings]
         inherited: dict[ast.ClassDef, list[str]] = {base: [] for base in public}
         of_base = {base: public_api.members(lineage[: lineage.index(base) + 1]) for base in public}
         own = [(one, public_api.members([one])) for one in reversed(lineage)]
-        described, plain, methods = [], [], []
+        attributes, sections = [], []
         for name, node in members.items():
             if name.startswith("_"):
                 continue
-            label = f"{{#{anchor}.{name}}}"
             texts = (docstring(found[name], one) for one, found in own if name in found)
             text = next(filter(None, texts), "")
             if owners := [base for base in public if of_base[base].get(name) is node]:
-                target = self._anchors[owners[-1]]
-                inherited[owners[-1]].append(f"[{name}](#{target}.{name}){label}")
+                inherited[owners[-1]].append(f"`{name}`")
             elif isinstance(node, Function):
-                methods += f"#### {cls.name}.{name} {label}", code_block(signature(name, node))
-                methods.append(required_prose(f"{anchor}.{name}", text))
-            elif "\n\n" in text:  # a cell of the table holds only one paragraph
-                methods += f"#### {cls.name}.{name} {label}", code_block(variable(name, node))
-                methods.append(prose(text))
-            elif text:
-                described.append((f"`{variable(name, node)}`{label}", prose(text)))
+                sections += f"#### {cls.name}.{name}", code_block(signature(name, node))
+                sections.append(required_prose(f"{full_name}.{name}", text))
+            elif "\n\n" in text:  # an item of the list holds only one paragraph
+                sections += f"#### {cls.name}.{name}", code_block(variable(name, node)), prose(text)
             else:
-                plain.append(f"`{variable(name, node)}`{label}")
+                attributes.append((f"`{variable(name, node)}`", prose(text)))
         for base, names in inherited.items():
             listed = f", from which it inherits {', '.join(names)}" if names else ""
-            yield f"It is a subclass of [{base.name}](#{self._anchors[base]}){listed}."
-        yield f"Attributes: {', '.join(plain)}." if plain else ""
-        yield table("attribute", described)
-        yield from methods
+            yield f"`{cls.name}` is a subclass of {link(base.name, self._headings[base])}{listed}."
+        if attributes:
+            yield "Attributes:"
+            yield described_list(attributes)
+        yield from sections
 
 
 # --- commands ------------------------------------------------------------------------------------
@@ -213,42 +232,102 @@ class ApiPage:
 def command_blocks(command: Command = ()) -> Iterator[str]:
     """Yield the Markdown of a command and of all commands below it."""
     subject = CommandTree(program.VERBS, program.dispatch).describe(command)
+    name = " ".join(["engine", *command])
     if command:
-        yield f"{'#' * (len(command) + 1)} engine {' '.join(command)}"
+        yield f"{'#' * (len(command) + 1)} {name}"
     if isinstance(subject, ArgumentParser):
         yield from parser_blocks(subject)
         for mode in with_modes(subject)[1:]:
             yield f"{'#' * (len(command) + 2)} {mode.prog}"
             yield from parser_blocks(mode)
         return
-    prefix = "-".join(["engine", *command])
-    yield table("command", [(f"[{v}](#{prefix}-{v})", prose(text)) for v, text in subject.items()])
+    yield described_list((link(verb, f"{name} {verb}"), prose(subject[verb])) for verb in subject)
     for verb in subject:
         yield from command_blocks((*command, verb))
 
 
 def parser_blocks(parser: ArgumentParser) -> Iterator[str]:
-    parser.color = False  # from Python 3.14 on, the usage has colors on a terminal
-    yield from help_paragraphs(parser.description)
-    yield code_block(parser.format_usage())
     shown = [one for one in parser._actions if one.help != SUPPRESS and one.dest != "help"]
-    yield table("argument", [flag_row(one) for one in shown if one.help or one.option_strings])
+    yield from help_paragraphs(parser.description)
+    yield code_block(usage(parser, shown))
+    yield described_list(flag_item(parser, one) for one in shown if one.help or one.option_strings)
     yield from help_paragraphs(parser.epilog)
+
+
+def usage(parser: ArgumentParser, actions: list[Action]) -> str:
+    """Return a command with its required and positional arguments. `format_usage` would repeat all
+    options, in a layout that depends on the terminal and on the version of Python."""
+    if parser.usage:
+        return "\n".join(map(str.strip, (parser.usage % {"prog": parser.prog}).splitlines()))
+    words = [parser.prog]
+    for action in actions:
+        if not action.option_strings:
+            words.append(HelpFormatter(parser.prog)._format_args(action, action.dest))
+    words += [spellings(one)[0] for one in actions if one.option_strings and one.required]
+    if any(one.option_strings and not one.required for one in actions):
+        words.append("[OPTION …]")
+    return " ".join(words)
 
 
 def help_paragraphs(text: str | None) -> Iterator[str]:
     """Yield the paragraphs of a help text; those with indented lines keep their layout."""
     for paragraph in (text or "").split("\n\n"):
-        yield code_block(paragraph) if re.search("(?m)^  ", paragraph) else prose(paragraph)
+        if re.search("(?m)^  |^usage: ", paragraph):
+            yield code_block(paragraph)
+        else:
+            yield prose(paragraph)
 
 
-def flag_row(action: Action) -> tuple[str, str]:
-    """Return a flag with its value, and its help with what only the parser knows."""
+def spellings(action: Action) -> list[str]:
+    """Return each name of a flag with its value, such as `--out FILE`, or a positional argument."""
     value = "" if action.nargs == 0 else action.metavar or action.dest.upper()
-    names = [f"{flag} {value}".strip() for flag in action.option_strings or [""]]
-    text = required_prose(names[0], (action.help or "") % vars(action))
+    return [f"{flag} {value}".strip() for flag in action.option_strings or [""]]
+
+
+def flag_item(parser: ArgumentParser, action: Action) -> tuple[str, str]:
+    """Return the names of a flag and its help. Add the choices, whether the flag may be repeated,
+    and the flags that it excludes, unless the help has them."""
+    names = spellings(action)
+    text = required_prose(f"{parser.prog} {names[0]}", (action.help or "") % vars(action))
     if any(str(choice) not in text for choice in action.choices or ()):
         text += "; one of " + ", ".join(f"`{choice}`" for choice in action.choices)
     if isinstance(action, _AppendAction) and "repeat" not in text:
         text += "; repeatable"
+    excluded = [
+        f"`{other.option_strings[0]}`"
+        for group in parser._mutually_exclusive_groups
+        if action in group._group_actions
+        for other in group._group_actions
+        if other is not action and other.option_strings and other.help != SUPPRESS
+        if other.option_strings[0] not in text
+    ]
+    if excluded:
+        text += "; not with " + " or ".join(excluded)
     return ", ".join(f"`{name}`" for name in names), text
+
+
+# --- pages ---------------------------------------------------------------------------------------
+
+
+def main(only_check: bool) -> int:
+    errors = []
+    for name, blocks in (("api.md", ApiPage().blocks()), ("commands.md", command_blocks())):
+        page = ROOT / "docs" / name
+        old = page.read_text("utf-8")
+        introduction = old.partition(MARKER)[0].strip()
+        parts = [introduction, MARKER, *(block.strip("\n") for block in blocks)]
+        new = "\n\n".join(filter(None, parts)) + "\n"
+        if not only_check:
+            page.write_text(new, "utf-8")
+        elif new != old:
+            errors.append(f"docs/{name} is stale: run `make references`, and commit the page.")
+    errors += [f"{one} has no description: add a docstring or a help text." for one in undescribed]
+    for error in errors:
+        print(error, file=sys.stderr)
+    return 1 if errors else 0
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] not in ([], ["--check"]):
+        sys.exit(__doc__)
+    sys.exit(main(only_check=sys.argv[1:] == ["--check"]))

@@ -1,7 +1,8 @@
-"""The tutorial runs as it is printed, and the built manual has all public names and flags."""
+"""The tutorial runs as it is printed, and the references have all public names and flags."""
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import sys
@@ -12,7 +13,7 @@ import pytest
 from code_rules import ROOT
 from documented_examples import all_match, run_page
 from public_api.generate import read_working_tree
-from support import CommandResult, engine, import_or_skip, run
+from support import engine, import_or_skip, run
 
 from engine_cmd import main as program
 from engine_cmd.command_tree import Command, CommandTree, with_modes
@@ -51,53 +52,45 @@ def parser_flags(tree: CommandTree, command: Command = ()) -> set[tuple[str, str
     }
 
 
-def build_manual(root: Path, site: Path) -> CommandResult:
-    """Build the manual as `make docs` does, which fails if a name or a flag has no description."""
-    return run([sys.executable, "-P", "-m", "mkdocs", "build", "-s", "-d", str(site)], cwd=root)
+def test_each_flag_has_an_item_under_its_command() -> None:
+    items = set()
+    for section in re.split(r"(?m)^#+ engine ", (ROOT / "docs/commands.md").read_text())[1:]:
+        names = " ".join(re.findall(r"(?m)^\* (`.*?`): ", section))
+        items |= {(section.partition("\n")[0], flag) for flag in re.findall(r"--[\w-]+", names)}
+    assert {("kv put", "--ttl"), ("chaos CLASS", "--calls"), ("chaos --server", "--only")} <= items
+    assert items == parser_flags(CommandTree(program.VERBS, program.dispatch))
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if not (ROOT / "mkdocs.yml").exists():
-        pytest.skip("an sdist has no mkdocs.yml")
-    import_or_skip("mkdocs", "docs")
-    folder = tmp_path_factory.mktemp("site")
-    ran = build_manual(ROOT, folder)
-    assert ran.code == 0, ran.err
-    return folder
-
-
-def test_each_flag_has_a_row_under_its_command(site: Path) -> None:
-    rows = set()
-    for section in re.split(r"<h\d [^>]*>engine ", (site / "commands.html").read_text())[1:]:
-        first_cells = " ".join(re.findall(r"<tr>\s*<td>(.*)</td>", section))
-        rows |= {(section.partition("<")[0], flag) for flag in re.findall(r"--[\w-]+", first_cells)}
-    assert {("kv put", "--ttl"), ("chaos CLASS", "--calls"), ("chaos --server", "--only")} <= rows
-    assert rows == parser_flags(CommandTree(program.VERBS, program.dispatch))
-
-
-def test_each_public_name_is_on_the_api_page(site: Path) -> None:
-    page = (site / "api.html").read_text()
-    names = {entry.replace(":", ".").partition("(")[0] for entry in read_working_tree().entries()}
+def test_each_public_name_is_on_the_api_page() -> None:
+    page = (ROOT / "docs/api.md").read_text()
+    names = {entry.partition("(")[0] for entry in read_working_tree().entries()}
     assert names >= {
-        "engine.kv.client.Store.delete_range",
-        "engine.kv.client.Store.run_all",
-        "engine.kv.client.KeyValue.version",  # a field
-        "engine.kv.locks.fenced.Election.check_held",  # inherited
-        "engine.mapreduce.count",  # imported lazily, and not in `__all__`
+        "engine.kv.client:Store.delete_range",
+        "engine.kv.client:Store.run_all",
+        "engine.kv.client:KeyValue.version",  # a field
+        "engine.kv.locks.fenced:Election.check_held",  # inherited
+        "engine.mapreduce:count",  # imported lazily, and not in `__all__`
     }
-    assert not names - set(re.findall(r' id="([^"]+)"', page))
-    assert "get(key: Text, *, local: bool = False) -&gt; PreparedRequest" in page
-    assert "Build a read of a key." in page
+    shown = set(re.findall(r"(?m)^## (\S+)", page))
+    for section in re.split(r"(?m)^### ", page)[1:]:
+        heading = section.partition("\n")[0]
+        if heading.startswith("Constants"):
+            prefix = f"{heading.split()[-1]}:"
+        else:
+            module, _, name = heading.split()[-1].rpartition(".")
+            shown.add(f"{module}:{name}")
+            prefix = f"{module}:{name}."
+        shown |= {prefix + name for name in re.findall(r"(?m)(?:`|^#### \w+\.)(\w+)", section)}
+    assert not names - shown
+    assert "get(key: Text, *, local: bool = False) -> PreparedRequest" in page
 
 
-@pytest.mark.usefixtures("site")
-def test_name_without_docstring_fails_the_build(tmp_path: Path) -> None:
+def test_stale_page_and_name_without_docstring_fail_the_check(tmp_path: Path) -> None:
     for folder in (".ci", "tests/public_api"):
         shutil.copytree(ROOT / folder, tmp_path / folder, symlinks=True)
     files = {
-        "mkdocs.yml": "site_name: x\nhooks: [.ci/reference_pages.py]",
-        "docs/api.md": "",
+        "docs/api.md": "# Written by hand",
+        "docs/commands.md": (ROOT / "docs/commands.md").read_text(),
         "docs/reference.md": "\n## Python modules\n| `engine.x` |",
         "engine/x.py": '__all__ = ["A", "B", "C"]\nA = 1\n\nB = 2\n"Described."\n'
         'class Base:\n def f(self) -> None: ...\nclass C(Base):\n "Described."',
@@ -105,8 +98,26 @@ def test_name_without_docstring_fails_the_build(tmp_path: Path) -> None:
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
-    ran = build_manual(tmp_path, tmp_path / "site")
+    command = [sys.executable, str(tmp_path / ".ci/reference_pages.py")]
+    ran = run(command, env=os.environ | {"COLUMNS": "40"})
     assert (ran.code, re.findall(r"engine\.x\.(\S+) has no desc", ran.err)) == (1, ["A", "C.f"])
+    assert (tmp_path / "docs/api.md").read_text().startswith("# Written by hand\n\n<!--")
+    (tmp_path / "engine/x.py").write_text('__all__ = ["B"]\nB = 2\n"Changed."')
+    ran = run([*command, "--check"])
+    assert (ran.code, re.findall(r"(\S+) is stale", ran.err)) == (1, ["docs/api.md"])
+    assert (tmp_path / "docs/commands.md").read_text() == files["docs/commands.md"]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the folder of the manual, built as by `make docs`."""
+    if not (ROOT / "mkdocs.yml").exists():
+        pytest.skip("an sdist has no mkdocs.yml")
+    import_or_skip("mkdocs", "docs")
+    folder = tmp_path_factory.mktemp("site")
+    ran = run([sys.executable, "-P", "-m", "mkdocs", "build", "-s", "-d", str(folder)], cwd=ROOT)
+    assert ran.code == 0, ran.err
+    return folder
 
 
 def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
