@@ -11,7 +11,7 @@ import os
 import random
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from engine import __version__
 from engine.errors import EngineError
@@ -43,7 +43,10 @@ from engine.storage.snapshots import SnapshotStore
 from engine.wire.endpoint import Listener
 
 if TYPE_CHECKING:
+    from engine.raft.snapshots import SnapshotMetadata
     from engine.replica.event_trace import Trace
+    from engine.storage.entries import RecoveredLog
+    from engine.storage.wal import WriteAheadLog
 
 REPLICATION_DELAY: Nanos = 10 * MILLISECOND
 """Time for which the leader holds back entries for followers that it does not need for a quorum;
@@ -80,58 +83,30 @@ def serve(
     member_dir = MemberDirectory(config.folder)
     listeners: list[ClientListener] = []
     environment: DurableEnvironment | None = None
-    trace: Trace | None = None
     reporters = ExitStack()
     try:
         reports = reporters.enter_context(reporting(config, "loading"))
         log = open_log(member_dir, config)
         snapshots = SnapshotStore(member_dir.log, GROUP)
-        request_handler = request_handler or CommandLogHandler()
+        handler = request_handler or CommandLogHandler()
         # A large snapshot takes seconds, so it is read before peers can connect.
-        recovered, retained, state = recover(GROUP, log, snapshots, request_handler.read_snapshot)
-        check_members(member_dir, recovered)
-        snapshots.remove_leftovers(retained[0].last if retained else 0)
-        member, incarnation = member_dir.member, new_incarnation()
-        settings = RaftConfig(member, GROUP, config.timeouts, replication_delay=REPLICATION_DELAY)
-        settings = settings._replace(
-            snapshots_kept=config.snapshots_kept,
-            idle_heartbeat=IDLE_HEARTBEAT if config.timeouts == LAN_TIMEOUTS else 0,
-        )
-        rng = random.Random(incarnation ^ member)
-        raft = _node_class(config)(settings, recovered, retained, rng)
+        recovered, retained, state = _recover_data(member_dir, log, snapshots, handler)
+        incarnation = new_incarnation()
+        raft = _create_node(config, member_dir.member, incarnation, recovered, retained)
+
         addresses = {"health": reports.probe_address} if reports.probe_address else {}
-        for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
-            endpoint = _open_listener(name, member_dir, config, request_handler.bulk_kinds)
-            listeners.append(endpoint)
-            addresses[name] = advertised or endpoint.address
+        addresses |= _open_endpoints(config, member_dir, handler.bulk_kinds, listeners)
         gateway = gateway_factory() if gateway_factory is not None else None
         if gateway is not None:
             listeners.append(gateway)
-        environment = DurableEnvironment(
-            log,
-            member_dir.log,
-            lambda work: replica.work(work),
-            *listeners,
-            role="replica",
-            incarnation=incarnation,
-            token=config.token,
-            via=config.via,
-            spin=BUSY_POLL_US,
+            addresses["redis"] = gateway.address
+        environment = _create_environment(
+            config, member_dir, log, lambda work: replica.work(work), listeners, incarnation
         )
-        environment.wait_max = IDLE_HEARTBEAT + IDLE_HEARTBEAT // 4
-        replica = ReplicaProcess(raft, environment, snapshots, request_handler, config.limits)
-        replica.clients = addresses["clients"]
-        replica.member_dir, replica.reserved_level = member_dir, member_dir.version
-        former = member_dir.former_member
-        replica.address_handler = AddressHandler(replica, config, addresses["peers"], former)
-        if gateway is not None:
-            replica.gateway, addresses["redis"] = gateway, gateway.address
-            gateway.attach(replica)
-        if config.trace:
-            from engine.replica import event_trace
 
-            trace = event_trace.Trace(config.trace)
-            event_trace.attach_trace(replica, trace)
+        replica = ReplicaProcess(raft, environment, snapshots, handler, config.limits)
+        _attach_parts(replica, config, member_dir, addresses, gateway)
+        trace = _start_trace(replica, config.trace) if config.trace else None
         replica.restore_newest_snapshot(state)
         log_findings(log.findings)
         replica.monitor(reports.health)
@@ -148,6 +123,114 @@ def serve(
                 listener.close()
         member_dir.close()
         reporters.close()
+
+
+def _recover_data(
+    member_dir: MemberDirectory,
+    log: WriteAheadLog,
+    snapshots: SnapshotStore,
+    handler: RequestHandler,
+) -> tuple[RecoveredLog, list[SnapshotMetadata], object]:
+    """Recover the member's log and its newest snapshot, and delete unfinished snapshots.
+
+    Return the log, a list with that snapshot (empty if there is none), and the state that `handler`
+    has read from it. Raises RefusedError if entries are lost that no other member can supply.
+    """
+    recovered, retained, state = recover(GROUP, log, snapshots, handler.read_snapshot)
+    check_members(member_dir, recovered)
+    snapshots.remove_leftovers(retained[0].last if retained else 0)
+    return recovered, retained, state
+
+
+def _create_node(
+    config: ReplicaConfig,
+    member: int,
+    incarnation: int,
+    recovered: RecoveredLog,
+    retained: list[SnapshotMetadata],
+) -> ValidatingRaft:
+    """Create the Raft node of `member` from its recovered log and snapshots. `incarnation`, which
+    differs at each start, seeds its random election timeouts."""
+    settings = RaftConfig(
+        member,
+        GROUP,
+        config.timeouts,
+        replication_delay=REPLICATION_DELAY,
+        snapshots_kept=config.snapshots_kept,
+        idle_heartbeat=IDLE_HEARTBEAT if config.timeouts == LAN_TIMEOUTS else 0,
+    )
+    return _node_class(config)(settings, recovered, retained, random.Random(incarnation ^ member))
+
+
+def _open_endpoints(
+    config: ReplicaConfig,
+    member_dir: MemberDirectory,
+    bulk_kinds: tuple[int, ...],
+    listeners: list[ClientListener],
+) -> dict[str, str]:
+    """Listen for peers, clients and administrators, and return the three addresses to announce.
+
+    Each socket is appended to `listeners` as soon as it is open, so that the caller can close it if
+    a later one fails.
+    """
+    addresses = {}
+    for name, advertised in zip(ENDPOINTS, config.advertised, strict=True):
+        listener = _open_listener(name, member_dir, config, bulk_kinds)
+        listeners.append(listener)
+        addresses[name] = advertised or listener.address
+    return addresses
+
+
+def _create_environment(
+    config: ReplicaConfig,
+    member_dir: MemberDirectory,
+    log: WriteAheadLog,
+    run_job: Callable[[Any], object],
+    listeners: list[ClientListener],
+    incarnation: int,
+) -> DurableEnvironment:
+    """Create the object that does the replica's disk and network I/O. It calls `run_job` on its
+    background thread, and closes `log` and `listeners` when it is closed."""
+    environment = DurableEnvironment(
+        log,
+        member_dir.log,
+        run_job,
+        *listeners,
+        role="replica",
+        incarnation=incarnation,
+        token=config.token,
+        via=config.via,
+        spin=BUSY_POLL_US,
+    )
+    environment.wait_max = IDLE_HEARTBEAT + IDLE_HEARTBEAT // 4
+    return environment
+
+
+def _attach_parts(
+    replica: ReplicaProcess,
+    config: ReplicaConfig,
+    member_dir: MemberDirectory,
+    addresses: dict[str, str],
+    gateway: Gateway | None,
+) -> None:
+    """Give a new replica its client address, its data directory, its `AddressHandler` and its
+    gateway, if it has one."""
+    replica.clients = addresses["clients"]
+    replica.member_dir, replica.reserved_level = member_dir, member_dir.version
+    former = member_dir.former_member
+    replica.address_handler = AddressHandler(replica, config, addresses["peers"], former)
+    if gateway is not None:
+        replica.gateway = gateway
+        gateway.attach(replica)
+
+
+def _start_trace(replica: ReplicaProcess, path: str) -> Trace:
+    """Record every step of the replica from now on, in the trace file at `path`."""
+    from engine.replica import event_trace
+
+    trace = event_trace.Trace(path)
+    event_trace.attach_trace(replica, trace)
+    return trace
 
 
 def _stop_error(folder: str, error: OSError) -> EngineError:
