@@ -51,11 +51,19 @@ _MOVES = {
     "simulation",
     ("engine.views", "engine.labs.views"): "client messages process view_service",
 }
-MOVED = {
-    f"{old}.{name.partition('=')[0]}": f"{new}.{name.rpartition('=')[2]}"
-    for (old, new), names in _MOVES.items()
-    for name in names.split()
-}
+
+
+def _moved_modules() -> dict[str, str]:
+    """Expand `_MOVES` into the new path of each moved module, by its old path."""
+    moved = {}
+    for (old_package, new_package), words in _MOVES.items():
+        for word in words.split():
+            old_name, _, new_name = word.partition("=")  # without "=", the module keeps its name
+            moved[f"{old_package}.{old_name}"] = f"{new_package}.{new_name or old_name}"
+    return moved
+
+
+MOVED = _moved_modules()
 """Modules that have another path today. The old one imports and runs the same module."""
 
 MODULES = {

@@ -43,8 +43,9 @@ LAYERS = (
     ("engine_cmd",),
     ("engine.__main__",),
 )
-"""Modules and packages from the lowest layer to the highest. A module imports from lower layers and
-from its own package in the same layer; the longest name that fits counts."""
+"""Modules and packages from the lowest layer to the highest. A module may import from lower layers,
+and from its own package in the same layer. It belongs to the longest entry that is a prefix of its
+name."""
 LEVEL = {name: level for level, names in enumerate(LAYERS) for name in names}
 
 UPWARD = {
@@ -70,12 +71,13 @@ CORES = (
     "engine.shards.group.mover",
     "engine.labs.views.view_service",
 )
-"""Protocol logic without I/O."""
+"""Modules with protocol logic. Neither they nor anything that they import may do I/O."""
 Edges = dict[str, set[str]]
 
 
-def placed(module: str) -> str:
-    """Return the longest prefix of a module that has a layer."""
+def layer_entry(module: str) -> str:
+    """Return the entry of `LAYERS` that a module belongs to: the longest one that is a prefix of
+    its name."""
     name = module
     while name not in LEVEL or (name == "engine" and module != "engine"):
         name, dot, _ = name.rpartition(".")
@@ -84,29 +86,37 @@ def placed(module: str) -> str:
 
 
 def package(module: str) -> str:
-    return ".".join(module.split(".")[: 1 if module.startswith("engine_cmd") else 2])
+    """Return the top-level package of a module, such as `engine.kv` or `engine_cmd`."""
+    if module.startswith("engine_cmd"):
+        return "engine_cmd"
+    return ".".join(module.split(".")[:2])
 
 
 def product() -> dict[str, Source]:
-    """Modules of the engine and its command line, by name."""
+    """Return the modules of the engine and its command line, by name."""
     files = parsed_sources("engine", "cmd")
     return {one.module: one for one in files if python_files("engine", "cmd")(one.path)}
 
 
 def graph(files: dict[str, Source], typing_too: bool = False) -> Edges:
-    """The project's modules that each module imports, inside functions too."""
+    """Return the project's modules that each module imports, also inside functions. Imports that
+    are only for type checking count if `typing_too` is set."""
     found: Edges = {}
     for module, source in files.items():
         found[module] = set()
         for _, target, names in imports(source, typing_too):
-            submodules = {f"{target}.{name}" for name in names} & files.keys()
-            rest = {target} & files.keys() if len(submodules) < max(len(names), 1) else set()
-            found[module] |= (submodules | rest) - {module}
+            imported = {f"{target}.{name}" for name in names} & files.keys()
+            # `from package import module` uses only the module, not the package itself.
+            has_only_submodules = bool(names) and len(imported) == len(names)
+            if target in files and not has_only_submodules:
+                imported.add(target)
+            found[module] |= imported - {module}
     return found
 
 
 def reachable(start: str, edges: Edges, left_out: tuple[str, ...] = ()) -> set[str]:
-    """Return `start` and all names to which edges lead from it, avoiding the given prefixes."""
+    """Return `start` and all names that can be reached from it along `edges`, without passing
+    through names that begin with a prefix in `left_out`."""
     seen, waiting = set[str](), [start]
     while waiting:
         name = waiting.pop()
@@ -121,9 +131,9 @@ def reachable(start: str, edges: Edges, left_out: tuple[str, ...] = ()) -> set[s
 
 def upward_imports(files: dict[str, Source]) -> Iterator[str]:
     for module, targets in graph(files, typing_too=True).items():
-        level = LEVEL[placed(module)]
+        level = LEVEL[layer_entry(module)]
         for target in targets:
-            theirs = LEVEL[placed(target)]
+            theirs = LEVEL[layer_entry(target)]
             allowed = theirs < level or (theirs == level and package(target) == package(module))
             if not allowed and (module, target) not in UPWARD:
                 yield f"{module} (layer {level}) imports {target} (layer {theirs})"
@@ -170,7 +180,7 @@ TESTING_PARTS = {
     "crash": {"chaos", "fault_report"},
     "kill_tests": {"chaos", "crash", "fault_report"},
 }
-"""The parts of `engine.testing`, and the others that each may import."""
+"""The subpackages and modules of `engine.testing`, each with the others that it may import."""
 
 
 def imports_between_testing_parts(files: dict[str, Source]) -> Iterator[str]:
@@ -225,7 +235,7 @@ def test_import_of_testing_is_found() -> None:
 
 
 def cycles(edges: Edges) -> list[list[str]]:
-    """Groups of modules that import each other."""
+    """Return the groups of modules that import each other, directly or indirectly."""
     reached = {module: reachable(module, edges) for module in edges}
     groups = {frozenset(one for one in reached[name] if name in reached[one]) for name in edges}
     return sorted(sorted(group) for group in groups if len(group) > 1)
@@ -236,7 +246,8 @@ def test_no_import_cycle() -> None:
 
 
 def test_types_of_an_owner_are_protocols() -> None:
-    """Outside of `engine.raft`, a part does not import its owner, not even for its type."""
+    """Outside `engine.raft`, there is no import cycle even for type checking. A helper object
+    describes its owner with a `Protocol` instead of importing the owner's class."""
     found = [
         cycle
         for cycle in cycles(graph(product(), typing_too=True))
@@ -273,8 +284,9 @@ def impurities(source: Source) -> Found:
 
 
 def impure_cores(files: dict[str, Source], cores: Iterable[str]) -> list[str]:
-    """Check the cores and all that they import. Kernels are compiled and left out, as is
-    `deprecation`, which uses `sys` only to find modules."""
+    """Return the lines that do I/O or are not deterministic, in the modules `cores` and all that
+    they import. The compiled kernels are not checked, nor is `deprecation`, which uses `sys` only
+    to find modules."""
     edges, left_out = graph(files), ("engine.kernels", "engine.deprecation")
     found = {core: sorted(reachable(core, edges, left_out)) for core in cores}
     impure = {name: [*impurities(files[name])] for name in set().union(*found.values())}
@@ -305,10 +317,8 @@ def test_impure_core_is_found(line: str) -> None:
 
 
 def redeclared_attributes(files: dict[str, Source]) -> list[str]:
-    """Attributes that a class and one of its bases both declare with a type.
-
-    Two parts of an object would then use one attribute for different things.
-    """
+    """Return the attributes that a class and one of its bases both declare with a type. The two
+    classes would then use one attribute for different things."""
     declared: defaultdict[str, set[str]] = defaultdict(set)
     bases: defaultdict[str, set[str]] = defaultdict(set)
     for source in files.values():
@@ -344,8 +354,9 @@ def test_redeclared_attribute_is_found() -> None:
 
 
 def repeated_classes(files: dict[str, Source]) -> list[str]:
-    """Public classes whose name is used twice in one top-level package; in engine.labs and
-    engine.testing, where each service and simulation has its own parts, in one folder."""
+    """Return the names that two public classes of the same top-level package share. In
+    `engine.labs` and `engine.testing`, names need only be unique within a folder, since each
+    service and simulation has its own set of classes."""
     places: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for module, source in files.items():
         folder = source.path.rpartition("/")[0]
