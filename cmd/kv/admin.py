@@ -316,8 +316,8 @@ def _group_hashes(endpoints: ClusterEndpoints, timeout: float | None) -> Report:
 
     hashes = comparable_hashes(endpoints, timeout)
     rows = {
-        number: checksum and {"revision": checksum.revision, "hash": f"{checksum.crc:08x}"}
-        for number, checksum in hashes.items()
+        number: None if one is None else {"revision": one.revision, "hash": f"{one.crc:08x}"}
+        for number, one in hashes.items()
     }
     by_revision: dict[int, list[int]] = {}
     for checksum in hashes.values():

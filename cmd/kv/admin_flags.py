@@ -70,6 +70,6 @@ def replica_json(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
     endpoint. Unknown ones are None."""
     return {
         "id": replica.id,
-        "member": replica.member or (status and status.member),
-        "client": replica.client or (status and status.clients),
+        "member": replica.member or (None if status is None else status.member),
+        "client": replica.client or (None if status is None else status.clients),
     }

@@ -100,7 +100,7 @@ def _stored_limit(text: str) -> int:
     if text == DEFAULT:
         return default
     size = size_in_bytes(text)
-    return size - (size == default)
+    return size - 1 if size == default else size
 
 
 def _set_quota(flags: Namespace, endpoints: ClusterEndpoints | None) -> None:
@@ -125,8 +125,11 @@ def _print_groups(flags: Namespace, store: Deployment) -> int:
     missing = ", ".join([str(group) for group, status in leaders.items() if status is None])
     error = ConnectionFailed(f"No leader in group {missing}.") if missing else None
     if flags.json:
-        rows = [{"group": n, "quota": one and quota_json(one)} for n, one in leaders.items()]
-        print_json({"groups": rows, "error": error and str(error)})
+        rows = [
+            {"group": group, "quota": None if status is None else quota_json(status)}
+            for group, status in leaders.items()
+        ]
+        print_json({"groups": rows, "error": str(error) if error else None})
         return error.exit_code if error else 0
     for group, status in leaders.items():
         print_lines(f"group {group}: {'no leader' if status is None else _describe(status)}")

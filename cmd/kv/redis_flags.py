@@ -57,7 +57,7 @@ def _shift_port(port: int, offset: int, owner: str) -> int:
 
     if port and port + offset > PORT_MAX:
         raise UsageError(f"There is no port {port + offset} for {owner}.")
-    return port and port + offset
+    return port + offset if port else 0
 
 
 def _announce_flags(listener: RedisListener, offset: int, owner: str) -> list[str]:
@@ -142,10 +142,13 @@ def parse_redis_listener(flags: Namespace) -> RedisListener | None:
     NotFoundError or RefusedError, also for files that cannot be read."""
     tls_flags = [f"--{name.replace('_', '-')}" for name in TLS_FLAGS if getattr(flags, name)]
     if flags.redis is None:
-        tls_flags += ["--redis-cluster"] * flags.redis_cluster
-        tls_flags += ["--redis-announce"] * (flags.redis_announce is not None)
-        if tls_flags:
-            raise UsageError(f"{tls_flags[0]} is only valid with --redis.")
+        misplaced = list(tls_flags)
+        if flags.redis_cluster:
+            misplaced.append("--redis-cluster")
+        if flags.redis_announce is not None:
+            misplaced.append("--redis-announce")
+        if misplaced:
+            raise UsageError(f"{misplaced[0]} is only valid with --redis.")
         return None
     if tls_flags and not (flags.redis_tls and flags.redis_tls_key):
         raise UsageError(

@@ -149,7 +149,7 @@ class ClusterFile(Record):
         endpoints = [replica.client for replica in self.replicas if replica.group != CONTROLLER]
         from engine.kv.sharding import ShardedEndpoints, StoreEndpoints
 
-        return (ShardedEndpoints if self.is_sharded else StoreEndpoints)(endpoints)
+        return ShardedEndpoints(endpoints) if self.is_sharded else StoreEndpoints(endpoints)
 
     def replicas_of(self, part: int | None) -> tuple[HostReplica, ...]:
         """Return the replicas of one group of a sharded store, or of its controller. For a store
@@ -179,7 +179,10 @@ class ClusterFile(Record):
 def parse_hosts(text: str, *, is_one_group: bool = True) -> list[HostAddress]:
     """Parse `HOST[:PORT],…`. Raises UsageError."""
     addresses = [parse_address(word.strip()) for word in text.split(",")]
-    (check_addresses if is_one_group else _check_ports)(addresses)
+    if is_one_group:
+        check_addresses(addresses)
+    else:
+        _check_ports(addresses)
     return addresses
 
 

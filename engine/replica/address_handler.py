@@ -92,7 +92,10 @@ class AddressHandler:
             tracker.on_found(link, message, now)
             while tracker.notices:
                 text, is_warning = tracker.notices.pop(0)
-                (log_warning if is_warning else log_info)(text)
+                if is_warning:
+                    log_warning(text)
+                else:
+                    log_info(text)
         elif (
             type(message) is GroupReplaced
             and message.to == raft.node_id

@@ -69,7 +69,10 @@ class AddressPublisher:
     def on_link_change(self, link: Link) -> None:
         """Reset the state of a connection that has opened or closed: a peer needs this replica's
         endpoint again, and a client loses its subscription."""
-        (self._informed if link.role == PEER else self._subscribers).discard(link)
+        if link.role == PEER:
+            self._informed.discard(link)
+        else:
+            self._subscribers.discard(link)
 
     def announce(self) -> None:
         """Send this replica's client endpoint to each member that may not know it yet."""

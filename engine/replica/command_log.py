@@ -57,7 +57,8 @@ def decode_commands(body: bytes) -> list[bytes]:
     count = command_count(body)
     at = 4 * (count + 1)
     commands = []
-    for size in struct.unpack_from(f"<{count}I", body, 4) if count else ():
+    sizes = struct.unpack_from(f"<{count}I", body, 4) if count else ()
+    for size in sizes:
         commands.append(body[at : at + size])
         at += size
     return commands if at == len(body) else []

@@ -29,5 +29,7 @@ class PatientRaft(ValidatingRaft):
         if self.leader != NO_NODE:
             return timeout
         short = self.rng.randint(LAN_TIMEOUTS.election_min, LAN_TIMEOUTS.election_max)
-        doublings = min(self.failed_campaigns, self.config.backoff_max) + self.disk_full
+        doublings = min(self.failed_campaigns, self.config.backoff_max)
+        if self.disk_full:  # a member with a full disk campaigns last
+            doublings += 1
         return min(timeout, short << doublings)

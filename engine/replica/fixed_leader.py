@@ -36,8 +36,10 @@ class FixedLeaderRaft(ValidatingRaft):
             if type(event) is TransferLeadership and event.target == self.node_id != self.leader:
                 is_fired = True
                 continue
-            if type(event) is LinkChanged:
-                (self._connected.add if event.up else self._connected.discard)(event.link)
+            if type(event) is LinkChanged and event.up:
+                self._connected.add(event.link)
+            elif type(event) is LinkChanged:
+                self._connected.discard(event.link)
             passed.append(event)
         super().step(now, passed)
         if is_fired and self.promotable() and self._awaited() != self.node_id:
@@ -69,4 +71,7 @@ class FixedLeaderRaft(ValidatingRaft):
 
     def random_election_timeout(self) -> Nanos:
         timeout = self.rng.randint(LAN_TIMEOUTS.election_min, LAN_TIMEOUTS.election_max)
-        return timeout << min(self.failed_campaigns, self.config.backoff_max) << self.disk_full
+        doublings = min(self.failed_campaigns, self.config.backoff_max)
+        if self.disk_full:  # a member with a full disk campaigns last
+            doublings += 1
+        return timeout << doublings

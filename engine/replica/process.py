@@ -254,7 +254,7 @@ def _run(
     raft, member = replica.raft, replica.raft.node_id
 
     def on_started() -> None:
-        probes = reports.probe_address and f", probes at http://{reports.probe_address}"
+        probes = f", probes at http://{reports.probe_address}" if reports.probe_address else ""
         log_info(
             f"started: member {member}, version {__version__}, pid {os.getpid()}, term "
             f"{raft.term}, log up to entry {raft.log.last}{probes}"

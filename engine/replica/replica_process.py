@@ -135,7 +135,9 @@ class ReplicaProcess(ReplicaServer):
         """Keep running until the gateway has finished its work, which takes a bounded time."""
         self._is_stopping = True
         self.health.report(False, "stopping")
-        for _ in self.gateway.wind_down(is_restart=is_restart) if self.gateway else ():
+        if self.gateway is None:
+            return
+        for _ in self.gateway.wind_down(is_restart=is_restart):
             check_at = monotonic_ns() + STOP_CHECK_INTERVAL
             while monotonic_ns() < check_at:
                 self.sockets.wait(earliest(self.run_once(), check_at))
@@ -160,7 +162,8 @@ class ReplicaProcess(ReplicaServer):
             self.sockets.keep_connected(peers)
             self._set_heartbeats()
         if raft.role is not self._role or raft.leader != self._leader:
-            self.elections_won += raft.role is not self._role and type(raft.role) is Leader
+            if raft.role is not self._role and type(raft.role) is Leader:
+                self.elections_won += 1
             self._role, self._leader = raft.role, raft.leader
             self.event_log.on_leader_change()
             self._set_heartbeats()

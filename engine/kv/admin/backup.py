@@ -164,12 +164,14 @@ def _is_intact(path: str) -> bool:
     """Return whether a file is a complete snapshot without damage. Raises OSError."""
     with closing(LocalFile(os.open(path, os.O_RDONLY | os.O_CLOEXEC))) as file:
         header = read_header(file, path, GROUP)
+        if header is None:
+            return False
         try:
-            for _ in read_file_chunks(file, header) if header is not None else ():
+            for _ in read_file_chunks(file, header):
                 pass
         except DamagedData:
             return False
-        return header is not None
+        return True
 
 
 def existing_file_error(path: str) -> RefusedError:

@@ -48,7 +48,7 @@ class StatusWarning(Record):
     def message(self) -> str:
         what, details, advice = self.problem
         group = "" if self.part is None else f" of {part_name(self.part)}"
-        details = details and f" ({details})"
+        details = f" ({details})" if details else ""
         return f"{what} on {replica_names(self.replicas)}{group}{details}: {advice}."
 
     def as_json(self) -> dict[str, object]:

@@ -296,7 +296,8 @@ class ClientCore:
         they were already queued then, and are not queued twice."""
         for request in frame.requests:
             if not request.done:
-                request.send_count -= not maybe_executed
+                if not maybe_executed:
+                    request.send_count -= 1
                 if not frame.stale:
                     self._unsent.append(request)
 
@@ -419,7 +420,8 @@ class ClientCore:
         asked_at = self._time_requested_at
         if asked_at is None or self.now >= asked_at + RETRY_AFTER:
             self._time_requested_at = self.now
-            for address in (server,) if asked_at is None else self.leader_cache.servers:
+            addresses = (server,) if asked_at is None else self.leader_cache.servers
+            for address in addresses:
                 self._send(address, self._time_request)
 
     def _hold_back_writes(self, requests: list[PendingRequest]) -> list[PendingRequest]:

@@ -68,7 +68,8 @@ class RangeDeletion:
             self._was_refused = answer[:2] == (commands.TOO_MANY, "range")
             count: int = 0 if self._was_refused else request.decode(answer, attempts)
             self.deleted += count
-            self.parts += count > 0
+            if count:
+                self.parts += 1
             return count
 
         return request._replace(decode=decode)

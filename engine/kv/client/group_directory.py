@@ -146,5 +146,6 @@ class GroupDirectory:
         """Find out which group serves a shard: send a `GetTime` for it to the replicas of every
         group except `current`. Only replicas of the serving group answer with the time."""
         for group in self.groups.values():
-            for server in () if group is current else group.servers:
-                self._send(server, GetTime(search_number(shard)))
+            if group is not current:
+                for server in group.servers:
+                    self._send(server, GetTime(search_number(shard)))

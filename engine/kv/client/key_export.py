@@ -91,7 +91,8 @@ class KeyExport:
                 if found is None or found.more:
                     found = store.run_steps(members.read_key(row.key, local=False))
                 is_same = isinstance(found, members.Content) and found.row == row
-                self.changed_containers += not is_same
+                if not is_same:
+                    self.changed_containers += 1
                 yield from self._current_records(found)
             elif not row.lease:
                 yield KeyRecord(row.key, row.value)

@@ -97,7 +97,9 @@ class KeyImport:
         _check_limit("value", value_bytes, "bytes", min(limits.value_bytes, room))
 
     def _check_rows(self, record: KeyRecord, rows: Rows) -> Rows:
-        size = max(map(len, rows), default=0) - len(BY_MEMBER) * (record.kind == "zset")
+        size = max(map(len, rows), default=0)
+        if record.kind == "zset":
+            size -= len(BY_MEMBER)  # the prefix of the row is not part of the member
         size = max(size, max(map(len, rows.values()), default=0))
         _check_limit("largest member", size, "bytes", self._limits.value_bytes)
         level = self._level(record.key)

@@ -101,7 +101,11 @@ def format_records(records: Iterable[KeyRecord]) -> bytes:
 
 
 def _container_lines(key: bytes, kind: str, rows: Rows, ttl: float, at: int) -> Iterator[str]:
-    expiry = {"expires_at_ms": at} if at else {"ttl": ttl} if ttl else {}
+    expiry: dict[str, float] = {}
+    if at:
+        expiry["expires_at_ms"] = at
+    elif ttl:
+        expiry["ttl"] = ttl
     parts = list(split_rows(rows.items()))
     for number, part in enumerate(parts, 1):
         fields = {"key": bytes_to_json(key), **members_to_json(kind, part), **expiry}
@@ -115,7 +119,9 @@ def parse_records(lines: Iterable[str], name: str) -> Iterator[tuple[int, KeyRec
     number, container = 0, None
     try:
         for number, line in enumerate(lines, 1):
-            for fields in _objects_of(line) if line and not line.isspace() else ():
+            if not line or line.isspace():
+                continue
+            for fields in _objects_of(line):
                 if container is None and not (isinstance(fields, dict) and "kind" in fields):
                     yield number, _parse_record(fields)
                     continue

@@ -30,7 +30,8 @@ def put_requests(pairs: Pairs, lease: int) -> Iterator[PreparedRequest]:
     lease, expected = commands.as_lease(lease), "a dict or (key, value) pairs"
     if not isinstance(pairs, Iterable):
         raise invalid_argument("pairs", expected, pairs)
-    for pair in pairs.items() if isinstance(pairs, Mapping) else pairs:
+    items = pairs.items() if isinstance(pairs, Mapping) else pairs
+    for pair in items:
         if not isinstance(pair, tuple | list) or len(pair) != 2:
             raise invalid_argument("pairs", expected, pair)
         yield operations.put(pair[0], pair[1], lease)
@@ -86,7 +87,8 @@ class Batches:
         for request, (answer, attempts) in zip(self._batch, answers, strict=True):
             try:
                 self.results.append(request.decode(answer, attempts))
-                self.written += request.mode == WRITE
+                if request.mode == WRITE:
+                    self.written += 1
             except EngineError as error:
                 self.results.append(error)
                 key = request.command[1][:40].decode("utf-8", "backslashreplace")

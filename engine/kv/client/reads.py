@@ -110,7 +110,8 @@ class RangeCursor:
         """Move past a page that was read."""
         self.done = not page.more or len(page.found) == self._limit
         if not self.done:
-            self._limit = self._limit and self._limit - len(page.found)
+            if self._limit:
+                self._limit -= len(page.found)
             self._continue_after(page.found[-1].key)
 
     def _continue_after(self, key: bytes) -> None:

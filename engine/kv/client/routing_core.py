@@ -194,7 +194,10 @@ class RoutingCore:
         self.contacted = self.plain.contacted
         self._rng = rng
         plain = self.plain
-        connected = (plain if isinstance(plain, WaitingCore) else plain.leader_cache).connected
+        if isinstance(plain, WaitingCore):
+            connected = plain.connected
+        else:
+            connected = plain.leader_cache.connected
         self._directory = GroupDirectory(servers, connected, self.contacted, store or KnownStore())
         self._first_groups: dict[Link, Groups] = {}
         """`Groups` responses that arrived before the first shard configuration, by connection. One

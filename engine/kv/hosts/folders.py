@@ -85,7 +85,8 @@ def create_cluster(
         replica, pair = new_replica(len(replicas) + 1, free_address(address, replicas))
         replicas.append(replica := replica._replace(group=part))
         hosts[address][replica] = pair
-    path, next_group = os.path.join(folder, CLUSTER_FILE), group_count and group_count + 1
+    path = os.path.join(folder, CLUSTER_FILE)
+    next_group = group_count + 1 if group_count else 0
     cluster = ClusterFile(path, tuple(replicas), len(replicas) + 1, next_group)
     pairs = {role: keyring.new_key_pair() for role in (ADMIN, *APPLICATION_ROLES)}
     users = [keyring.Allowed(role, public, role) for role, (public, _) in pairs.items()]
@@ -186,7 +187,10 @@ def _remove_new_folder(folder: str) -> None:
         return
     for name in set(os.listdir(folder)) - {LOST_AND_FOUND}:
         path = os.path.join(folder, name)
-        (remove_tree if os.path.isdir(path) else os.unlink)(path)
+        if os.path.isdir(path):
+            remove_tree(path)
+        else:
+            os.unlink(path)
 
 
 @contextmanager

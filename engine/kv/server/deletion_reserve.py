@@ -143,8 +143,10 @@ def _split(frames: Frames) -> tuple[Frames, Frames]:
     others: Frames = []
     for link, frame in frames:
         requests = write_requests(frame)
-        only_deletes = requests and all(_is_deletion(request[2:]) for request in requests)
-        (deletions if only_deletes else others).append((link, frame))
+        if requests and all(_is_deletion(request[2:]) for request in requests):
+            deletions.append((link, frame))
+        else:
+            others.append((link, frame))
     return deletions, others
 
 

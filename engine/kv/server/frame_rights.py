@@ -133,8 +133,11 @@ def _newer_operation_answer(request: object) -> commands.Answer:
 def _op_codes(command: object, *, is_in_txn: bool = False) -> Iterator[int]:
     """Yield the op code of a command and, for a transaction, the op codes in both branches.
     Malformed parts are skipped."""
-    if type(command) is tuple and command and type(command[0]) is int:
-        yield command[0]
-        for branch in command[2:4] if command[0] == commands.TXN and not is_in_txn else ():
-            for operation in branch if type(branch) is tuple else ():
-                yield from _op_codes(operation, is_in_txn=True)
+    if type(command) is not tuple or not command or type(command[0]) is not int:
+        return
+    yield command[0]
+    if command[0] == commands.TXN and not is_in_txn:
+        for branch in command[2:4]:
+            if type(branch) is tuple:
+                for operation in branch:
+                    yield from _op_codes(operation, is_in_txn=True)

@@ -236,7 +236,8 @@ def format_key(key: bytes, cut: bool) -> str:
     truncated, and "…" is appended."""
     decoder = getincrementaldecoder("utf-8")("backslashreplace")
     text = decoder.decode(key.replace(b"\\", b"\\\\"), final=not cut)
-    return "".join(map(_escape, text)) + "…" * cut
+    escaped = "".join(map(_escape, text))
+    return f"{escaped}…" if cut else escaped
 
 
 def _escape(character: str) -> str:

@@ -312,7 +312,9 @@ class Watchers:
     def _recover_missed(self, client: ClientWatches) -> None:
         """Move the watches of a client that were left behind in a replaced index to the queue of
         watches that have to catch up."""
-        for watch in client.watches.values() if client.connected else ():
+        if not client.connected:
+            return
+        for watch in client.watches.values():
             watched_range = watch.watched_range
             if watched_range is not None and watched_range.index is not self._index:
                 self._steps_left -= REMOVE_STEPS

@@ -148,7 +148,7 @@ class KeyTable:
         last."""
         first = self.records.bisect(start)
         if end is None:
-            return first, first + (start in self.records)
+            return (first, first + 1) if start in self.records else (first, first)
         last = self.records.bisect(end) if end else len(self.records)
         return first, max(first, last)
 

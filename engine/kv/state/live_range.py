@@ -77,7 +77,9 @@ class LiveRange:
             return
         middle = (first + last) // 2
         halves = [(first, middle), (middle, last)]
-        for half in reversed(halves) if reverse else halves:
+        if reverse:
+            halves.reverse()
+        for half in halves:
             yield from self._keys_except(expired, *half, reverse)
 
 

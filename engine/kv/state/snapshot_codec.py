@@ -152,7 +152,8 @@ class SnapshotLoader:
             kind = chunk[0]
             self._offset += len(chunk)
             may_follow = kind and kind in _ORDER[_ORDER.index(self.last_kind) :]
-            if not may_follow or (kind == HEAD) == bool(self.last_kind):
+            is_first = not self.last_kind
+            if not may_follow or is_first != (kind == HEAD):  # only the first chunk is the head
                 raise self._damage(f"a chunk of kind {kind} follows one of kind {self.last_kind}")
             self.last_kind = kind
             if kind == KEYS:

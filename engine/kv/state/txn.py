@@ -102,7 +102,8 @@ def reject_reason(state: StoreState, branch: Sequence[Command]) -> Answer | None
             current_lease = state.key_table.head(key).lease
             lease = command[_LEASE_POSITIONS[op]] if op in _LEASE_POSITIONS else commands.KEEP_LEASE
             rejection = writes.reject_reason(state, key, size, lease, reserved, new_keys[lease])
-            new_keys[lease] += current_lease != lease
+            if current_lease != lease:
+                new_keys[lease] += 1
             new_lease = current_lease if lease == commands.KEEP_LEASE else lease
             reserved += max(0, state.growth(key, size, new_lease))
         if rejection:

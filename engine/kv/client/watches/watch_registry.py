@@ -113,7 +113,8 @@ class WatchRegistry:
 
     def cancel(self, watch: WatchState) -> None:
         """End a watch, also on its server."""
-        self.budget.watch_count -= watch.request.number in self._watches
+        if watch.request.number in self._watches:
+            self.budget.watch_count -= 1
         for table in (self._watches, self._unsent, self._paused):
             table.pop(watch.request.number, None)
         self._cancel_on_server(watch)
