@@ -101,7 +101,7 @@ def serve_replica(
             )
         return handler
 
-    # A class has no quota.
+    # A replicated class has no quota, so its disk is not measured.
     measure_disk = None if served_class else lambda: measure_share(folder, neighbours(folder))
     try:
         with ExitStack() as executors:

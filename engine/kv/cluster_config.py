@@ -303,7 +303,7 @@ def further_groups(folder: str) -> dict[int, str]:
 def client_endpoints(folder: str) -> list[str]:
     """Return the client endpoints of all groups of the store in a folder. Groups whose folders are
     missing or belong to another store are left out. Raises EngineError."""
-    # Until a group is marked, it would answer as an empty store of its own.
+    # Skip groups that are not marked as sharded yet: each would answer as an empty store.
     groups = {n: path for n, path in further_groups(folder).items() if is_marked_as_sharded(path)}
     if is_marked_as_sharded(folder) and os.path.isdir(os.path.join(folder, "shards")):
         groups = {1: folder, **groups}

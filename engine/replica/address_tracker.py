@@ -153,7 +153,7 @@ class AddressTracker:
                 if member != node_id:
                     addresses.add(settings.expected.get(member, ""))
             addresses -= {"", settings.listening}
-            # The message to this member itself finds a copy of it.
+            # A message addressed to this member itself detects a running copy of it.
             message = FindMember(node_id, member, own if member != node_id else ())
             sends += [Send(peer(one), message) for one in sorted(addresses)]
         return sends

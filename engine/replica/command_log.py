@@ -135,7 +135,7 @@ class CommandLogHandler(RequestHandler):
             context = self.add_callback(self._on_count_confirmed, (link, request.number))
             return [RequestReadIndex(context)]
         if type(request) is Submit:
-            self.malformed += 1  # valid ones arrive in bulk
+            self.malformed += 1  # a valid `Submit` arrives in `add_requests`, undecoded
         elif type(request) is ReadApplied:
             self._waiting_readers[link] = request
         elif type(request) is Start:

@@ -50,7 +50,7 @@ class FixedLeaderRaft(ValidatingRaft):
             if message.transfer:
                 self._transfer = message.term, message.sender
             elif message.sender == self._awaited() != self.node_id:
-                # It has stepped down, or lost its election.
+                # The expected leader campaigns, so it has stepped down or lost its election.
                 self.leader, self._transfer = NO_NODE, (0, NO_NODE)
         super()._receive(link, message)
 

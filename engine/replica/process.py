@@ -259,7 +259,7 @@ def _run(
             f"started: member {member}, version {__version__}, pid {os.getpid()}, term "
             f"{raft.term}, log up to entry {raft.log.last}{probes}"
         )
-        # Without waiting for a leader: the first replica of a group starts alone.
+        # Report readiness without waiting for a leader: the first replica of a group starts alone.
         reports.systemd.ready()
 
     name, peers = f"member {member} serves", addresses["peers"]

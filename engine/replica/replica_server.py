@@ -157,7 +157,7 @@ class ReplicaServer(RaftServer):
                 ):
                     if self._handle_probe(link, message, now):
                         continue
-                    if type(message) is AppendReply:  # the node has only its own rounds
+                    if type(message) is AppendReply:  # the node does not know the rounds of probes
                         event = Received(link, message._replace(round=0))
             others.append(event)
             only_requests = False

@@ -170,7 +170,7 @@ class RaftServer(Server):
                     self.space.on_chunk_stored()
             passed.append(event)
         space = self.space
-        if space.check_due:  # a full disk refuses the entries of this batch already
+        if space.check_due:  # check first, so that a full disk already refuses these entries
             passed = [*space.check(), *passed]
         return space.admit(passed, need) if need else passed
 

@@ -142,7 +142,7 @@ def _download(
             while file.tell() < (snapshot.size or inf):
                 chunk = client.fetch_chunk(snapshot.last, file.tell())
                 if not chunk:
-                    break  # its end, unless newer snapshots have replaced it
+                    break  # the snapshot has ended, or was deleted; the check below tells which
                 file.write(chunk)
             file.flush()
             sync_file(descriptor)

@@ -111,7 +111,8 @@ def stop_clusters(folders: Iterable[str]) -> list[int]:
 
 def _wait_for_supervisor(folder: str, pid: int) -> None:
     def has_exited() -> bool:
-        return supervisor_pid(folder) != pid and not _is_alive(pid)  # it releases the lock first
+        # A supervisor releases its lock before it exits, so check the process too.
+        return supervisor_pid(folder) != pid and not _is_alive(pid)
 
     if not wait_until(has_exited, 2 * SHUTDOWN_SECONDS, poll=0.02):
         raise RefusedError(f"Process {pid} supervises {folder} and does not stop.")

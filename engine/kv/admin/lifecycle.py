@@ -75,7 +75,7 @@ def run_until_signal(
     """Run a cluster until SIGINT or SIGTERM, and call `on_leader` once it has a leader. Raises
     EngineError if the startup fails."""
     for replica in supervisor.replicas:
-        supervisor.reserve_ports(replica)  # only at the start is a port that is in use fatal
+        supervisor.reserve_ports(replica)  # a port in use is fatal only now, not at a restart
     health = Health("waiting for a leader")
     with SignalReceiver() as signals, SystemdNotifier(health) as systemd:
         start: ClusterStart | None = ClusterStart(supervisor)
@@ -94,7 +94,9 @@ def run_until_signal(
                 running = sum(1 for child in supervisor.children.values() if child.pid)
                 health.report(True, f"{running} of {len(supervisor.children)} replicas run")
             supervisor.wait(seconds, signals.wakeup_fd)
-        parent_death_signal(0)  # a parent with threads sends it again, which would end the cleanup
+        # The death of a parent with threads raises the signal again, which would interrupt the
+        # cleanup.
+        parent_death_signal(0)
         systemd.stopping()
         log_info("stopping: the supervisor has received a signal")
 
@@ -164,5 +166,5 @@ class ClusterStart:
         process = ReplicaProgress.of_process(replica.id, child.pid)
         if replica.id not in statuses:
             return process
-        self._progress.record(process)  # it may have spent this time on elections
+        self._progress.record(process)  # processor time spent on elections is no progress
         return ReplicaProgress.of_status(replica.id, statuses[replica.id])

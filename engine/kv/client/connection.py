@@ -139,7 +139,7 @@ class StoreConnection:
         requests: list[PendingRequest] = []
         try:
             self._submit_all(plans, timeout, requests)
-            yield None  # the step may end a connection error of an earlier call
+            yield None  # step first: that may clear a connection error of an earlier call
             while (outcome := self._outcome(requests)) is None:
                 yield None
             return outcome
@@ -155,7 +155,7 @@ class StoreConnection:
         requests: list[PendingRequest] = []
         try:
             self._submit_all(plans, timeout, requests)
-            # Right after a response there is no news to look for before a request is sent.
+            # Right after a response, send the request without polling for input first.
             is_current = monotonic_ns() - self.core.now < CURRENT_FOR
             wake_at = self._handle([]) if is_current else self.step()
             while (outcome := self._outcome(requests)) is None:

@@ -90,7 +90,8 @@ class ConnectionThread:
         its result. Raises ConnectionFailed if the connection ends before the task begins."""
         if threading.get_ident() == self._thread.ident or sys.is_finalizing():
             raise UsageError("A finalizer cannot wait for this store: make the call earlier.")
-        # The main thread returns to Python regularly, for signals that another thread received.
+        # The main thread wakes regularly, so that Python can handle signals that another thread has
+        # received.
         seconds = WAIT_MS_MAX / 1000 if is_main_thread() else -1
         call = _Call(task)
         try:

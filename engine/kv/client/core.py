@@ -178,7 +178,7 @@ class ClientCore:
             self.leader_cache.addresses[message.sender] = link.principal
             self._on_rejected(link.principal, message)
             if self.watch_registry.on_refused(link.principal, message.numbers, self.now):
-                self._avoid(link.principal)  # it learns of no new events
+                self._avoid(link.principal)  # that replica receives no new events
         elif kind is Time:
             self._replicated_time = max(self._replicated_time or 0, message.time)
         elif kind in WATCH_MESSAGES:
@@ -243,7 +243,7 @@ class ClientCore:
             self._follow_redirect(server, message)
         for frame in frames:
             for request in frame.requests:
-                # The reason of the leader is more useful than that others do not lead.
+                # Keep the leader's reason, which is more useful than a follower's "not the leader".
                 if message.reason != NOT_LEADER or not request.rejection:
                     request.rejection = message.reason
             self._retry(frame, maybe_executed=message.unknown)

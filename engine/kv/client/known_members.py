@@ -51,7 +51,8 @@ class KnownMembers(Record):
         """Return a copy that is updated with the member list `report`, which came from `server`. An
         outdated list only fills in missing endpoints. `given` are the addresses that the client was
         created with."""
-        # A path from another machine may lead to any local socket, which no key authenticates.
+        # Ignore endpoints of another scheme: a socket path sent by a remote replica could lead to
+        # any local socket, which no key authenticates.
         scheme = server.partition(":")[0]
         listed = {member: one if one.startswith(scheme) else "" for member, one in report.endpoints}
         if report.commit >= self.commit:

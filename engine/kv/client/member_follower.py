@@ -134,7 +134,7 @@ class MemberFollower:
             self._core.on_configuration_number(server, report.configuration)
             self._learn_keys(server, report.keys, self._core.group_servers())
             self._share()
-            self.due_at = min(self.due_at, now + RETRY_INTERVAL)  # the response comes first
+            self.due_at = min(self.due_at, now + RETRY_INTERVAL)  # after the configuration arrives
             return
         is_first = not before.endpoints and report.sender in dict(report.endpoints)
         if not is_ours and (not is_first or (self._may_be_pinned and report.endpoints[1:])):

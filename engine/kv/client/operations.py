@@ -176,7 +176,8 @@ def _can_be_sent(command: Any) -> bool:
     if command[0] == commands.COMPACT and len(command) == 2:  # it may name all shards' revisions
         return type(command[1]) is int and command[1] >= 0
     if command[0] == commands.RANGE and type(flags := command[-1]) is int and flags > 0:
-        command = *command[:-1], flags & commands.INTEGER_MAX  # so may this
+        # The flags may hold the revisions of all shards too.
+        command = *command[:-1], flags & commands.INTEGER_MAX
     if command[0] in commands.OPERATIONS:
         return well_formed_command(command, WRITES if command[0] in WRITES else READS)
     try:

@@ -52,7 +52,7 @@ class ProcessConnections:
         self._stepped_at: Nanos = 0
         """Time of the last step of `direct`, as seen at the previous poll. If it has changed since,
         requests are keeping the connection current."""
-        # The threads keep only their connections alive, so a store that is dropped ends them.
+        # The threads do not refer to this object, so dropping the store can end them.
         weakref.finalize(self, _close_threads, self._threads, wait=False).atexit = False
 
     @property

@@ -245,7 +245,7 @@ class RoutingCore:
             self._route(request)
         elif self._needs_probe(request):
             self._undecided.append(request)
-            self.now = now  # the probe's age counts from it, and there may have been no step
+            self.now = now  # the probe is submitted at `self.now`, which may be stale
             self.find_out_whether_sharded()
         else:
             self.plain.add_request(request)
@@ -435,7 +435,8 @@ class RoutingCore:
             for request in (*self.plain.take_requests(), *undecided):
                 request.rejection = ""
                 if request.session_key is not None and not request.send_count:
-                    # Its session was born by a group's clock, which may be far from the shard's.
+                    # Drop its session, whose id has the group's time; the shard's time may be very
+                    # different.
                     request.session_key = [b"", 0]
                 self._route(request)
             self._route_watches()
@@ -556,7 +557,8 @@ class RoutingCore:
         elif kind is Time and message.number == search_number(shard_in(message.number)):
             self._on_shard_found(link.principal, shard_in(message.number))
         elif kind in WATCH_MESSAGES and (shard := shard_in(message.number)) in self._cores:
-            # At once, like `WrongShard`: the last report of a group precedes its refusal.
+            # Handle it at once, as `WrongShard` is, so that a group's last progress report is seen
+            # before its refusal.
             self._cores[shard].watch_registry.on_message(link.principal, message)
             self._touched.add(shard)
         elif kind is Time:

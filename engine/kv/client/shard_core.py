@@ -91,7 +91,8 @@ class ShardCore(ClientCore):
             self._backoff_until = self.now + delay
 
     def _on_rejected(self, server: str, message: Rejected) -> None:
-        if message.reason == FOREIGN_STORE:  # a write may still wait for the time
+        # A write that still waits for the store's time gets no rejection of its own.
+        if message.reason == FOREIGN_STORE:
             self._note_refusal(FOREIGN_STORE)
         super()._on_rejected(server, message)
 

@@ -154,7 +154,7 @@ class LockProtocol(Generic[S]):
             raise invalid_argument("on_lost", "a plain function", on_lost)
         self.store, self.name, self.ttl = store, name, as_seconds(ttl, "ttl")
         self.value = operations.as_bytes(value)
-        # Two underscores keep these names free for subclasses of programs.
+        # Two underscores keep these names from clashing with those of users' subclasses.
         self.__auto_renew, self.__on_lost = as_flag(auto_renew, "auto_renew"), on_lost
         self._plain_prefix = f"{_name_text(name)}/".encode()
         """Prefix of the lock's keys in a store that is not sharded."""
@@ -179,7 +179,8 @@ class LockProtocol(Generic[S]):
         self.__set_token(token)
 
     def __set_token(self, token: int) -> None:
-        # Under its own name, in case a subclass has replaced the property by a default.
+        # Store it as "token", so that it also works if a subclass has replaced the property by a
+        # plain attribute.
         vars(self)["token"], self.__token_process = token, process_identity()
 
     def check_held(self) -> None:

@@ -143,7 +143,8 @@ class LockedCommand:
         self._lock.release()
         command.check_started()
         if command.code == -signal.SIGINT and has_terminal and not self._forwarded_interrupt:
-            os.killpg(os.getpgrp(), signal.SIGINT)  # a calling script has missed this Ctrl-C
+            # Only the command got this Ctrl-C, so pass it on to a calling script.
+            os.killpg(os.getpgrp(), signal.SIGINT)
         return command.code if command.code >= 0 else 128 - command.code
 
     def _run_once(self) -> None:

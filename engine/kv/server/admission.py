@@ -160,7 +160,9 @@ class Admission:
         safe_size = min(budget.room, budget.stored - usage.size) // GROWTH_MAX
         if size > safe_size or usage.history > budget.history_limit:
             return True
-        if usage.history_max <= budget.history_limit:  # short appends can fill the history
+        # Grant credit only if the history cannot outgrow its limit. Even a short append adds the
+        # whole value to the history.
+        if usage.history_max <= budget.history_limit:
             shard_count = len(self._handler.served_machines())
             self._renewals += 1
             credit = CREDIT_BYTES * (1 + shard_count // CREDIT_SHARDS) * self._renewals**2
@@ -179,7 +181,7 @@ class Admission:
         sizes: Counter[int] = Counter()
         count = size = 0
         for _, frame in batch:
-            # A change of limits must follow the frames that restore them.
+            # A client's change of limits waits for the next entry, or restoring would undo it.
             if (count and size + len(frame) > size_max) or _changes_limits(frame):
                 break
             sizes[shard_of_frame(frame)] += len(frame)

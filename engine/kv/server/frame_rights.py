@@ -74,7 +74,8 @@ def _check_frame(role: str, mode: object, frame: bytes, read_only_reason: str) -
         return Verdict(frame)
     if not well_formed_write(message):
         return Verdict(None, refusal_frame(frame, read_only_reason))
-    # These are transactions that only read. The store would keep their sessions.
+    # A reader's transactions only read. Remove their sessions, which the store would otherwise
+    # record.
     return Verdict(commands.pack_frame(number, *[commands.request(b"", 1, r) for r in requests]))
 
 

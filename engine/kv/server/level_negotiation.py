@@ -103,7 +103,8 @@ class LevelNegotiation:
         common = min([self.level_max, *[report.supported for report in reports.values()]])
         replica.reserve_level(max(common, self._handler.store.format_level))
         level = replica.reserved_level
-        # A member that has reserved less than this release knows may have been upgraded since.
+        # Keep asking members that have reserved a lower level than this release supports, since
+        # they may have been upgraded meanwhile.
         wanted = max(level, self.level_max)
         lagging = [member for member, report in reports.items() if report.reserved < wanted]
         for member in lagging:

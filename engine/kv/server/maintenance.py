@@ -174,7 +174,8 @@ class Maintenance:
                 return
             self._answer_snapshot(requests, revision)
         elif snapshots and newest_index == replica.applied_index:
-            # Another one would replace the file while a client reads it.
+            # The newest snapshot is current. A new one would replace its file while a client reads
+            # it.
             requests, self._snapshot_requests = self._snapshot_requests, {}
             self._answer_snapshot(requests, self._handler.store.revision)
         elif replica.taker.space_failures > self._space_failures:

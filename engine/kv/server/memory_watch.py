@@ -93,7 +93,7 @@ class MemoryWatch:
                 available = self._measure().available
                 if available < AVAILABLE_MIN:
                     raise MemoryError
-                left = available // 32  # leases take 20 times their size in a snapshot
+                left = available // 32  # leases take 20 times more memory than in a snapshot
             yield chunk
 
     # --- reports ----------------------------------------------------------------------------------

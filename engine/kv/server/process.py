@@ -64,9 +64,10 @@ def serve(
         serve_member(_fit_into_memory(config, memory), handler, gateway_factory)
         return
     except MemoryError:
-        pass  # the traceback holds what was being loaded, and an error message needs memory
+        pass  # leave the handler to free the traceback's data: the error message needs memory
     if watch.is_reading_snapshot:
-        can_restart = watch.data > 0  # it then loads the snapshot without the state before it
+        # A restart loads the snapshot without also holding the old state, so it may fit.
+        can_restart = watch.data > 0
     else:
         can_restart = monotonic() - started_at > STABLE_SECONDS or watch.has_room
     if not can_restart:

@@ -305,7 +305,8 @@ class KvRequestHandler(RequestHandler):
             self.send(link, RedisAddress(node_id, leads, self.redis_address))
         elif isinstance(request, (ClientRequest, ClientRequests)):
             frames = request.frames if isinstance(request, ClientRequests) else (request.frame,)
-            if type(link) is ReaderLink:  # `add_requests` lets the writes of clients pass
+            # Check here, since `add_requests` does not check ordinary writes.
+            if type(link) is ReaderLink:
                 checked = [self._allowed_frame(link, request.mode, frame) for frame in frames]
                 frames = tuple(filter(None, checked))
             pack = msgpack.Packer().pack
@@ -518,7 +519,8 @@ class KvRequestHandler(RequestHandler):
         if store.next_deadline() is not None and self._is_leader:
             if self.deadlines.are_overdue():
                 return
-            clock = ReadClock()  # reads that have waited once are not behind their arrival
+            # Reads that have already waited for an entry need no later time, and do not wait again.
+            clock = ReadClock()
             if not self._read_ticket:
                 idle_time = self.replicated_time(self.replica.environment.now()) - store.time
                 clock = ReadClock(idle_time, self.deadlines.wall_clock_ms())

@@ -93,7 +93,8 @@ class InFlight:
             histogram.observe(longest := now - times[0], requests)
             return longest
         start, done, size = 0, self.done_count, len(answers)
-        if not done and times and requests == size == counts[-1]:  # all, each with one request
+        # The whole batch is answered, and each frame has one request.
+        if not done and times and requests == size == counts[-1]:
             for n, end in enumerate(counts):
                 histogram.observe(now - times[n], end - start)
                 start = end

@@ -343,7 +343,7 @@ class Watchers:
 
     def _report_progress(self) -> Iterator[tuple[Link, WatchMessage]]:
         if self._missed_events:
-            return  # their watches are not complete, but still look as if they were in the index
+            return  # some watches have missed events, but still look up to date
         revision = self._complete_revision()
         for client in [*islice(self._reports_due, self._steps_left // NOTIFY_STEPS)]:
             del self._reports_due[client]

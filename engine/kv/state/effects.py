@@ -96,7 +96,7 @@ def _write(state: StoreState, writes: Arguments) -> None:
             continue
         if ttl > 0:
             lease = state.grant_own_lease(min(ttl, TTL_MS_MAX), at)
-            if 0 < at <= row_table.passed_at:  # the index may have passed this deadline
+            if 0 < at <= row_table.passed_at:  # the scan of `expired_keys` may be past it
                 state.expired_keys = ExpiredKeys()
         else:
             lease = table.head(key).lease if ttl == KEEP_LEASE else 0

@@ -127,7 +127,8 @@ class EventHistory:
         events = self.events
         matching: list[HistoryEvent] = []
         first_position = self.position_after(revision)
-        size = complete_count = 0  # the latter counts the matching events of complete revisions
+        # `complete_count` is the number of matching events in complete revisions.
+        size = complete_count = 0
         last, scanned = max(revision, last), first_position + SCAN_MAX
         current = 0
         for position in range(first_position, len(events)):

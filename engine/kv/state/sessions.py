@@ -113,7 +113,8 @@ class SessionTable:
             self.bytes += len(session)
         else:
             self.bytes -= len(old_row)
-        if ends:  # the row expires as soon as the horizon has passed the birth
+        # Backdate the row to the session's birth, so that it expires as early as is safe.
+        if ends:
             sequence, time = sequence | ENDED, birth
         row = ROW_HEAD.pack(sequence, max(time, birth)) + answer
         self.rows[session] = row

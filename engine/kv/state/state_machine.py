@@ -168,7 +168,7 @@ class KvStateMachine(StoreState):
     def _execute(self, op: int, arguments: Arguments, budget: ResponseBudget, large: bool) -> bytes:
         if self.leases.rows and self.may_have_expired_keys():
             delete_expired_keys(self, (op, *arguments))
-        if large and op != commands.EFFECTS:  # those stand for many requests
+        if large and op != commands.EFFECTS:  # EFFECTS combines many requests
             answer: Answer = (commands.TOO_LARGE, "request")
         elif op == commands.TXN:
             answer = txn(self, budget, arguments)

@@ -95,7 +95,9 @@ class ServerWatches:
     def count_message(self, number: int, after: int) -> bool:
         """Record an event message of the watch `number` that reaches to the revision `after`.
         Return whether it has used up the watch's credit."""
-        if number in self._replaced:  # it precedes the response, and so our later request
+        # This message was sent before the status response, and so before the server saw our later
+        # change of the watch.
+        if number in self._replaced:
             if (row := self._replaced[number]) is not None:
                 self._replaced[number] = after, row[1] - 1
             return False

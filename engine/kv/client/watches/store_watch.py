@@ -79,7 +79,7 @@ class StoreWatch:
             self._start_parts(core, after)
             return
         if after <= INTEGER_MAX:
-            # Without waiting for a leader: every replica of a store that is not sharded has events.
+            # Start without waiting for a leader: every replica of an unsharded store serves events.
             self._plain = core.plain.watch_registry.start(start, end, after, on_ready)
             self._registries = [core.plain.watch_registry]
         elif core.knows_store:

@@ -260,7 +260,8 @@ class WatchRegistry:
             if server in unresponsive or (server != preferred and preferred in connected):
                 self._restart_all(held)
                 continue
-            number = held.unanswered or self._new_number()  # the response may be behind events
+            # Repeat an unanswered request, whose response may be queued behind events.
+            number = held.unanswered or self._new_number()
             held.await_status(None if held.stale else number)
             held.is_silent = True
             self._send(server, GetWatchStatus(number))
