@@ -26,8 +26,10 @@ examples:
   engine kv watch --prefix g
   engine kv status
 
-A cluster is named by the folder of `engine kv up` or `engine kv init`, or by the endpoints of its
-replicas: admin endpoints for the verbs from status to backup, client endpoints from get on.
+Name a cluster with --cluster or $ENGINE_CLUSTER: give the folder of `engine kv up` or
+`engine kv init`, or the endpoints of its replicas. The verbs listed from status to backup need
+admin endpoints; get and the verbs after it need client endpoints.
+
 Exit codes: 3 not found or not as expected, 4 no leader or no replica reachable, 5 the outcome
 is unknown, 6 refused.
 """

@@ -115,11 +115,15 @@ def _explaining_refusal(flags: Namespace) -> Iterator[None]:
 
 def _up_flags(parser: Parser) -> None:
     parser.option("--dir", "DIR", "folder of the store", required=True)
-    parser.option("--replicas", "N", "1 to 9 (default: 3)", type=non_negative_int, default=0)
-    parser.flag("--detach", "return once a leader is elected")
+    help_text = "number of replicas of a new store, 1 to 9 (default: 3)"
+    parser.option("--replicas", "N", help_text, type=non_negative_int, default=0)
+    parser.flag("--detach", "run in the background, and return once a leader is elected")
     parser.flag("--only", "in the folder of a sharded store, start only group 1 instead of all")
     parser.flag("--no-restart", "do not restart replicas that exit")
-    help_text = "after the loss of a majority, keep only the best replica; writes may be lost"
+    help_text = (
+        "after the loss of a majority, continue with only the replica that has the newest data; "
+        "writes may be lost"
+    )
     parser.flag("--force-new-cluster", help_text)
     parent_flag(parser)
     parser.hidden_option("--replicate")  # the class of `engine raft up`
@@ -159,7 +163,7 @@ def down(argv: list[str]) -> int:
     """stop a cluster that is up"""
     parser = kv_parser("down", "Stop the store that runs in a folder; its data stays.")
     folder_flag(parser, "folder of the store")
-    parser.flag("--json", "one JSON object, errors too")
+    parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     if "://" in flags.dir:
         parser.error(
@@ -182,12 +186,13 @@ def status(argv: list[str]) -> int:
         "status",
         "Print the status of each replica of a cluster; exit code 4 without a leader.\n"
         "While a majority answers, it first waits up to 5 s for an election.\n"
-        "Warnings on stderr name limits that are near, and snapshots that are not taken.\n\n"
-        "--json prints warnings, leader, term and replicas; a sharded store has the last\n"
-        "three for each group and the controller in `groups`. A `reachable` replica has,\n"
-        "among others, pid, version, role, commit, applied, revision, disk_full, redis (its\n"
-        "port), slow (requests, with their keys) and quota. The quota has bytes,\n"
-        "used_bytes, limited_by_memory, limited_by_disk and state: ok, warning or full.",
+        "It warns on stderr if a limit is nearly reached, or if snapshots are not taken.\n\n"
+        "--json prints the fields warnings, leader, term and replicas. For a sharded store, "
+        "`groups` has leader, term and replicas of each group and of the controller. The fields of "
+        "a `reachable` replica include pid, version, role, commit, applied, revision, disk_full, "
+        "redis (its Redis address), slow (recent slow requests, with their keys) and quota. The "
+        "quota has bytes, used_bytes, limited_by_memory, limited_by_disk and state (ok, warning or "
+        "full).",
     )
     group_flag(parser)
     flags = parse_flags(parser, argv)
@@ -295,8 +300,8 @@ def _status_line(replica: ReplicaInfo | AdminEndpoint, status: Status | None) ->
 def hash_(argv: list[str]) -> int:
     """compare the data of all replicas"""
     description = (
-        "Print a checksum over all keys for each replica; exit code 1 if they differ, 5 if no two\n"
-        "could be compared."
+        "Print a checksum over all keys for each replica. The exit code is 1 if they differ, and 5 "
+        "if no two replicas answered at the same revision, so that nothing could be compared."
     )
     parser = kv_parser("hash", description)
     group_flag(parser)

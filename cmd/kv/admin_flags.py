@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from engine.shards.deployments.deployment import Deployment
 
 
-CLUSTER = "the folder of `up` or `init`, or the replicas' --admin endpoints: A,B,C"
+CLUSTER = "the folder of `engine kv up` or `init`, or the replicas' --admin endpoints: A,B,C"
 parse_flags = partial(parse_client_flags, cluster=CLUSTER)
 """Function that parses the command line of an admin verb, after adding the flags that all of them
 share, such as `--cluster` and `--json`."""

@@ -12,7 +12,7 @@ from engine_cmd.kv.hosts import hosts_flag, print_new_cluster
 
 def backup(argv: list[str]) -> int:
     """write a backup of a running cluster to a file"""
-    description = "Write a backup, which contains all writes that are acknowledged by now."
+    description = "Write a backup to FILE. It contains all writes acknowledged before this command."
     parser = kv_parser("backup", description)
     parser.add_argument("file", metavar="FILE")
     parser.flag("--force", "replace FILE if it exists, once the new backup is complete")
@@ -29,13 +29,16 @@ def backup(argv: list[str]) -> int:
 
 def restore(argv: list[str]) -> int:
     """create a new cluster from a backup"""
-    description = "Create a new store in a folder from a backup, for `kv up` or for --hosts."
+    description = (
+        "Create a new store from the backup in FILE. Start it with `engine kv up`; with --hosts, "
+        "it gets a folder to copy to each host instead."
+    )
     parser = kv_parser("restore", description)
     parser.add_argument("file", metavar="FILE")
-    parser.option("--dir", "DIR", "a new folder", required=True)
-    parser.option("--replicas", "N", "default: 3", type=non_negative_int)
+    parser.option("--dir", "DIR", "new folder for the store", required=True)
+    parser.option("--replicas", "N", "number of replicas (default: 3)", type=non_negative_int)
     hosts_flag(parser)
-    parser.flag("--json", "one JSON object, errors too")
+    parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     from engine.kv.admin.backup import restore as restore_locally
     from engine.kv.admin.backup import restore_for_hosts

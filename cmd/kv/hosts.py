@@ -20,9 +20,9 @@ def init(argv: list[str]) -> int:
     """create the cluster file, keys and folders for several hosts"""
     description = "Create the cluster file, keys, and a folder to copy to each host."
     parser = kv_parser("init", description)
-    parser.positional("dir", "DIR", "a new folder")
+    parser.positional("dir", "DIR", "new folder in which to create them")
     hosts_flag(parser, required=True)
-    parser.flag("--json", "one JSON object, errors too")
+    parser.flag("--json", "print one JSON object, also for errors")
     flags = parser.parse_args(argv)
     from engine.kv.cluster_file import parse_hosts
     from engine.kv.hosts.folders import create_cluster
@@ -33,7 +33,7 @@ def init(argv: list[str]) -> int:
 
 def hosts_flag(parser: Parser, *, required: bool = False) -> None:
     help_text = (
-        "name, IPv4 or [IPv6] address of each replica, which uses three ports from PORT on "
+        "host name, IPv4 or [IPv6] address of each replica; it uses PORT and the next two ports "
         "(default: 7000)"
     )
     parser.option("--hosts", "HOST[:PORT],…", help_text, required=required)

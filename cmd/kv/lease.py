@@ -21,7 +21,7 @@ Manage leases; keys that were written with a lease are deleted when it ends.
   grant SECONDS   grant a lease and print its id
   list            print all leases
   show ID         print the remaining time and the number of keys
-  keep-alive ID   renew it until interrupted, or --once; exit code 3 when it has ended
+  keep-alive ID   renew it until interrupted (or once, with --once); exit code 3 if it has ended
   revoke ID       end it and delete its keys
 """
 
@@ -33,7 +33,8 @@ def lease(argv: list[str]) -> int:
     parser.add_argument("what", choices=("list", *with_argument))
     # It cannot be optional: argparse would not find it in `lease show --json ID`.
     if "list" not in argv or {*with_argument} & {*argv}:
-        parser.add_argument("argument", metavar="SECONDS|ID", help="not with list")
+        help_text = "the ttl for grant; the id of a lease for show, keep-alive and revoke"
+        parser.add_argument("argument", metavar="SECONDS|ID", help=help_text)
     parser.flag("--once", "with keep-alive: renew it once, and print the remaining seconds")
     flags = parse_flags(parser, argv)
     if flags.what == "alive":

@@ -20,14 +20,17 @@ def lock(argv: list[str]) -> int:
     """hold a lock while a command runs, or show its holder"""
     parser = kv_parser(
         "lock",
-        "Wait for a lock, run a command while it is held, and release it. The command has the "
-        "fencing token in ENGINE_LOCK_TOKEN and gets the signals that are sent to this process. If "
-        "the lease cannot be renewed, the command and all that it has started get SIGTERM, and "
-        "SIGKILL before the lease ends. Without a command, hold the lock until stdin ends.",
+        "Wait for a lock, run a command while it is held, and release it. The command finds the "
+        "fencing token in ENGINE_LOCK_TOKEN, and signals to this process are passed on to it. If "
+        "the lock's lease cannot be renewed, the command and its child processes get SIGTERM, and "
+        "then SIGKILL before the lease ends. Without a command, hold the lock until stdin ends.",
     )
-    help_text = "ttl of the lease in seconds (default: 10)"
+    help_text = (
+        "ttl of the lock's lease: seconds for which a dead holder blocks others (default: 10)"
+    )
     parser.option("--ttl", "S", help_text, type=float, default=10.0)
-    parser.option("--wait", "S", "timeout in seconds, or never (default)", type=_wait_seconds)
+    help_text = "give up waiting for the lock after this many seconds, or never (default)"
+    parser.option("--wait", "S", help_text, type=_wait_seconds)
     parser.option("--value", "TEXT", "description of this holder (default: host, pid and user)")
     parser.flag("--holder", "only print the holder's value; exit code 3 if the lock is free")
     end = argv.index("--") if "--" in argv else len(argv)

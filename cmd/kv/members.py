@@ -19,11 +19,20 @@ if TYPE_CHECKING:
 
 MEMBER_SECONDS = 60.0
 """Default timeout for a change of members: a new replica has to load all data first."""
+HELP = """\
+Change the members of a store while it serves.
+  list         print the replicas and their client endpoints
+  add          add a replica
+  remove ID    remove a replica
+  replace ID   add a new replica in place of this one, which may be dead
+  move ID      give a replica in a cluster file another address
+  lead [ID]    transfer leadership to this replica, or to the most up-to-date one
+"""
 
 
 def member(argv: list[str]) -> int:
     """add, remove, replace and move replicas, or transfer leadership"""
-    parser = kv_parser("member", "Change the members of a store while it serves.")
+    parser = kv_parser("member", HELP)
     parser.add_argument("what", choices=("list", "add", "remove", "replace", "move", "lead"))
     help_text = "replica id as shown by `engine kv status`"
     parser.add_argument("id", metavar="ID", nargs="?", default="", help=help_text)

@@ -21,7 +21,7 @@ status."""
 def metrics(argv: list[str]) -> int:
     """print metrics for Prometheus, or serve them"""
     parser = kv_parser("metrics", "Print metrics in the format of Prometheus, or serve them.")
-    help_text = "serve them at /metrics instead, until stopped; PORT 0 for any free port"
+    help_text = "serve the metrics over HTTP at /metrics until stopped; PORT 0 for any free port"
     parser.option("--listen", "127.0.0.1:PORT", help_text)
     flags, store = _parse(parser, argv)
     if flags.listen:
@@ -43,9 +43,10 @@ def dashboard(argv: list[str]) -> int:
     parser = kv_parser(
         "dashboard",
         "Serve a dashboard of the store to browsers on this machine, until it is "
-        "ended. The same statistics are at /status.json, and at /metrics for Prometheus.",
+        "stopped. The same statistics are at /status.json, and at /metrics for Prometheus.",
     )
-    parser.option("--listen", "127.0.0.1:PORT", "default: any free port", default="0")
+    help_text = "address of the dashboard (default: any free port)"
+    parser.option("--listen", "127.0.0.1:PORT", help_text, default="0")
     help_text = "show the keys of slow requests, which all local users can then read"
     parser.flag("--show-keys", help_text)
     flags, store = _parse(parser, argv)
@@ -59,9 +60,12 @@ def _parse(parser: Parser, argv: list[str]) -> tuple[Namespace, MonitoredStore]:
     """Return the flags, and the store that they name. Raises NotFoundError, RefusedError or
     UsageError."""
     cluster_flag(parser, CLUSTER)
-    help_text = "a group of a store that was connected by hand, whose shard controller is --cluster"
+    help_text = (
+        "for a sharded store whose groups were connected by hand: group N is the cluster "
+        "CLUSTER, and --cluster names the shard controller"
+    )
     parser.repeatable("--group", "N=CLUSTER", f"{help_text}; repeatable", type=_group)
-    parser.flag("--json", "one JSON object when it serves, errors too")
+    parser.flag("--json", "print one JSON object once it serves, also for errors")
     connection_flags(parser, "")
     flags = parser.parse_args(argv)
     from engine.kv.admin.endpoints import resolve_cluster

@@ -18,11 +18,13 @@ if TYPE_CHECKING:
 DEFAULT = "default"
 QUOTA_MAX = 1 << 50
 HELP = """\
-Print the quota and its use, or set it. The quota limits the keys, values and sessions of a replica,
-with all its shards; at the quota, writes that need space are refused. It is lower than SIZE if a
-replica has too little memory for that. SIZE replaces --quota of the replicas, and is kept across
-restarts; `default` returns to --quota, or else to what fits on the disk, at most 8G. It needs the
-admin's key.
+Print the quota and its use, or set it to SIZE. The quota limits the size of the keys, values and
+sessions on a replica, over all its shards. Once it is reached, writes that need space are refused.
+
+SIZE overrides the --quota flag of the replicas, and is kept across restarts. The actual quota is
+lower if a replica has too little memory for SIZE. The word `default` removes the setting: --quota
+then applies again, or else what fits on the disk, at most 8G. Setting the quota needs the admin's
+key.
 """
 
 
@@ -39,7 +41,7 @@ def size_in_bytes(text: str) -> int:
 
 def quota_flag(parser: Parser) -> None:
     help_text = (
-        "limit of a replica's data, like 512M (default: what memory and disk hold, up to 8G)"
+        "limit of a replica's data, like 512M (default: what fits in memory and on disk, up to 8G)"
     )
     parser.option("--quota", "SIZE", help_text, type=size_in_bytes, default=0)
 
@@ -68,9 +70,10 @@ def quota_suffix(status: Status) -> str:
 
 
 def quota(argv: list[str]) -> int:
-    """print or set the limit of the data"""
+    """print or set the limit on the size of the data"""
     parser = kv_parser("quota", HELP)
-    parser.add_argument("size", metavar="SIZE", nargs="?", type=_stored_limit, help="like 512M")
+    help_text = "the new quota, like 512M, or `default`"
+    parser.add_argument("size", metavar="SIZE", nargs="?", type=_stored_limit, help=help_text)
     flags = parse_flags(parser, argv)
     from engine.shards.deployments.lookup import find_deployment
 

@@ -30,12 +30,13 @@ def get(argv: list[str]) -> int:
         "get",
         "Print the value of a key and a newline; exit code 3 if a key does not exist.\n"
         "For a copy of the value, byte for byte, use --raw or --output. Several keys are\n"
-        "read at one moment and printed as by `engine kv range`; so is one key with\n"
-        "--escape or --null. Of a hash, list, set, sorted set or stream, the members\n"
-        "are printed, one per line.\n\n"
+        "read at the same moment, and printed with their values as by `engine kv range`.\n"
+        "--escape and --null use that format for a single key too. For a hash, list,\n"
+        "set, sorted set or stream, the members are printed, one per line.\n\n"
         "--json prints key, value, created, modified, version and lease. For several\n"
-        "keys, `keys` is a list of these, and `missing` names the others. A container\n"
-        "has a null value, a `kind`, and `members` as in an export.",
+        "keys, `keys` is a list of such objects, and `missing` lists the keys that do not\n"
+        "exist. A hash, list, set, sorted set or stream has a null value, a `kind`, and\n"
+        "`members` in the format of `engine kv export`.",
     )
     parser.add_argument("key", metavar="KEY", nargs="+")
     parser.flag("--raw", "print the value without a newline")
@@ -117,12 +118,12 @@ def range_(argv: list[str]) -> int:
     """list keys in order"""
     parser = kv_parser(
         "range",
-        "List keys and values in order, from START to before END. The value of a\n"
-        "container is shown as its kind, such as <hash>, or \\<hash> with --escape;\n"
-        "--null refuses it.\n\n"
+        "List keys and values in order, from START to before END. A hash, list, set,\n"
+        "sorted set or stream is shown by its kind, such as <hash>, or \\<hash> with\n"
+        "--escape. With --null, such a key is an error.\n\n"
         "--json prints keys, revision, and `more`, which is true if --limit left keys\n"
         "out. If the store fails after the first page, `keys` is incomplete, so check\n"
-        "`error`. In a sharded store, the revision is text.",
+        "`error`. In a sharded store, the revision is a string, since it is very large.",
     )
     parser.add_argument("start", metavar="START", nargs="?", default="")
     parser.add_argument("end", metavar="END", nargs="?", default="")

@@ -102,13 +102,14 @@ TLS_FLAGS = ("redis_tls", "redis_tls_key", "redis_tls_ca")
 
 
 def _redis_flags(parser: Parser, port: str) -> None:
-    hosts = "HOST is 127.0.0.1, or with TLS and users any other"
+    hosts = "HOST defaults to 127.0.0.1; serving other machines needs TLS and users"
     parser.option("--redis", "[HOST:]PORT", f"{port}. {hosts}")
     parser.option(
         "--redis-announce",
         "HOST[:PORT]",
         "name or address that CLUSTER and MOVED return to Redis clients, for TLS names and port "
-        "forwarding; PORT is counted like that of --redis (default: the port that is served)",
+        "forwarding; PORT increases from replica to replica like that of --redis (default: the "
+        "port that is served)",
     )
     for name, metavar, help_text in (
         ("", "CERT", "require TLS from Redis clients, with this certificate in PEM"),
@@ -121,7 +122,7 @@ def _redis_flags(parser: Parser, port: str) -> None:
         "send Redis clients of a sharded store to the replicas that serve their keys, as in Redis "
         "Cluster; without it, every replica accepts all commands",
     )
-    help_text = "refuse Redis clients until the store is a group of a sharded one"
+    help_text = "refuse Redis clients until this group has become part of a sharded store"
     parser.flag("--redis-await-shards", help_text)
 
 

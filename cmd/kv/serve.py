@@ -31,9 +31,9 @@ CACHE_BYTES = 16 << 20
 """Size of the in-memory cache of recent log entries, which serves followers that lag a little.
 Entries for followers that lag more are read from disk."""
 DESCRIPTION = """\
-Run the replica in this folder until it is stopped. In the folder of a host of a sharded store, run
-and supervise all replicas of that host; --redis and --health then name the port of group 1, as
-with `engine shards up`."""
+Run the replica in the folder --dir until it is stopped. If that folder belongs to a host of a
+sharded store, run and supervise all replicas of that host. --redis and --health then name the port
+of group 1, as with `engine shards up`."""
 
 
 def serve(argv: list[str]) -> int:
@@ -45,12 +45,12 @@ def serve(argv: list[str]) -> int:
     store_flags(parser)
     help_text = "replicate this class instead of keys, as `engine raft up` does: FILE.py:Class"
     parser.option("--class", "CLASS", help_text, dest="class_name", default="")
-    help_text = "with --class: accept a replay of the log that gives other results than before"
+    help_text = "with --class: start even if replaying the log gives other results than before"
     parser.flag("--accept-replay", help_text)
     parent_flag(parser)
     help_text = "only check that the code loads and that flags and keys are valid, then exit"
     parser.flag("--check", help_text)
-    parser.flag("--json", "one JSON object when it serves")
+    parser.flag("--json", "print one JSON object once it serves")
     connection_flags(parser, "; created if missing")
     redis_flags.serve_flags(parser)
     flags = parser.parse_args(argv)
@@ -133,7 +133,10 @@ def _options(
 
 
 def store_flags(parser: Parser) -> None:
-    help_text = "log size between snapshots (default: 64 MiB, or more for more data); 0 for never"
+    help_text = (
+        "take a snapshot after this many bytes of log, or with 0 never (default: 64 MiB, or more "
+        "for a large store)"
+    )
     parser.option("--snapshot-bytes", "N", help_text, type=non_negative_int, default=SNAPSHOT_BYTES)
     quota_flag(parser)
 

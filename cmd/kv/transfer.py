@@ -18,14 +18,14 @@ from engine_cmd.kv.values import text_bytes, write_chunks
 EXPORT_HELP = """\
 Write keys and values with their expiry, as JSON lines or as commands for Redis 7:
   engine kv export --format redis | redis-cli --pipe
-The keys are those of the printed revision, and `watch --after REVISION` has all later changes. If
-the store discards that revision during the export, the remaining keys are read as they are then,
-and a warning is printed. The same holds for a hash, list, set, sorted set or stream that changes
-before it is read.
+The export shows the keys as of one revision, which is printed; `watch --after REVISION` reports all
+later changes. If the store discards that revision during the export, the remaining keys are
+exported with their current values, and a warning is printed. The same happens to a hash, list, set,
+sorted set or stream that changes before it is read.
 
-With --json, `consistent` is false if the revision was discarded. Keys whose
-lease ends during the export are left out. A large container takes several
-lines, and must fit into the memory of this command.
+With --json, `consistent` is false in both cases. Keys whose lease ends during the export are left
+out. A large hash, list, set, sorted set or stream takes several lines, and must fit into the memory
+of this command.
 """
 IMPORT_HELP = """\
 Write the keys of `engine kv export`, one JSON object per line; other keys stay as they are:
@@ -34,23 +34,24 @@ Write the keys of `engine kv export`, one JSON object per line; other keys stay 
   {"key": "user", "kind": "hash", "members": [["name", "Ada"]]}
 All lines are checked before a key is written. An import that was interrupted can be repeated.
 
-The file may be compressed, and may have the output of `get --json` or
-`range --json` for keys without a lease. A pipe is first copied into $TMPDIR.
-The last line with a key counts. Each container replaces its key in one step;
-a large one is built under a key that begins with _import/, which expires five
-minutes after an interruption.
+The file may be compressed. It may also contain the output of `get --json` or `range --json`, for
+keys without a lease. A pipe is first copied into $TMPDIR. If several lines have the same key, the
+last one wins. A hash, list, set, sorted set or stream replaces its key in one step. A large one is
+first built under a temporary key that begins with _import/, which expires five minutes after an
+interruption.
 
-Or copy the keys of a Redis server, of all its databases unless the URL has one:
+Given a URL, copy the keys of a Redis server instead: those of all its databases, unless the URL
+names one.
   engine kv import redis://HOST:6379
   REDISCLI_AUTH=PASSWORD engine kv import \\
     'rediss://USER@HOST:6379/2?ssl_ca_certs=ca.pem'
-What the store cannot hold is named, and the exit code is then 6. Stop the server's writers first:
-each key is copied as it was at some moment of the import.
+Anything that the store cannot hold is left out and named on stderr, and the exit code is then 6;
+--json lists the first 1000 such omissions in `left_out`. Stop all writes to the server first, since
+the keys are copied at different moments.
 
-The user needs +@read +@transaction +info +select +time. The URL may also be
-unix://PATH?db=N, and may have :PASSWORD@, which other users of the machine can
-see. rediss:// also takes ssl_certfile and ssl_keyfile. --json lists the first
-1000 omissions in `left_out`.
+The Redis user needs the permissions +@read +@transaction +info +select +time. The URL may also be
+unix://PATH?db=N. It may contain :PASSWORD@, but other users of the machine can then see the
+password. rediss:// also takes the parameters ssl_certfile and ssl_keyfile.
 """
 SOURCE_CHANGED = (
     "engine: warning: Redis has executed writes or a save during the import, so the copy may lack "
@@ -70,7 +71,10 @@ CHANGED_CONTAINERS = (
 def export(argv: list[str]) -> int:
     """write keys as JSON lines, or as commands for Redis"""
     parser = kv_parser("export", EXPORT_HELP)
-    help_text = "private, replaced atomically, and compressed if it ends with .gz (default: stdout)"
+    help_text = (
+        "file to write, readable only by you; it is replaced atomically, and compressed if its "
+        "name ends with .gz (default: stdout)"
+    )
     parser.add_argument("file", metavar="FILE", nargs="?", default="-", help=help_text)
     parser.option("--prefix", "P", "only the keys with this prefix", default="")
     help_text = "json, or redis for `redis-cli --pipe` (default: json)"

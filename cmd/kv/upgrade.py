@@ -20,16 +20,17 @@ DOWN_SECONDS = 10.0
 """Time after which a group on other hosts counts as down if none of its replicas has answered."""
 DESCRIPTION = """\
 Restart the replicas one by one, so that they run the code that is installed now: followers first,
-then the leader. Each step waits until all replicas have caught up, at most for --timeout;
-without that flag, also as long as a restarted replica is loading. With three or more replicas,
-clients continue. An interrupted upgrade can be run again. In a sharded store, the shard controller
-is first, and then each group."""
+then the leader. In a sharded store, the shard controller is upgraded first, and then each group.
+With three or more replicas, the store stays available. An interrupted upgrade can be run again.
+
+Each step waits until all replicas have caught up, at most for --timeout. Unless that flag is given,
+the wait is extended for as long as a restarted replica makes progress in loading its data."""
 EPILOG = """\
 usage: engine kv upgrade [flags] [-- COMMAND …]
 
-A replica checks that the installed code starts, and then restarts itself with the same pid. With
-COMMAND, that is run instead for each replica, with ENGINE_REPLICA_ID, ENGINE_REPLICA_HOST,
-ENGINE_REPLICA_PID and ENGINE_REPLICA_MEMBER in its environment:
+By default, each replica checks that the installed code starts, and then restarts itself with the
+same pid. If COMMAND is given, it is run instead to restart each replica, with ENGINE_REPLICA_ID,
+ENGINE_REPLICA_HOST, ENGINE_REPLICA_PID and ENGINE_REPLICA_MEMBER in its environment:
   engine kv upgrade -- \\
     sh -c 'ssh "$ENGINE_REPLICA_HOST" sudo systemctl restart engine-kv'
 """

@@ -25,15 +25,14 @@ order and one at a time. The command has the value on stdin, and these variables
   ENGINE_WATCH_KEY          the key, with \\0 for a NUL byte; ENGINE_WATCH_KEY_BASE64 has its bytes
   ENGINE_WATCH_KIND         string; or hash, list, set, zset or stream, which have no value
   ENGINE_WATCH_REVISION     the revision of the change
-  ENGINE_WATCH_AFTER        the --after with which a later watch continues
-If the command fails, the watch ends with its exit code, and names the --after
-that repeats the change, and possibly others of the same transaction. The
-command has no terminal. Signals are passed on to it and its children, but a
-SIGKILL of the watch does not end the children.
+  ENGINE_WATCH_AFTER        the --after value with which a new watch would continue
+If the command fails, the watch ends with its exit code. It prints the --after value with which a
+new watch repeats the failed change, and possibly other changes of the same transaction. The command
+has no terminal. Signals are passed on to it and its children, but a SIGKILL of the watch does not
+end the children.
 
---json prints event, revision, key and value. A sharded store adds `after`, as
-text, because JSON parsers round large numbers. An outage is reported on stderr
-after two seconds.
+--json prints event, revision, key and value. For a sharded store it adds `after`, as a string,
+because JSON parsers round large numbers. An outage is reported on stderr after two seconds.
 """
 CHECK_SECONDS = 0.25
 """Interval in which an idle watch checks for signals and for a closed pipe."""
@@ -53,7 +52,7 @@ def watch(argv: list[str]) -> int:
     help_text += "; in a sharded store, use the `after` that --json prints"
     parser.option("--after", "REVISION", help_text, type=non_negative_int)
     parser.option("--limit", "N", "stop after N events", type=non_negative_int, default=0)
-    parser.flag("--announce", "print a first line on stdout once no change can be missed")
+    parser.flag("--announce", "print a START line on stdout as soon as the watch is active")
     parser.flag("--keep-going", "continue with the next change if the command fails")
     sys.set_int_max_str_digits(0)  # the revisions of thousands of shards are one long number
     end = argv.index("--") if "--" in argv else len(argv)

@@ -19,13 +19,13 @@ Run the operations in `then` if all compares hold, else those in `else`. FILE ha
    "then": [["put", "key", "text"], ["append", "key", "text"],
             ["delete", "key"]],
    "else": [["get", "key"], ["range", "start", "end"]]}
-Compares test value, version, create, mod or lease, with = != < >. Exit code 3 if they do not hold
-and there is no `else`. Binary keys and values are written as {"base64": "/w=="}; so are
-`exact_value` in the answer to a get, and `rows` in that to a range.
+A compare tests a key's value, version, create (revision), mod (revision) or lease, with one of
+= != < >. The exit code is 3 if a compare fails and there is no `else`. Write binary keys and values
+as {"base64": "/w=="}.
 
-Read these two fields, since `value` and `keys` are ambiguous for binary data.
-A missing key is null, and a value that does not fit into the response is an
-object with `error`.
+In the answers, read `exact_value` of a get and `rows` of a range: they give binary data in the same
+form, whereas `value` and `keys` are ambiguous for it. The answer to a get of a missing key is null.
+If a value does not fit into the response, the answer is an object with `error`.
 """
 
 
@@ -33,7 +33,7 @@ def put(argv: list[str]) -> int:
     """write a key"""
     parser = key_parser("put", "Write a key; returns once the write is on the disks of a majority.")
     value_flags(parser, argv)
-    help_text = "lease of the key: the key is deleted when it ends"
+    help_text = "attach the key to this lease, so that it is deleted when the lease ends"
     parser.option("--lease", "ID", help_text, type=non_negative_int, default=0)
     help_text = "delete the key after this many seconds, unless it is written again"
     parser.option("--ttl", "S", help_text, type=float)
@@ -59,8 +59,8 @@ def append(argv: list[str]) -> int:
 def delete(argv: list[str]) -> int:
     """remove a key, or all with a prefix"""
     parser = key_parser("delete", "Delete a key; exit code 3 if it does not exist.")
-    parser.flag("--prefix", "all keys with this prefix; more than 10,000 are deleted in parts")
-    parser.flag("--yes", "do not ask on a terminal before an empty prefix deletes all keys")
+    parser.flag("--prefix", "delete all keys with this prefix; above 10,000 keys, not atomically")
+    parser.flag("--yes", "with an empty prefix, delete all keys without asking on the terminal")
     flags = parse_flags(parser, argv)
     with connect(flags) as store:
         if flags.prefix:
@@ -101,11 +101,14 @@ def cas(argv: list[str]) -> int:
     parser = key_parser("cas", "Write a key if its value is as expected; exit code 3 if it is not.")
     value_flags(parser, argv)
     kind = parser.add_mutually_exclusive_group(required=True)
-    kind.add_argument("--expected", metavar="VALUE", help="current value")
+    kind.add_argument("--expected", metavar="VALUE", help="write only if the key has this value")
     kind.add_argument(
-        "--revision", metavar="N", type=non_negative_int, help="revision of the key's last change"
+        "--revision",
+        metavar="N",
+        type=non_negative_int,
+        help="write only if the key was last changed at this revision",
     )
-    kind.add_argument("--absent", action="store_true", help="the key does not exist")
+    kind.add_argument("--absent", action="store_true", help="write only if the key does not exist")
     flags = parse_flags(parser, argv)
     key, value = text_bytes(flags.key), read_value(flags)
     with connect(flags) as store:
