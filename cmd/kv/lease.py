@@ -1,4 +1,4 @@
-"""`engine kv lease`: leases, with which keys expire."""
+"""The `engine kv lease` command, which manages leases. A key expires together with its lease."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ so that no snapshot is taken."""
 
 
 def not_a_store(subject: str = "This replica") -> RefusedError:
-    """Return the error for data of a class where a store was expected."""
+    """Return the error for finding the data of a replicated class instead of a key/value store."""
     return RefusedError(
         f"{subject} holds a replicated class, not a key/value store: start it with `engine raft "
         "up CLASS`, or with `engine kv serve --class CLASS`."
@@ -31,7 +31,7 @@ def not_a_store(subject: str = "This replica") -> RefusedError:
 
 
 def not_a_class(subject: str = "This replica") -> RefusedError:
-    """Return the error for data of a store where a class was expected."""
+    """Return the error for finding the data of a key/value store instead of a replicated class."""
     return RefusedError(
         f"{subject} holds a key/value store, not a replicated class: name another folder."
     )

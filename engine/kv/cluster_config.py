@@ -137,8 +137,11 @@ class DirectoryIdentity(Record):
     path: str
 
     def matches(self, folder: str) -> bool:
-        """Return whether this is the identity of a folder. The device number may change with a
-        reboot and the path when the folder is moved, but not both at once."""
+        """Return whether `folder` is the directory from which this identity was recorded.
+
+        The inode must be the same. The device number may change (after a reboot) or the path may
+        change (after a move), but not both.
+        """
         now = read_identity(folder)
         return self.inode == now.inode and (self.device == now.device or self.path == now.path)
 
@@ -357,8 +360,10 @@ def check_copy(folder: str) -> None:
 
 
 def _is_copy(folder: str, recorded_identity: DirectoryIdentity | None) -> bool:
-    """Return whether a folder is a copy, which needs its own sockets. Raises RefusedError for a
-    copy of a part of a sharded store."""
+    """Return whether a cluster folder is a copy of another one and therefore needs its own sockets.
+
+    Raises RefusedError if it is a copy of a part of a sharded store.
+    """
     if recorded_identity is None or recorded_identity.matches(folder):
         return False
     if not is_marked_as_sharded(folder):

@@ -148,7 +148,7 @@ EFFECTS = 16
 PUT_TTL = 17
 EXPIRE = 18
 CLASS_CALL = 31  # commands of a replicated class: `engine.replicated.calls`
-"""Op codes of writes."""
+"""Op code of the commands of a replicated class. It is the last of the op codes of writes."""
 
 GET = 32  # the reads begin here
 RANGE = 33
@@ -157,7 +157,7 @@ LEASES = 35
 LIMITS = 36
 INFO = 37
 MEMBERS = 38
-"""Op codes of reads."""
+"""Op code that lists the members of the group. It is the last of the op codes of reads."""
 
 OK = 0
 COMPARE_FAILED = 1
@@ -171,7 +171,8 @@ INVALID = 8
 COMPACTED = 9
 FUTURE = 10
 WRONG_KIND = 11
-"""Result codes, with which an `Answer` begins."""
+"""Result code for a key that holds another kind of value. Every `Answer` begins with one of the
+result codes."""
 
 KEYS_ONLY, COUNT_ONLY, REVERSE, AT_REVISION, WITH_LEVEL = 1, 2, 4, 8, 16
 """Flags of the RANGE operation. With KEYS_ONLY all values in the answer are b"", and with
@@ -304,7 +305,8 @@ def operations_with(argument: str) -> dict[int, int]:
 
 
 def operations_in(command: Command) -> Sequence[Command]:
-    """Return the operations in both branches of a transaction, or else the command alone."""
+    """Return the operations in both branches of a transaction, or the command itself if it is not a
+    transaction."""
     return (*command[2], *command[3]) if command[0] == TXN else (command,)
 
 
@@ -503,8 +505,11 @@ def lease_keep_alive(lease: int) -> Command:
 
 
 def configure(limits: Sequence[int | None]) -> Command:
-    """Build a change of limits, in the order of `engine.kv.state.limits.Limits`; None keeps a
-    value."""
+    """Build a command that changes the limits of the store.
+
+    `limits` is in the order of the fields of `engine.kv.state.limits.Limits`. None leaves a limit
+    unchanged.
+    """
     values = as_list(limits, "limits", "a list of integers")
     return CONFIGURE, tuple([None if one is None else as_integer(one, "limit") for one in values])
 

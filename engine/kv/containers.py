@@ -48,7 +48,7 @@ import msgpack  # type: ignore[import-untyped]
 
 STRING, HASH, LIST, SET, SORTED_SET, STREAM = range(6)
 KIND_NAMES = ("string", "hash", "list", "set", "zset", "stream")
-"""Names of the kinds, as in the reply to TYPE."""
+"""Name of each kind of value, as the Redis command TYPE returns it."""
 KIND_SHIFT = 56
 """Bit position at which a key's kind (string, hash, list, …) is stored within its 64-bit version.
 This holds in stored records, in rows of RANGE and in watch events."""

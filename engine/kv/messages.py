@@ -196,8 +196,10 @@ class Configuration(Record):
 
 @register_message(CLIENT_REQUESTS)
 class ClientRequests(Record):
-    """Frames for several shards of one group, each as in a `ClientRequest`. They arrive together,
-    so the group appends them to its log as one entry."""
+    """Message with request frames for several shards of one group.
+
+    Each frame has the format of a `ClientRequest`. The group appends them to its log as one entry.
+    """
 
     mode: int
     frames: tuple[bytes, ...]

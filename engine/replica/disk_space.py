@@ -24,7 +24,7 @@ KEPT_RESERVE_SHARE = 8
 """When `SpaceKeeper.open_reserve` lets entries use the log's reserve, 1/8 of the reserve is still
 kept free."""
 WRITES_PER_MAINTENANCE = 16
-"""Number of groups of writes between two runs of log maintenance."""
+"""Number of write batches between two runs of log maintenance."""
 EARLY_SNAPSHOT_SHARE = 8
 """A snapshot is taken ahead of schedule once it would free at least 1/8 as much space as this
 member has left. Members on the same disk count equal parts of its free space."""

@@ -161,7 +161,8 @@ class RequestHandler:
         """Release what belongs to a closed connection."""
 
     def shard_groups(self) -> tuple[int, object]:
-        """Return the number of the shard configuration, -1 without one, and its groups."""
+        """Return the number of the shard configuration and its groups, or (-1, None) if there is
+        none."""
         return -1, None
 
     def filter_learner_sends(self, sends: Iterable[Send]) -> Iterable[Send]:

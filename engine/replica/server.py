@@ -60,7 +60,10 @@ distinguishes them from the jobs that the Raft node requests."""
 
 
 def _entry_bytes(entries: tuple[Entry, ...]) -> int:
-    """Return the log space to reserve for entries; those without data fit even on a full disk."""
+    """Return the bytes of log space to reserve for `entries`.
+
+    Returns 0 if none of them has a body, because such entries fit even on a full disk.
+    """
     for entry in entries:
         if entry.body:
             return record_size(entries)

@@ -75,7 +75,10 @@ def replica_pid(folder: str, client: str) -> int:
 
 
 def refuse_if_up(folder: str, verb: str) -> None:
-    """Raise RefusedError if a supervisor runs replicas in a folder. `verb` is "kv" or "raft"."""
+    """Raise RefusedError if a supervisor is running the replicas of a cluster folder.
+
+    `verb` is the command that the error message suggests: "kv" or "raft".
+    """
     try:
         pid, replicas = supervisor_pid(folder), load_cluster(folder)
     except EngineError:
@@ -143,7 +146,7 @@ def supervisor_pid(folder: str) -> int:
 
 
 def _is_alive(pid: int) -> bool:
-    """Return whether a process runs. A process that has exited may remain as a zombie for long."""
+    """Return whether a process is running. A zombie process counts as not running."""
     import psutil
 
     try:

@@ -57,7 +57,8 @@ class StatusWarning(Record):
 
 
 def replica_names(numbers: Iterable[int]) -> str:
-    """Return `replica 3`, `replicas 1 and 3` or `replicas 1, 2 and 3`."""
+    """Format replica numbers for a message: `replica 3`, `replicas 1 and 3`, `replicas 1, 2 and
+    3`."""
     *others, last = map(str, sorted(numbers))
     return f"replicas {', '.join(others)} and {last}" if others else f"replica {last}"
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 STATUS_SECONDS = 2.0
 MESSAGE_SECONDS = 3.0
-"""Interval of the messages during a long wait."""
+"""Seconds between progress messages during a long wait."""
 TRANSFER_SECONDS = 2.0
 """Time after which a transfer of leadership is requested again."""
 SMALL_GROUPS = {

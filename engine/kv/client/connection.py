@@ -135,7 +135,10 @@ class StoreConnection:
     def exchange(
         self, plans: Sequence[PreparedRequest], timeout: Nanos | None
     ) -> Task[list[PendingRequest] | EngineError]:
-        """Send all requests at once, and return them with their answers, or the first error."""
+        """Send all requests at once and wait for their answers.
+
+        Returns the answered requests, or the first error instead of raising it.
+        """
         requests: list[PendingRequest] = []
         try:
             self._submit_all(plans, timeout, requests)
@@ -178,7 +181,8 @@ class StoreConnection:
             requests.append(self.core.submit(mode, command, timeout, now, deduplicate, key))
 
     def _outcome(self, requests: list[PendingRequest]) -> list[PendingRequest] | EngineError | None:
-        """Return the requests once all have their answers, or the first error; None before."""
+        """Return the requests if all are answered, an error if one has failed, or None to keep
+        waiting."""
         for request in requests:
             if not request.done:
                 may_fail = self.failure or self.environment.connection_errors

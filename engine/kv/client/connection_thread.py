@@ -36,7 +36,7 @@ class _Call:
         self.error: Exception | None = None
         self.is_abandoned = False
         self.finished = threading.Lock()
-        """Held until the call has its result or error."""
+        """Lock on which the caller waits. It is released when the call has its result or error."""
         self.finished.acquire()
 
 
@@ -72,7 +72,7 @@ class ConnectionThread:
         """Calls whose tasks have begun."""
         self._process = process_identity()
         self._wakeup: _Wakeup | None = _Wakeup()
-        """None once the thread has ended."""
+        """Channel through which other threads wake this thread. None after the thread has ended."""
         self._thread = threading.Thread(target=self._run, name="store", daemon=True)
 
     def start(self) -> None:

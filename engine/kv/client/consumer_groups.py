@@ -36,7 +36,8 @@ class Group(Record):
 
 
 class Consumer(Record):
-    """Consumer with the Unix time in milliseconds at which it was last seen."""
+    """Member of a consumer group of a stream. `seen` is when it was last seen, in Unix
+    milliseconds."""
 
     group: bytes
     name: bytes
@@ -47,7 +48,10 @@ class Consumer(Record):
 
 
 class Pending(Record):
-    """Entry that is not acknowledged, with the Unix time in milliseconds of its last delivery."""
+    """Stream entry that was delivered to a consumer but is not acknowledged yet.
+
+    `delivered` is the time of the last delivery, in Unix milliseconds.
+    """
 
     group: bytes
     entry_id: bytes

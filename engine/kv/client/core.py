@@ -92,7 +92,7 @@ class ClientCore:
         """The store's time as last reported by a replica, or None. The id of a new session begins
         with it."""
         self.idle_sessions: list[list[Any]] = []
-        """[session, last sequence] of the sessions that no pending write uses."""
+        """Sessions that no pending write uses, each as [session id, last sequence number]."""
         self.watch_registry = WatchRegistry(self.new_number)
         self._avoided_until: dict[str, Nanos] = {}
         self._unsent: list[PendingRequest] = []
@@ -230,7 +230,10 @@ class ClientCore:
             request.session_key = None
 
     def _on_rejected(self, server: str, message: Rejected) -> None:
-        """Retry rejected requests: they were not carried out, or can be repeated safely."""
+        """Retry the requests that a server has rejected.
+
+        This is safe because each of them either was not executed or can be repeated without harm.
+        """
         self.store_is_sharded = self.store_is_sharded or message.reason == SHARDED_STORE
         if not message.numbers:  # nothing is rejected: the server says why reads wait
             for request in self._waiting_requests():

@@ -58,7 +58,7 @@ class GroupDirectory:
         """Messages to send. They must go out before the requests of the same step, so that a
         replica checks the store's identity first."""
         self.refresh_at: Nanos = 0
-        """Time from which on the configuration may be requested again."""
+        """Earliest time at which the shard configuration may be requested again."""
         self._turn = 0
 
     def _send(self, server: str, message: Any) -> None:

@@ -170,7 +170,10 @@ def merge(command: Command, answers: Sequence[Answer]) -> Answer:
 
 
 def _merge_unavailable(command: Command, answers: Sequence[Answer]) -> Answer:
-    """Merge the answers to a range whose revision some shards cannot read."""
+    """Merge the answers to a range read if some shards cannot read the requested revision.
+
+    The result is FUTURE if any shard has not reached the revision, otherwise COMPACTED.
+    """
     current = pack_revisions([answer[1] for answer in answers])
     if any(answer[0] == commands.FUTURE for answer in answers):
         return commands.FUTURE, current

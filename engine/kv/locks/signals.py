@@ -78,7 +78,10 @@ class SignalQueue:
             raise StoppedBySignal(number)
 
     def collect(self, *, stops: bool) -> None:
-        """Queue signals for `take_arrived` from now on; with `stops`, Ctrl-Z too."""
+        """From now on, queue signals for `take_arrived` instead of raising an exception.
+
+        If `stops` is true, SIGTSTP (Ctrl-Z) is queued too.
+        """
         self._raises = False
         if stops:
             self._handle(signal.SIGTSTP)

@@ -20,7 +20,7 @@ CONTROLLER_NEEDS_ADMIN = (
     "this key has the role client, but only the admin's key may change the shard controller"
 )
 _SEND_ALONE = commands.TOO_LARGE, "answer"
-"""Answer after which clients of all releases send a request again, in a frame of its own."""
+"""Answer that makes a client of any release resend the request in a frame of its own."""
 
 
 def _mask(role: str) -> int:
@@ -93,7 +93,8 @@ def _refusal(role: str, command: object, *, is_write: bool) -> str:
 
 
 def _is_frame(message: object) -> TypeGuard[tuple[Any, ...]]:
-    """Return whether a decoded message is [number, anything, …], which can be answered."""
+    """Return whether a decoded message has the shape of a request frame: an integer followed by a
+    permitted number of requests."""
     if type(message) is not tuple or not 2 <= len(message) <= commands.FRAME_REQUESTS_MAX + 1:
         return False
     return type(message[0]) is int

@@ -175,8 +175,8 @@ class KvRequestHandler(RequestHandler):
         for the entry that expires it; otherwise 0."""
         self._response_header = b""
         self._time_base: tuple[int, Nanos, Nanos] = (0, 0, 0)
-        """Current term of this leader, the replicated time at its start, and the local clock at
-        that moment."""
+        """Reference point for `replicated_time`: (term, replicated time, local time at that
+        moment)."""
         self._expiry_at: Nanos = 0
         self._expiry_pending = False
         self._leader_seen_at: Nanos | None = None
@@ -228,7 +228,7 @@ class KvRequestHandler(RequestHandler):
         self.slowlog.on_arrivals(len(self._queued_requests), len(self._pending_reads))
 
     def is_controller(self) -> bool:
-        """Return whether the keys of this store are those of a shard controller."""
+        """Return whether this store is the controller of a sharded store."""
         return False
 
     def _allowed_frame(self, link: Link, mode: object, frame: bytes) -> bytes | None:
@@ -466,8 +466,11 @@ class KvRequestHandler(RequestHandler):
         return raft.leader == raft.node_id
 
     def replicated_time(self, now: Nanos) -> Nanos:
-        """Return the replicated time: the value at the start of the term plus the time that has
-        passed since. It stands still without a leader, so leases can only last longer."""
+        """Return the current value of the store's replicated clock, by which leases expire.
+
+        It is the value at the start of this term plus the local time that has passed since. The
+        clock stands still while there is no leader, so a lease can expire late but never early.
+        """
         term = self.replica.raft.term
         base_term, start_time, local_start = self._time_base
         time = start_time + now - local_start

@@ -29,7 +29,7 @@ SLOWLOG_MAX = 32
 KEY_BYTES = 64
 """Length at which logged keys are cut."""
 TIME_RESOLUTION: Nanos = SECOND // 10_000
-"""Requests that arrive within this time share an arrival time."""
+"""Resolution of arrival times: requests that arrive within this interval share one timestamp."""
 
 QUEUE, DISK, MAJORITY, APPLYING = "earlier requests", "its disk", "a majority", "applying"
 DONE, NOT_DONE, UNKNOWN = "done", "not done", "unknown"
@@ -208,8 +208,11 @@ class SlowLog:
         ended: str,
         now: Nanos,
     ) -> None:
-        """Log the slow frames of a batch: their number, and details of the first one that is not a
-        retry of a logged request. Frames with an empty answer were malformed and do not count."""
+        """Add an entry for the slow requests of a batch.
+
+        The entry has their count and the details of the first one that is not a retry of an already
+        logged request. Malformed frames, which have an empty answer, are not counted.
+        """
         late_positions = range(min(in_flight.count_before(now - self.threshold), len(frames)))
         slow = [position for position in late_positions if answers is None or answers[position]]
         count = count_requests([frames[position][1] for position in slow])

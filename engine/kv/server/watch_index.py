@@ -73,7 +73,7 @@ class Watcher:
         self.client, self.number, self.credit = client, request.number, request.credit
         self.start, self.end = request.start, request.end
         self.after = request.after
-        """Revision up to which the watch has been handled."""
+        """Revision up to which all events have been processed for this watch."""
         self.notified = request.after
         """Revision up to which the last message to the client reached. `after` may be higher, if
         later events did not match the watch."""
@@ -206,13 +206,17 @@ class RecentChanges:
         """Changes up to this revision are unknown."""
         self._older: dict[bytes, int] = {}
         self.newer = {event[2]: event[0] for event in events}
-        """Newer generation; the caller updates it directly for speed and calls `rotate`
-        regularly."""
+        """Revision of the last change of each key in the newer generation.
+
+        For speed, the caller updates this dict directly. It must call `rotate` regularly.
+        """
         self._newer_since = since
 
     def rotate(self, revision: int) -> None:
-        """Start a new generation if the current one is full. All changes up to `revision` must be
-        recorded."""
+        """Start a new generation and drop the older one if the newer generation is full.
+
+        All changes up to `revision` must already be recorded.
+        """
         if len(self.newer) >= RECENT_KEYS_MIN:
             self.known_after = self._newer_since
             self._older, self.newer = self.newer, {}

@@ -291,8 +291,11 @@ class Watchers:
         self._recent_changes = RecentChanges(self._dispatched_revision, ())
 
     def _load_recent_changes(self) -> None:
-        """Build the table of recent changes from the whole history, for all watches that are
-        catching up."""
+        """Rebuild the table of recent changes from the event history if that makes it reach further
+        back.
+
+        All watches that are catching up share this table.
+        """
         history = self._state_machine.history
         end = history.position_after(self._dispatched_revision)
         start = max(history.head, end - RECENT_KEYS_MIN)
@@ -492,8 +495,10 @@ def _wire_event(event: HistoryEvent) -> WireEvent:
 
 
 def unchanged_until(state: StoreState, after: int, start: bytes, end: bytes | None) -> int:
-    """Return a revision up to which a range has certainly not changed since `after`: the current
-    one, the last compacted one, or `after` itself."""
+    """Return a revision up to which a key range has certainly not changed since revision `after`.
+
+    The result is the current revision, the last compacted revision, or `after` itself.
+    """
     table, deletions, compacted = state.key_table, state.history.deletions, state.history.compacted
     modified = {key: table.head(key).mod for key in table.keys_at(*table.positions(start, end))}
     is_unwritten = max(modified.values(), default=0) <= after

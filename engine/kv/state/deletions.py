@@ -71,8 +71,10 @@ class Deletions:
 
 
 def _common_prefixes(deletions: list[tuple[int, bytes]]) -> dict[bytes, int]:
-    """Return at most `RUN_PREFIXES` prefixes of these keys, as long as possible, each with the last
-    revision of its keys."""
+    """Summarize deleted keys as at most `RUN_PREFIXES` prefixes, each as long as possible.
+
+    Returns the revision of the last deletion under each prefix.
+    """
 
     def has_too_many(length: int) -> bool:
         return len({key[:length] for _, key in deletions}) > RUN_PREFIXES

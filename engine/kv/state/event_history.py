@@ -19,7 +19,7 @@ from engine.kv.state.deletions import Deletions
 
 PUT, DELETE = 1, 2
 SCAN_MAX = 20_000
-"""Maximum number of events that one call examines."""
+"""Maximum number of events that one scan of the history examines."""
 _SHIFT_MIN = 1024
 
 HistoryEvent = tuple[int, int, bytes, bytes]

@@ -40,7 +40,8 @@ _SPAN_KEYS = 256
 
 
 class Head(Record):
-    """Record without its value; all fields are 0 for a key that does not exist."""
+    """Metadata of a key: its record without the value. All fields are 0 if the key does not
+    exist."""
 
     create: int
     mod: int
@@ -231,7 +232,8 @@ class SnapshotIterator:
         self.revision = (1 << 64) - 1
 
     def preserve(self, key: bytes, old: bytes | None) -> None:
-        """Preserve a record unless an earlier one of the same key is preserved already."""
+        """Keep the old record of a key for the snapshot. Only the first record of each key is
+        kept."""
         if key not in self._preserved:
             old = self.overwritten.pop(key, old)
             self._preserved[key] = b"" if old is None else old + b"\0"

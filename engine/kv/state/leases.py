@@ -111,7 +111,8 @@ class LeaseTable:
 
     def __init__(self) -> None:
         self.rows: dict[int, int] = {}
-        """Deadline by id, with the ttl in the lowest `_TTL_BITS` bits."""
+        """Deadline and TTL of each lease by id, packed in one integer. The lowest `_TTL_BITS` bits
+        are the TTL."""
         self.released: dict[int, int] = {}
         """The most recently released leases, the oldest first, encoded as in `rows`. A lease that
         was created for a key's ttl is released when it loses its last key, but its id stays usable
@@ -264,7 +265,8 @@ class LeaseTable:
         del self._keys[lease]
 
     def next_keys(self, lease: int, limit: int) -> list[bytes]:
-        """Return the keys of an ending lease that are deleted next, at most `limit`."""
+        """Return up to `limit` keys to delete next from a lease that has expired or been
+        revoked."""
         keys = self._keys.get(lease)
         if keys is None:
             return []
@@ -331,8 +333,10 @@ class LeaseTable:
             self._first = None
 
     def restore(self, leases: Iterable[LeaseEntry]) -> None:
-        """Replace the leases, in this order. The caller sets `greatest_id` and attaches the
-        keys."""
+        """Replace all leases with `leases`, keeping their order.
+
+        The caller must then set `greatest_id` and attach the keys.
+        """
         self.rows, self._keys, self._ending_keys, self._database_keys = {}, {}, {}, Counter()
         self._order, self._first, self.released = OrderedHashTable(), None, {}
         self._all_shards_count = self._key_count = 0

@@ -166,7 +166,8 @@ def lease_get(state: StoreState, _: ResponseBudget, arguments: Arguments) -> Ans
 
 
 def leases(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answer:
-    """List the leases in the order in which they were granted, or of their ids."""
+    """List the leases in the order in which they were granted, or by id if the request pages by
+    id."""
     if arguments[0] >= commands.AFTER_ID:
         return _leases_after(state, budget, arguments[0] - commands.AFTER_ID)
     by_id = state.leases.by_id

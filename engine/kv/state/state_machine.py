@@ -53,8 +53,10 @@ T = TypeVar("T")
 
 
 class KvStateMachine(StoreState):
-    """State machine of one group. `limits`, `revision`, `time` and `digest` may be read from
-    outside."""
+    """Key/value state machine that applies the committed log entries of one Raft group.
+
+    Other code may read `limits`, `revision`, `time` and `digest`.
+    """
 
     def __init__(self, group: int = 1) -> None:
         super().__init__(group)

@@ -296,7 +296,8 @@ class StoreState:
         return tables + self.sessions.bytes
 
     def growth(self, key: bytes, value_bytes: int, lease: int) -> int:
-        """Return by how many bytes the state would grow with a value of this size."""
+        """Return by how many bytes the state would grow if `key` were set to a value of
+        `value_bytes` bytes."""
         old_size = self.key_table.records.record_size(key)
         size = (HEAD_BYTES_MAX if lease else HEAD_BYTES) + value_bytes
         return size + len(key) if old_size < 0 else size - old_size

@@ -45,8 +45,10 @@ def txn(state: StoreState, budget: ResponseBudget, arguments: Arguments) -> Answ
 
 
 def writes_keys_once(branch: Sequence[Command]) -> bool:
-    """Return whether no key is written twice, so that every operation sees the state before the
-    transaction."""
+    """Return whether a branch of a transaction writes each key at most once.
+
+    If so, every write sees its key as it was before the transaction.
+    """
     ranges: list[tuple[bytes, bytes]] = []
     unbounded: list[bytes] = []
     for command in branch:

@@ -1,4 +1,5 @@
-"""A client's record of the watches that each server holds, and of the credit that it granted."""
+"""Client-side record of the watches that each server holds and of the flow-control credit granted
+to it."""
 
 from __future__ import annotations
 
@@ -107,7 +108,8 @@ class ServerWatches:
         return row[1] <= 1
 
     def await_status(self, number: int | None) -> None:
-        """Expect the response to this status request, or with None no response."""
+        """Record the number of the status request whose response is awaited, or None if there is
+        none."""
         if number != self.unanswered:
             self._replaced.clear()
         self.unanswered = number

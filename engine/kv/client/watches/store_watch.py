@@ -68,7 +68,7 @@ class StoreWatch:
         """State of the watch on an unsharded store. If the store becomes sharded, this is kept
         until its remaining events have been read."""
         self._parts: dict[int, WatchState] = {}
-        """Watches by shard."""
+        """State of the watch on each shard, by shard number."""
         self._ready: WatchState | None = None
         """State of the shard whose event `next_event` returns next, as chosen by `poll`."""
         self._order: list[int] = []

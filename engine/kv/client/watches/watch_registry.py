@@ -208,8 +208,10 @@ class WatchRegistry:
         progress.sequence, progress.revision = report.sequence + 1, report.revision
 
     def on_refused(self, server: str, numbers: Iterable[int], now: Nanos) -> bool:
-        """Send the watches that a server has refused again, after a delay. Return whether any of
-        these numbers was that of a watch."""
+        """Schedule the watches that a server has refused to be sent again after a delay.
+
+        Returns whether any of `numbers` belongs to a watch on that server.
+        """
         held = self._servers.get(server)
         if held is None or not (refused := [number for number in numbers if number in held.rows]):
             return False
@@ -271,8 +273,10 @@ class WatchRegistry:
         return unresponsive
 
     def send_watches(self, now: Nanos, choose_server: Callable[[], str]) -> None:
-        """Send the watches that are due to the server that `choose_server` returns, "" if none is
-        connected."""
+        """Send the unsent watches to a server, unless the retry delay is still running.
+
+        `choose_server` returns the server to use, or "" if none is connected.
+        """
         if not self._unsent or now < self._send_at:
             return
         server = choose_server()
