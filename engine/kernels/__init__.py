@@ -1,34 +1,34 @@
-"""Compiled inner loops (Cython), many times faster than the same code in Python.
+"""Kernels: compiled inner loops (Cython and C), many times faster than the same code in Python.
 
-`ext/SUBJECT/x.pyx` is `engine.kernels.x`. The interface of a kernel, `x.pyi`, is in this folder,
-and a slow reference implementation in `tests/kernels/`. Cython generates `cython_support`, which
-all kernels import.
+The source `ext/SUBJECT/x.pyx` becomes the module `engine.kernels.x`. Its types and documentation
+are in `x.pyi` in this folder, and a slow reference implementation is in `tests/kernels/`. Cython
+also generates `cython_support`, which all kernels import.
 
-* MapReduce: `words` splits and counts text, `shuffle` groups and aggregates pairs, and with
-  `count_merge` writes and merges sorted runs, `lines` counts and filters lines, `text_generator`
-  generates input, `row_groups` aggregates the columns of a batch
-* inputs: `fields` extracts the text of one field from JSON lines, CSV rows or Arrow arrays,
-  `small_files` reads a whole file, `tar_headers` parses the headers of tar archives,
-  `html_tags` rewrites tags of HTML before it is parsed, `parquet_pages` decodes values of Parquet,
-  `wikitext` strips the markup of MediaWiki
-* n-grams: `ngrams` counts them exactly, in bounded memory
-* `engine count`: `tokens` finds words by Unicode's boundaries and joins n-grams, `frequencies`
-  sorts the counted words and writes their table
-* write-ahead log: `wal_records` encodes and verifies records, `checksum` computes CRC32C and
-  BLAKE2b, `fsync_thread` syncs files without the GIL
-* store: `key_table` indexes keys and records, `request_frames`, `kv_get` and `kv_put` execute
-  batches of requests, `resp` parses the Redis protocol
-* sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
-  decodes them, `accept` limits connections, `process` sets titles and the parent-death signal,
-  `message_pipe` exchanges messages with a child
-* everywhere: `records` creates the tuples of `engine.record`
-* benchmarks: `load` runs the clients of the load generator, and encodes their requests
-* checkers: `linearizability` searches for a legal order of a history, `history_parser` parses
-  its lines, `histories` converts its operations for the search
+* Word count: `words` splits text into words and counts them, `ngrams` counts n-grams, `tokens`
+  finds words by Unicode's rules, and `frequencies` sorts the result of `engine count`.
+* Shuffle: `shuffle` groups, spills and merges the pairs of Python jobs, `count_merge` merges
+  counted words, `record_sort` sorts lines or records, and `row_groups` aggregates Arrow columns.
+* Inputs: `lines` counts and filters lines, `fields` extracts one field from JSON, CSV or Arrow,
+  and `small_files` reads a whole file. `tar_headers`, `bzip2_bits`, `parquet_pages`, `html_tags`
+  and `wikitext` parse the formats in their names. `text_generator` generates test input.
+* Write-ahead log: `wal_records` encodes and verifies its records, `checksum` computes CRC32C and
+  BLAKE2b, and `fsync_thread` syncs files without the GIL.
+* Store: `key_table` holds the keys and values. `request_frames`, `kv_get` and `kv_put` execute
+  batches of requests. `resp` and `flat_replies` implement the Redis protocol.
+* Sockets and processes: `zmq_frames` receives and sends ZeroMQ frames, `plain_messages` encodes and
+  decodes them, `accept` limits connections, `message_pipe` exchanges messages with a child, and
+  `process` sets titles and the parent-death signal.
+* Checking histories: `linearizability` searches for a legal order of operations, `history_parser`
+  parses a history file, and `histories` prepares its operations for the search.
+* Other: `records` creates the tuples of `engine.record`, and `load` runs the clients of the load
+  generator.
 
-`setup.py` declares every kernel safe for free-threaded Python. So a kernel keeps its mutable state
-in its objects or on the stack; globals are constant after their setup, or have a lock. An object is
-used by one thread at a time, and may then be passed to another one.
+Three of them have counterparts in the labs of MIT's 6.824: `words` (the word count `wc.go`),
+`wal_records` (`labgob`, as Raft uses it to persist its state) and `linearizability` (Porcupine).
+
+`setup.py` declares every kernel safe for free-threaded Python. So a kernel must keep its mutable
+state in its objects or on the stack, and its globals must be constant after setup, or have a lock.
+An object may be used by only one thread at a time, but may be passed to another thread.
 """
 
 import _imp

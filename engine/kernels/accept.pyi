@@ -1,21 +1,22 @@
-"""Connection limit for listening ZeroMQ sockets, which keeps file descriptors free
-(`ext/io/accept.pyx`).
+"""Limits the connections of a listening ZeroMQ socket, so that the process does not run out of file
+descriptors (`ext/io/accept.pyx`).
 
-libzmq accepts every connection, in a thread of its own, and aborts the process when there is no
-file descriptor for one. So its calls of accept4 are redirected to a function that compares the new
-descriptor with the limit of the process (RLIMIT_NOFILE) each time, and refuses connections that
-would leave too few. This needs Linux on a 64-bit processor; elsewhere there is no limit.
+libzmq accepts every connection, in a thread of its own, and aborts the process if no file
+descriptor is left for one. So this kernel redirects libzmq's calls of `accept4` to a function that
+refuses a connection if too few descriptors would remain below the process's limit (RLIMIT_NOFILE).
+This needs Linux on a 64-bit processor; elsewhere there is no limit.
 """
 
 def install() -> bool:
-    """Replace accept4 for libzmq, once per process. Returns False where this is not possible."""
+    """Redirect libzmq's calls of `accept4` to this kernel, once per process. Returns False on
+    platforms where that is not possible."""
 
 class ConnectionLimit:
     """Limit for the connections that libzmq accepts at one listening socket.
 
-    The limit of the process divided by `reserve_divisor`, but no more than `reserve_max`, is the
-    number of descriptors that stay free. A refused connection receives `reject_message`, up to 128
-    bytes, and is closed.
+    It keeps a reserve of file descriptors free: the process's limit divided by `reserve_divisor`,
+    but at most `reserve_max`. A connection that would use the reserve is sent `reject_message`, of
+    up to 128 bytes, and is closed.
     """
 
     def __init__(

@@ -1,9 +1,14 @@
-"""Merge of sorted runs of counted words (`ext/shuffle/count_merge.pyx`)."""
+"""The reduce phase of the word count: merges sorted run files, and adds up the counts of equal
+words (`ext/shuffle/count_merge.pyx`).
+
+`engine.storage.sorted_runs` describes these files, and their *sections*, *segments* and *blocks*.
+"""
 
 from collections.abc import Iterable, Sequence
 
 class DamagedBlock(ValueError):
-    """A block is corrupt: in the segment with index `segment`, at byte `offset` of its file."""
+    """Raised if a block of a run file is corrupt. `segment` is the index of its segment among the
+    arguments of the merge, and `offset` is the block's byte offset in its file."""
 
     segment: int
     offset: int
@@ -11,7 +16,8 @@ class DamagedBlock(ValueError):
     def __init__(self, segment: int, offset: int, reason: str) -> None: ...
 
 Segment = tuple[int, int, int]
-"""(file descriptor, offset, length): one partition of one section."""
+"""The sorted records that one spill of a map worker has written for one partition, as (file
+descriptor, offset, length)."""
 
 def merge_to_text(
     segments: Sequence[Segment],
@@ -28,19 +34,22 @@ def merge_to_text(
     grouped: bool = False,
     table: bool = False,
 ) -> tuple[int, int, int, int]:
-    """Write `key count` lines to `out`, sorted by bytes. Returns (keys, sum of counts, size,
-    CRC32C).
+    """Merge sorted segments of word counts, and write one line `key count` for each key to the
+    descriptor `out`, in byte order.
 
-    Keys whose total is below `min_count`, and keys that equal a stop word, are left out, also from
-    the returned numbers. With `writeback` the disk begins to write during the merge, which
-    shortens a later sync of a large output.
+    Returns (number of keys, sum of their counts, bytes written, CRC32C of these bytes). Keys that
+    are `stop_words`, or whose total is below `min_count`, are left out of both the output and these
+    numbers. With `writeback`, the disk starts to write during the merge, which shortens a later
+    sync of a large output.
 
-    With `documents`, the keys are those of a count of documents (`engine.storage.sorted_runs`),
-    which may be `grouped`; each word gives the line `[group TAB]word count`. A `table` has the
-    lines `word count documents`, and before those of each group the line `TAB group`.
+    With `documents`, the segments also count the documents that have each word (see
+    `engine.storage.sorted_runs`), and with `grouped` each word belongs to a group. Each word then
+    gives the line `[group TAB]word count`. With `table`, the lines are `word count documents`
+    instead, and a line `TAB group` precedes each group.
 
-    The merge streams: it holds one output buffer and a window of each segment, which has at least
-    one block and otherwise fits in `memory`. GIL released. DamagedBlock, OSError, OverflowError.
+    The merge holds only one output buffer and a window of each segment. The windows together fit
+    into `memory`, unless that is too small for one block each. Releases the GIL. Raises
+    DamagedBlock, OSError or OverflowError.
     """
 
 def merge_to_section(
@@ -55,8 +64,9 @@ def merge_to_section(
     memory: int,
     page: memoryview | None = None,
 ) -> tuple[int, int, int]:
-    """Merge into one segment at `offset` of `out`, for multi-pass merges.
+    """Merge sorted segments of word counts into one segment, written at `offset` of the descriptor
+    `out`. This is an intermediate pass for when there are too many segments to merge at once.
 
-    Returns (offset, length, records). `engine.kernels.shuffle` has a function of the same name and
-    signature, for groups.
+    Returns (offset, length, number of records). `engine.kernels.shuffle` has a function with the
+    same name and signature for the pairs of Python jobs.
     """

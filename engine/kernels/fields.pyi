@@ -1,17 +1,19 @@
-"""The text of one field of JSON lines, CSV rows or an Arrow string array (`ext/inputs/fields.pyx`).
+"""Extracts the text of one field from JSON lines, CSV rows or an Arrow string array
+(`ext/inputs/fields.pyx`).
 
-A result is `(text, ends, missing, empty)`:
+Most functions return a *field text*, the tuple `(text, ends, missing, empty)`:
 
-* `text` has, for each record with the field, its value in UTF-8 and then `separator`, which has one
-  or two bytes. Malformed UTF-8 is copied as it is. A blank line joins several values of a record.
-* `ends` has, for each record, the offset in `text` after it; one without the field has no bytes.
-* `missing` and `empty` are the numbers of records without the field, and with an empty value.
+* `text` has the field's value in each record, in UTF-8, each followed by `separator`, which has one
+  or two bytes. Malformed UTF-8 is copied unchanged. A blank line joins several values of a record.
+* `ends` has, for each record, the offset in `text` at which it ends. A record without the field
+  takes no bytes.
+* `missing` is the number of records without the field, and `empty` that of empty values.
 
-With `as_label`, numbers and booleans are values too, and ", " joins several values.
+With `as_label`, numbers and booleans count as values too, and ", " joins several values.
 
-A result for JSON or CSV equals that of Python's `json` or `csv` for the block decoded with
-`errors="replace"`. None means that the caller must parse the block with that module, because a
-record is malformed or unusual. The functions release the GIL.
+For JSON and CSV, the values equal those that Python's `json` or `csv` module finds after decoding
+with `errors="replace"`. A result of None means that a record is malformed or unusual, so that the
+caller must parse the block with that module. The functions release the GIL.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,27 +26,36 @@ _FieldText: TypeAlias = tuple[bytes, Sequence[int], int, int]
 def json_field(
     data: ReadableBuffer, path: tuple[str, ...], separator: bytes, as_label: bool = False
 ) -> _FieldText | None:
-    """Return the strings at the nested keys `path` in whole JSON lines.
+    """Extract the strings at the nested keys `path` from each of some complete JSON lines.
 
     In an array, a key of digits selects one item. Any other key, and the end of the path, apply to
     each item. Byte-order marks at the beginning of a line are ignored, and a line of only spaces,
-    tabs and CRs is not a record. The last of equal keys wins, and a lone surrogate becomes U+FFFD.
+    tabs and CRs is not a record. If an object repeats a key, the last value wins. A lone surrogate
+    becomes U+FFFD.
 
-    Returns None if `json.loads` refuses a line, for more than 200 levels of nesting, for an integer
-    of more than 640 digits, and if a key of `path` has U+FFFD, a surrogate or more than 18 digits.
+    Returns None if `json.loads` would refuse a line, or a line has more than 200 levels of nesting
+    or an integer of more than 640 digits. It also returns None if a key in `path` has U+FFFD, a
+    surrogate or more than 18 digits.
     """
 
 def json_lines(data: ReadableBuffer, in_array: bool, is_last: bool) -> tuple[bytes, int, bool]:
-    """Return the complete records that begin `data` as lines, their bytes in it, and `in_array`.
+    """Convert the complete records at the start of some JSON to one line each.
 
-    Records are the items of outermost arrays, and the other outermost values; they are not checked.
-    Each byte that is consumed gives one byte: LF becomes CR, while CR and the punctuation between
-    records become spaces. An LF is added after each record.
+    The records are the items of top-level arrays, and any other top-level values. They are not
+    validated. `in_array` says whether `data` begins inside a top-level array. Returns (the lines,
+    number of bytes consumed, `in_array` for the next call).
+
+    Each consumed byte gives one output byte, so that offsets can be mapped back: LF becomes CR, and
+    CR and the punctuation between records become spaces. An LF is then added after each record.
     """
 
 def json_cut(data: bytes) -> tuple[int, bytes, bytes] | None:
-    """Return the last comma of an incomplete array or object, the brackets that complete the part
-    before it, and the brackets and keys that complete the part after it; None without a comma."""
+    """Find how to cut an incomplete JSON array or object in two at its last comma. Returns None if
+    it has no comma.
+
+    The result is (offset of the comma, closing brackets that complete the part before it, opening
+    brackets and keys that complete the part after it).
+    """
 
 def join_fields(
     parts: Iterable[tuple[_FieldText, ReadableBuffer | None]],
@@ -52,14 +63,16 @@ def join_fields(
     separator: bytes,
     as_label: bool = False,
 ) -> _FieldText:
-    """Return a result in which each record has its values of all parts.
+    """Merge several extracted fields into one, in which each record has all its values joined.
 
-    A part is a result with the same separator, and the ascending 64-bit numbers of the records to
-    which its values belong, or None if it has one value for each record.
+    Each item of `parts` is (field text, owners). All field texts must use `separator`. `owners` has
+    the record number of each value, as ascending 64-bit integers, or is None if there is one value
+    for each record.
     """
 
 def field_strings(result: _FieldText, separator: bytes) -> list[str | None]:
-    """Return the value of each record, with U+FFFD for malformed bytes; None if it is missing."""
+    """Convert an extracted field to a list with one string for each record, or None where the field
+    is missing. Malformed bytes become U+FFFD."""
 
 def csv_field(
     data: ReadableBuffer,
@@ -70,17 +83,20 @@ def csv_field(
     header_field: bytes,
     refuses_merged: bool = False,
 ) -> _FieldText | None:
-    """Return the field `column`, counted from 0, of whole CSV rows that have `width` fields.
+    """Extract column number `column`, counted from 0, from complete CSV rows that have `width`
+    fields each.
 
     Empty lines and rows of only empty fields are not records. Spaces after a delimiter are part of
-    the field. No field is missing: an empty one is an empty text.
+    the field. A field is never missing: an empty one is an empty text.
 
-    Returns None for a row of another width, for wrong quotes, for a CR outside of quotes that no LF
-    follows, and unless `delimiter` is one ASCII character other than a quote, CR or LF. If `width`
-    is above 1, it also returns None if a row may be a repeated header: its field is `header_field`,
-    with or without byte-order marks before it, or `header_field` is malformed or contains U+FFFD.
-    With `refuses_merged`, it returns None if a quoted field has several lines, each of which is
-    empty or has as many delimiters as a row.
+    Returns None, so that Python must parse the rows, in these cases:
+
+    * A row has another width, wrong quotes, or a CR outside of quotes that no LF follows.
+    * `delimiter` is not one ASCII character, or is a quote, CR or LF.
+    * `width` is above 1, and a row may be a repeated header: its field equals `header_field`, apart
+      from leading byte-order marks, or `header_field` is malformed or contains U+FFFD.
+    * `refuses_merged` is set, and a quoted field looks like rows that a stray quote has merged: it has
+      several lines, each of which is empty or has as many delimiters as a row.
     """
 
 def arrow_field(
@@ -99,7 +115,8 @@ def arrow_field(
     """
 
 def csv_rows(data: bytes, names: tuple[str, ...], delimiter: bytes) -> list[dict[str, str]]:
-    """Return the rows of a block that `csv_field` accepts, as dicts."""
+    """Parse CSV rows into dicts with the keys `names`. The rows must be ones for which `csv_field`
+    does not return None."""
 
 def arrow_strings(offsets: object, wide: bool, data: object, offset: int, length: int) -> list[str]:
     """Return a slice of an Arrow string array without nulls as a list. Raises ValueError."""

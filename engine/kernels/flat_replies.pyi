@@ -3,5 +3,8 @@
 from collections.abc import Iterable
 
 def encode_items(items: Iterable[object], resp3: bool) -> bytes | None:
-    """Return the encodings of the items, one after the other, as `engine.redis.replies` has them.
-    Returns None unless all are bytes, floats, or tuples of those. MemoryError."""
+    """Encode the items of a Redis array reply one after another, with the same bytes as
+    `engine.redis.replies` produces.
+
+    Returns None unless every item is bytes, a float, or a tuple of those. Raises MemoryError.
+    """

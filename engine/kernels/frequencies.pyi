@@ -1,25 +1,28 @@
-"""The sorted table of a word count, and its text (`ext/table/frequencies.pyx`).
+r"""Sorts the result of `engine count` by frequency, and formats it as a table
+(`ext/table/frequencies.pyx`).
 
-A *part* has lines `WORD COUNT DOCUMENTS`, ascending by the bytes of WORD, and each word is in one
-part. With groups, a line `\\tGROUP` begins a group, groups ascend within a part, and each group
-is in one part. Words and groups are UTF-8 without bytes below 0x20.
+The input is the word count's output files, called *parts*. A part has lines `WORD COUNT DOCUMENTS`
+in the byte order of the words, and each word is in exactly one part. If words are counted by group,
+a line `\tGROUP` begins each group. Groups ascend within a part, and each group is in exactly one
+part. Words and groups are UTF-8 without bytes below 0x20.
 
-`sort_part` turns a part into *runs*, which have the same lines in the order of the table: by group,
-then by count descending, then by the bytes of their words. A comparison is sorted by the absolute
-log-likelihood instead. In a run, lines `= TOTAL 0` follow the line of each group. `Table` merges
-the runs of all parts.
+`sort_part` turns a part into *runs*: the same lines in the order of the final table, which is by
+group, then by descending count, then by the bytes of the word. A comparison of two corpora is
+sorted by the absolute log-likelihood instead of the count. In a run, lines `= TOTAL 0` follow the
+line of each group. `Table` merges the runs of all parts.
 
-For collocations, the parts have words and pairs `FIRST SECOND`. `write_words` collects the words in
-a *vocabulary*, and `sort_pairs` joins the pairs of a part with it. In its runs, the counts of both
-words follow those words. Pairs are sorted by log-likelihood, taken as negative if they are rarer
-than chance.
+For collocations, the parts have both single words and pairs `FIRST SECOND`. `write_words` collects
+the single words in a *vocabulary* file. `sort_pairs` looks up both words of each pair there, and
+appends their counts to the pair in its runs. Pairs are sorted by log-likelihood, which is taken as
+negative if a pair is rarer than chance.
 
-*Totals* are eight sums of counts. With `by_size` there is one for each number of spaces in a word;
-otherwise only the first is used. They include the rows that `top`, `min_count` and
-`min_documents` leave out.
+*Totals* are a list of eight sums of counts. With `by_size`, n-grams of each length have their own
+sum, indexed by their number of spaces. Otherwise only the first sum is used. The totals include the
+rows that `top`, `min_count` and `min_documents` leave out.
 
-All functions release the GIL, and raise OSError, also for a malformed file. Now and then they call
-`report` with the number of rows that they have read or written since; its exception ends them.
+All functions release the GIL, and raise OSError for a failed read or write, or a malformed file.
+They regularly call `report` with the number of rows that they have read or written since the last
+call. An exception in `report` aborts them.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -28,7 +31,8 @@ from typing import Any, BinaryIO
 from _typeshed import ReadableBuffer
 
 class Texts:
-    """A column of strings, in the two buffers of an Arrow array."""
+    """A column of strings, stored as in an Arrow array: one buffer of offsets, and one of UTF-8
+    data."""
 
     offsets: ReadableBuffer
     data: ReadableBuffer
@@ -36,23 +40,30 @@ class Texts:
     def to_list(self) -> list[str]: ...
 
 class Batch:
-    """Consecutive rows of a table, by column."""
+    """Consecutive rows of the table of word frequencies, stored column by column."""
 
     groups: Texts | None
-    """The groups that have rows in this batch."""
+    """The names of the groups that have rows in this batch, or None if words are not counted by
+    group."""
     group_indexes: ReadableBuffer
-    """With groups, the index into `groups` of each row, as int32."""
+    """For each row, the index of its group in `groups`, as int32. It is used only if words are
+    counted by group."""
     words: Texts
     numbers: list[ReadableBuffer]
-    """Two columns of int64, then those of float64: count, documents, per million; or for a
-    comparison both counts, both per million, log-likelihood and log ratio; or for collocations
-    count, documents, log-likelihood, PMI and logDice."""
+    """The numeric columns. The first two are int64, and the others float64.
+
+    * For a plain count: count, documents, frequency per million.
+    * For a comparison: both counts, both frequencies per million, log-likelihood, log ratio.
+    * For collocations: count, documents, log-likelihood, PMI, logDice.
+    """
     def __len__(self) -> int: ...
     def row(self, at: int) -> tuple[Any, ...]:
-        """Return the group, if there are groups, the word and the numbers. Raises IndexError."""
+        """Return row number `at` as a tuple: its group (if the table has groups), its word, and its
+        numbers. Raises IndexError."""
 
 def add_up(part: str, by_size: bool, report: Callable[[int], object]) -> list[int]:
-    """Return the totals of a part without groups."""
+    """Return the sums of all counts in `part`, an output file of a word count without groups. With
+    `by_size`, n-grams of each length are summed separately."""
 
 def sort_part(
     part: str,
@@ -71,15 +82,18 @@ def sort_part(
     min_documents: int = 0,
     top: int | None = None,
 ) -> tuple[list[tuple[list[bytes], list[int], list[int]]], list[int]]:
-    """Write the runs of a part to a file; return them, and the totals of a part without groups.
+    """Sort `part`, one output file of a word count, into the order of the final table, and write
+    the result to `file` as sorted runs.
 
-    A run consists of blocks of `block_rows` rows, each of which can be read alone. It is returned
-    as the keys of its blocks, the rows before them, and their offsets; the last two lists also have
-    its end. A key is the first 256 bytes of a text that has the order of the table.
+    Returns an index of each run, and the sums of the part's counts if it has no groups. A run
+    consists of blocks of `block_rows` rows, each of which can be read alone. Its index has three
+    lists: each block's sort key (its first 256 bytes), the number of rows before each block, and
+    each block's offset. The last two lists have one more item, for the end of the run.
 
-    A comparison needs the part of the other corpus that has the same words (`against`), and the
-    totals of both corpora; `min_count` and `min_documents` apply to the sums over both. `top`
-    limits the rows of each group. Rows beyond `memory` are sorted in files in `folder`.
+    To compare two corpora, pass the other corpus's part with the same words as `against`, and the
+    totals of both. `min_count` and `min_documents` then apply to the sums over both corpora. `top`
+    limits the rows of each group. Rows that exceed `memory` are sorted in temporary files in
+    `folder`.
     """
 
 def write_words(
@@ -91,9 +105,11 @@ def write_words(
     min_count: int = 1,
     min_documents: int = 0,
 ) -> tuple[int, list[int]]:
-    """Merge the single words of parts into a file, which is a part again.
+    """Merge the single words of a word count's output files (`parts`), without the pairs of words,
+    into one sorted `file` of the same format.
 
-    Returns the number of its rows, and the totals by size of the parts, which have no groups.
+    Returns the number of rows written, and the sums of the counts for each length of n-gram. The
+    parts must have no groups.
     """
 
 def sort_pairs(
@@ -111,17 +127,22 @@ def sort_pairs(
     min_documents: int = 0,
     top: int | None = None,
 ) -> list[tuple[list[bytes], list[int], list[int]]]:
-    """Write the runs of the collocations of a part to a file, and return them as `sort_part` does.
+    """Score the pairs of words in `part` as collocations, and write them to `file` as runs sorted
+    by that score. Return the index of each run, in the form that `sort_part` describes.
 
-    The file `vocabulary` has both words of each pair within the limits, and may exceed `memory`.
-    The first of the `totals` is the number of words in the corpus. `top` limits each run.
+    The file `vocabulary` must have both words of every pair that passes `min_count` and
+    `min_documents`. It may be larger than `memory`. `totals[0]` is the number of words in the
+    corpus. `top` limits the rows of each run.
     """
 
 class Table:
-    """The merged rows of segments (path, start, end), each of which has whole blocks of a run.
+    """Reader of the final table of word frequencies, which merges sorted runs.
 
-    `other_totals` make it a comparison, and `collocations` reads the runs of `sort_pairs`. Groups
-    need no `totals`. Each segment needs at least 4 KiB of memory, and its longest line.
+    Each of the `segments` is (path, start, end), and must cover whole blocks of one run. Each needs
+    at least 4 KiB of `memory`, and room for its longest line.
+
+    Pass `other_totals` for a comparison of two corpora, and `collocations` for runs from
+    `sort_pairs`. With groups, `totals` is not needed.
     """
 
     def __init__(
@@ -136,16 +157,18 @@ class Table:
         collocations: bool = False,
     ) -> None: ...
     def skip(self, rows: int) -> None:
-        """Leave out the next rows."""
+        """Skip the next `rows` rows of the table."""
     def read(self, rows_max: int) -> Batch:
-        """Return the next rows: fewer if their text exceeds 4 MiB, and none at the end."""
+        """Return the next `rows_max` rows. The batch has fewer if their text would exceed 4 MiB,
+        and is empty at the end of the table."""
 
 class LineWriter:
-    """Writer of rows as lines of CSV or JSON; fractions have eight significant digits.
+    """Formats the rows of a frequency table as lines of CSV or JSON. Fractions get eight
+    significant digits.
 
-    `frame` has the text before each cell, and the end of a line. A cell of CSV is quoted if it has
-    a quote or one of up to three bytes of `quoted`. A text that begins with a byte of `revised` is
-    replaced by the result of `revise` first.
+    `frame` has the text to write before each cell, and finally the text that ends a line. A CSV
+    cell is quoted if it contains a quote, or one of the up to three bytes in `quoted`. If a text
+    begins with one of the bytes in `revised`, `revise(text)` is written in its place.
     """
 
     def __init__(
@@ -158,4 +181,4 @@ class LineWriter:
         revise: Callable[[str], str] | None = None,
     ) -> None: ...
     def text(self, batch: Batch) -> bytes:
-        """Return the lines of a batch. GIL released."""
+        """Return all rows of a batch, formatted as lines. Releases the GIL."""

@@ -1,15 +1,16 @@
 """Background fsync thread that never takes the GIL (`ext/io/fsync_thread.pyx`)."""
 
 class FsyncThread:
-    """Thread that syncs files and reports progress by tickets. It starts with the first ticket.
+    """Thread that syncs files in the background. The caller numbers each request with a *ticket*,
+    and polls for the highest ticket that is durable. The thread starts with the first request.
 
-    A sync takes from a tenth of a millisecond to a second. Everything submitted during one round is
-    covered by the next one, so under load a single sync covers a group of any size (group commit).
-    This is not a Python thread, which would have to wait for the GIL before it could report a
-    finished sync.
+    A sync takes from a tenth of a millisecond to a second. All requests that arrive during one
+    round of syncing are served by the next round, so under load one sync covers any number of them
+    (group commit). This is not a Python thread, which would have to wait for the GIL before it
+    could report a finished sync.
 
-    A failed sync is final. The kernel may have dropped the dirty pages, so that a retry would
-    succeed without having written them: `durable` raises, and the process must end.
+    A failed sync is final. The operating system may have dropped the dirty pages, so that a retry
+    would succeed without writing them. `durable` then raises, and the process must exit.
     """
 
     def __init__(self) -> None: ...
@@ -17,17 +18,18 @@ class FsyncThread:
         """Return a descriptor that becomes readable when `durable` may have advanced."""
 
     def submit(self, ticket: int, files: tuple[int, ...], folder: int = -1) -> None:
-        """Sync these descriptors and then the folder, if given; `ticket` is durable after that.
+        """Request a sync of the descriptors in `files`, and then of `folder` unless that is -1.
+        Once it is done, `durable` returns at least `ticket`.
 
-        Tickets must increase (ValueError). The descriptors must stay open until then.
+        The descriptors must stay open until then. Raises ValueError unless tickets increase.
         """
 
     def durable(self) -> int:
         """Return the highest durable ticket, 0 before the first. OSError if a sync failed."""
 
     def take_durations(self) -> tuple[int, int]:
-        """Return the nanoseconds of the longest round that has finished since the last call, and
-        those of the round in progress; 0 if there is none."""
+        """Return two durations in nanoseconds: the longest round of syncing that has finished since
+        the last call, and the round in progress so far. Each is 0 if there is no such round."""
 
     def close(self) -> None:
         """Finish all submitted syncs and stop the thread. A second call does nothing."""

@@ -1,8 +1,10 @@
-"""Loops over the operations of a history (`ext/checker/histories.pyx`).
+"""Prepares the operations of a client history for the linearizability check
+(`ext/checker/histories.pyx`).
 
-An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order;
-anything else is a TypeError. Steps are those of `engine.kernels.linearizability.search`, for the
-models of `engine.verify.models`.
+An operation is a tuple with the fields of `engine.verify.history.Operation`, in that order.
+Anything else raises TypeError. The functions named `…_steps` translate operations, for one of the
+models in `engine.verify.models`, into the packed `steps` that
+`engine.kernels.linearizability.search` takes.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,15 +15,17 @@ from engine.kernels.linearizability import PrefixTree
 _Operation = TypeVar("_Operation", bound=tuple[Any, ...])
 
 VERSION_MAX: int
-"""Highest version that a put may name."""
+"""Highest version that a `put` may name in the model "versioned"."""
 NO_ARGUMENT: tuple[Any, ...]
-"""Arguments that mean that there is none."""
+"""The values of an operation's `argument` which mean that it has none."""
 
 class TypeCache(Generic[_Operation]):
-    """Cache for a validation of operations.
+    """Speeds up the validation of a history by calling `validate` only once for operations of the
+    same shape.
 
-    The result of `validate` may depend only on the kind, on whether the operation returned, and on
-    the types of the values in its argument and result. The empty text is a type of its own.
+    The result of `validate` must depend only on an operation's kind, on whether it has returned,
+    and on the types of the values in its argument and result. The empty string counts as a type of
+    its own.
     """
 
     def __init__(self, validate: Callable[[_Operation], str]) -> None: ...
@@ -32,16 +36,25 @@ def group_by_key(operations: Iterable[_Operation]) -> dict[str, tuple[_Operation
     """Return the operations of each key, sorted by key."""
 
 def times(operations: tuple[_Operation, ...]) -> tuple[list[int], list[int | None]]:
-    """Return the times of the calls and those of the returns."""
+    """Return two lists: the time at which each operation was called, and the time at which it
+    returned, or None if it did not."""
 
 def register_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Return the steps of a register."""
+    """Translate the operations on a register (read, write, compare-and-set) into the `steps` of the
+    linearizability search."""
 
 def append_steps(operations: tuple[_Operation, ...], tree: PrefixTree) -> tuple[bytes, list[bytes]]:
-    """Return the steps of a text, and the appended texts; add the read texts to the tree."""
+    """Translate the operations on a string (get, put, append) into the `steps` of the
+    linearizability search.
+
+    Returns these steps, and the list of appended strings to which they refer. The strings that were
+    read are added to `tree`.
+    """
 
 def versioned_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Return the steps of a value with a version. ValueError for a version out of range."""
+    """Translate the gets and conditional puts of a versioned value into the `steps` of the
+    linearizability search. Raises ValueError for a version out of range."""
 
 def lock_steps(operations: tuple[_Operation, ...]) -> bytes:
-    """Return the steps of a lock."""
+    """Translate the operations on a lock (acquire, release) into the `steps` of the linearizability
+    search."""

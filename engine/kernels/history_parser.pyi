@@ -1,4 +1,4 @@
-"""Parser of the valid lines of a history file (`ext/checker/history_parser.pyx`).
+"""Fast parser for the ordinary, valid lines of a history file (`ext/checker/history_parser.pyx`).
 
 It creates tuples with the fields of `engine.verify.history.Operation`, in that order.
 """
@@ -9,12 +9,13 @@ from typing import Any, Generic, TypeVar
 _Operation = TypeVar("_Operation", bound=tuple[Any, ...])
 
 class LineParser(Generic[_Operation]):
-    """Parser of the valid lines of a history file, for one thread."""
+    """Fast parser for the ordinary, valid lines of a history file. Only one thread may use it."""
 
     def __init__(self, operation_class: type[_Operation]) -> None: ...
     def parse(self, line: str | bytes) -> _Operation | NotImplementedType | None:
-        """Return the operation of a line, or None if its outcome is "fail".
+        """Return the operation in one line of a history, or None if its outcome is "fail".
 
-        NotImplemented leaves the line to a general parser: it is invalid or empty, repeats a field,
-        has an escape in the name of a field, or has a number that needs more than 63 bits.
+        Returns NotImplemented if the general parser in Python must handle the line: it is invalid
+        or empty, repeats a field, has an escape in a field's name, or has a number that needs more
+        than 63 bits.
         """

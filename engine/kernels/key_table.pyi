@@ -1,18 +1,18 @@
-"""Ordered hash table of the store's keys and records (`ext/store/key_table.pyx`).
+"""The store's in-memory table of keys: a hash table that also keeps its keys in order
+(`ext/store/key_table.pyx`).
 
-A key takes the bytes of its name and record, and about 32 more. Each operation takes at most about
-a millisecond for any number of keys, except for those that return many keys. Results do not depend
-on the secret of the hash function.
+Each key maps to a *record*, a byte string with its value and metadata. An entry takes the bytes of
+its key and record, plus about 32. Each operation takes at most about a millisecond however many
+keys there are, except for those that return many keys. Results do not depend on the random secret
+of the hash function.
 """
 
 from collections.abc import Iterable, Iterator
 from typing import final
 
 def siphash(secret: bytes, key: bytes) -> int:
-    """Return the SipHash-1-3 of a key. The secret has 16 bytes; tables draw it at random.
-
-    ValueError.
-    """
+    """Return the SipHash-1-3 of a key. `secret` must have 16 bytes, or ValueError is raised. Tables
+    draw their secret at random."""
 
 @final
 class OrderedHashTable:
@@ -27,7 +27,7 @@ class OrderedHashTable:
     def __len__(self) -> int: ...
     def __contains__(self, key: bytes) -> bool: ...
     def __getitem__(self, key: bytes) -> bytes:
-        """Return a copy of a record. KeyError."""
+        """Return a copy of the record of a key. Raises KeyError if the key does not exist."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return a copy of a record, or None if the key does not exist."""
@@ -42,55 +42,67 @@ class OrderedHashTable:
         """Write a record. After a MemoryError or OverflowError the table is unchanged."""
 
     def __delitem__(self, key: bytes) -> None:
-        """Remove a key. KeyError."""
+        """Remove a key. Raises KeyError if it does not exist."""
 
     def extend(self, keys: Iterable[bytes], records: Iterable[bytes]) -> None:
-        """Write many records. This is fast for sorted keys that follow all existing ones.
+        """Write many records. This is fast if the keys are sorted, and greater than all existing
+        ones.
 
-        ValueError, TypeError, MemoryError, OverflowError; records before the invalid one are kept.
+        Raises ValueError, TypeError, MemoryError or OverflowError. The records before the one that
+        failed are kept.
         """
 
     def load_packed(self, packed: bytes, offset: int, flag_at: int) -> list[bytes]:
-        """Write the records of a large table from the msgpack of [[key, …], [record, …]] at this
-        offset. Return the keys whose record has the highest bit set in byte `flag_at`, if that is
-        not negative.
+        """Bulk-load keys and records from the msgpack `[[key, …], [record, …]]` that starts at
+        `offset` of `packed`.
 
-        ValueError, without a change, also if a record lacks that byte; MemoryError.
+        Returns the keys whose record has the highest bit set in its byte number `flag_at`. A
+        negative `flag_at` turns that off.
+
+        Raises ValueError, and changes nothing, if the data is malformed or a record is too short to
+        have that byte. Raises MemoryError.
         """
 
     def split(self, count: int) -> list[OrderedHashTable]:
-        """Return the keys and records in `count` tables, by shard (`engine.kv.sharding`).
-
-        MemoryError.
-        """
+        """Distribute the keys and records over `count` new tables, one for each shard (see
+        `engine.kv.sharding`), and return them. Raises MemoryError."""
 
     def bisect(self, key: bytes) -> int:
-        """Return the number of keys that are less than this one. Positions take microseconds for
-        each million keys before them, which the next methods avoid."""
+        """Return the position of `key` in key order, that is, the number of keys that are less than
+        it.
+
+        This takes some microseconds for each million smaller keys. Methods that start at a key,
+        such as `keys_from`, avoid that cost.
+        """
 
     def count(self, start: bytes, end: bytes) -> int:
-        """Return the number of keys from `start` to before `end`."""
+        """Return the number of keys that are at least `start` and less than `end`."""
 
     def key_before(self, key: bytes) -> bytes | None:
         """Return the greatest key that is less than this one, or None if there is none."""
 
     def keys_from(self, start: bytes, skipped: int, keys_max: int) -> list[bytes]:
-        """Return keys from `start` on, without the first `skipped` ones."""
+        """Return up to `keys_max` keys in order, beginning at the first key that is at least
+        `start`, after skipping `skipped` keys."""
 
     def column(
         self, start: bytes, skipped: int, count: int, offset: int, length: int, bytes_max: int
     ) -> tuple[list[bytes], int]:
-        """Return up to `length` bytes from `offset` on of the keys that `keys_from` returns, or for
-        a negative offset from the start of their records, and the size of all these. If that is
-        above `bytes_max`, the list is incomplete."""
+        """Return a slice of each key that `keys_from(start, skipped, count)` would return, and the
+        total size of the slices.
+
+        The slice is `key[offset : offset + length]`. If `offset` is negative, it is the first
+        `length` bytes of the key's record instead. If the total size is above `bytes_max`, the list
+        is incomplete.
+        """
 
     def find(self, start: bytes, skipped: int, count: int, record: bytes) -> list[int]:
-        """Return the positions, counted from `start`, of the keys of `keys_from` that have this
-        record."""
+        """Search the keys that `keys_from(start, skipped, count)` would return for those whose
+        record equals `record`. Return their positions, counted from `start`."""
 
     def greatest_number(self, start: bytes, count: int) -> int:
-        """Return the greatest little-endian u64 with which a record of `count` keys from `start` on
-        begins, or 0."""
+        """Read the first 8 bytes of the records of `count` keys from `start` on as little-endian
+        numbers, and return the greatest, or 0 if there is none."""
 
     def keys(self, first: int = 0, last: int = ..., reverse: bool = False) -> list[bytes]:
         """Return the keys at positions [first, last), in ascending or descending order."""
@@ -116,11 +128,15 @@ class OrderedHashTable:
         overwritten: dict[bytes, bytes | None],
         revision: int,
     ) -> tuple[bytes, int, bytes] | None:
-        """Scan as `scan` does, with the records of `preserved` in place of the current ones. Those
-        have one more byte, or are empty for keys to leave out; the ones that were used are removed.
-        Any other key whose record was modified after `revision` is likewise looked up in
-        `overwritten`, where None leaves it out.
+        """Encode the next batch of keys for a snapshot, with the records that they had at
+        `revision`.
 
-        Return `head` followed by the msgpack of [[key, …], [record, …]], the number of these keys,
-        and the last key that was examined; None if there is no key from `start` on. MemoryError.
+        The keys are scanned from `start` on, within `keys_max` and `bytes_max`. If a key is in
+        `preserved`, that record is used instead of the current one, and removed from `preserved`.
+        Such a record has one extra byte, or is empty if the key must be left out. Any other key
+        that was modified after `revision` is looked up in `overwritten` in the same way; there,
+        None leaves it out.
+
+        Returns (`head` followed by the msgpack of `[[key, …], [record, …]]`, number of these keys,
+        last key examined), or None if there is no key from `start` on. Raises MemoryError.
         """

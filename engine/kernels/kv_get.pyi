@@ -15,12 +15,12 @@ def execute_gets(
     rows_max: int,
     is_expired: Callable[[int], bool] | None = None,
 ) -> bytes | None:
-    """Return the response frame for a frame of gets.
+    """Answer a frame of client requests that are all plain gets, and return the response frame.
 
-    The response has at most `bytes_max` bytes of keys and records and `rows_max` rows; the first
-    row always fits. Returns None if the frame contains anything else, or is not in the shortest
-    msgpack form. A key is missing if `is_expired` returns True for its lease; that function must
-    not change the table.
+    Returns None, so that Python must answer, if the frame contains anything else or is not in the
+    shortest msgpack form. The response has at most `rows_max` rows, and `bytes_max` bytes of keys
+    and records, except that the first row is always included. A key counts as missing if
+    `is_expired` returns True for its lease. That function must not change the table.
     """
 
 def read_shards(
@@ -31,9 +31,11 @@ def read_shards(
     bytes_max: int,
     rows_max: int,
 ) -> list[bytes]:
-    """Return the responses to the frames of (link, frame) pairs, until they have `total_max` bytes;
-    the last one may exceed that.
+    """Answer the read requests of a sharded store. `requests` has (link, frame) pairs, and the
+    result has one response for each, in order.
 
-    `table_of` returns the table and the revision of a shard, once for all of its frames. They are
-    answered as by `execute_gets`. `read` answers all others, and those of a shard without a table.
+    It stops once the responses have `total_max` bytes, which the last one may exceed.
+    `table_of(shard)` returns a shard's table and revision, and is called once for each shard.
+    Frames of plain gets are answered as by `execute_gets`. `read(frame)` answers all others, and
+    those of a shard without a table.
     """

@@ -1,5 +1,9 @@
-"""Fast path for frames that contain only puts in existing sessions, the records that writes
-replace, and removal of old events and sessions (`ext/store/kv_put.pyx`)."""
+"""Fast paths for the store's writes (`ext/store/kv_put.pyx`).
+
+`execute_puts` applies frames that contain only puts in existing sessions. `ReplacedRecords` keeps
+the old records that writes have replaced. The other functions remove old events and expired
+sessions.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -10,25 +14,27 @@ from engine.kernels.key_table import OrderedHashTable
 _Bytes: TypeAlias = bytes
 
 class ReplacedRecords:
-    """Records that writes have overwritten or deleted, each as (revision of that write, key,
-    record), in the order of the revisions."""
+    """The old records of keys that were overwritten or deleted, for reads of earlier revisions.
+    Each item is (revision of the write, key, old record), in the order of the revisions."""
 
     compacted: int
-    """Revision up to which records are missing."""
+    """The revision up to which old records were dropped, and so are not available."""
     @property
     def bytes(self) -> int:
         """Return the size of the keys and records."""
     def __len__(self) -> int: ...
     def add(self, revision: int, key: _Bytes, record: _Bytes) -> None:
-        """Append a record, whose revision is not before that of the last one."""
+        """Append the old record of a key that was replaced at `revision`. Revisions must not
+        decrease from one call to the next."""
     def compact(self, revision: int) -> None:
         """Drop all records up to a revision."""
     def trim(self, count_max: int, bytes_max: int) -> None:
-        """Drop the oldest revisions until the rest is within both limits."""
+        """Drop the records of the oldest revisions until at most `count_max` records with
+        `bytes_max` bytes remain."""
     def after(self, revision: int) -> list[tuple[int, _Bytes, _Bytes]]:
         """Return the records that were replaced after a revision."""
     def first_after(self, revision: int, key: _Bytes) -> tuple[int, _Bytes, _Bytes] | None:
-        """Return the first of those that has this key."""
+        """Return the first item for `key` whose revision is after `revision`, or None."""
 
 def execute_puts(
     frames: list[bytes],
@@ -46,13 +52,16 @@ def execute_puts(
     replaced: ReplacedRecords,
     state: object = None,
 ) -> tuple[int, int, int, int]:
-    """Execute write frames from index `first` on, up to one that contains anything but puts.
+    """Execute frames of write requests from index `first` on. Stop before the first frame that
+    contains anything but puts.
 
-    `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by
-    `bytes_left` bytes. `on_change`, if given, is called before each change with the key and its old
-    record. The responses are appended to `responses`. The old record of each key that is
-    overwritten is added to `replaced`. Puts with a ttl, and puts that replace a key with a lease,
-    need the `StoreState` of a format level from 5 on as `state`.
+    `limits` begins with the maximum sizes of a key, a value and a frame. The table may grow by at
+    most `bytes_left` bytes. `on_change`, if given, is called before each change with the key and
+    its old record. The responses are appended to `responses`, and the old record of each
+    overwritten key is added to `replaced`.
+
+    Puts with a TTL, and puts that replace a key with a lease, are executed only if `state` is
+    given. It must be a `StoreState` at format level 5 or higher.
 
     Returns (index of the first frame that was not executed, new revision, growth of the event
     history in bytes, growth of the session rows in bytes).
@@ -64,13 +73,14 @@ def discard_events(
     end: int,
     filler: tuple[int, int, bytes, bytes],
 ) -> int:
-    """Replace the events [first, end) with `filler`. Returns the size of their keys and records.
-
-    IndexError.
-    """
+    """Free the events with the indexes [first, end) by overwriting them with `filler`. Return the
+    total size of their keys and records. Raises IndexError."""
 
 def remove_expired_rows(
     order: deque[bytes], rows: dict[bytes, bytes], horizon: int, count: int
 ) -> int:
-    """Examine the first `count` sessions of `order`: remove those that were last used before
-    `horizon`, and move the others to its end. Returns the size of what was removed."""
+    """Remove expired client sessions from `rows`, and return the number of bytes removed.
+
+    Only the first `count` sessions in the queue `order` are examined. Those last used before
+    `horizon` are removed, and the others move to the end of the queue.
+    """

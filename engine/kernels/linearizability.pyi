@@ -1,8 +1,16 @@
-"""Linearizability search for the history of one key (`ext/checker/linearizability.pyx`).
+"""Checks whether the history of one key is linearizable (`ext/checker/linearizability.pyx`).
 
-This is Wing and Gong's depth-first search ("Testing and Verifying Concurrent Objects", 1993) with
-Lowe's set of visited configurations ("Testing for linearizability", 2017). The GIL is released,
-except for models in Python.
+This does the work that Porcupine does in the tests of MIT's 6.824 labs. Given the call and return
+times of concurrent operations, it searches for a sequential order that respects these times, and
+that a model of the service accepts.
+
+The algorithm is Wing and Gong's depth-first search ("Testing and Verifying Concurrent Objects",
+1993) with Lowe's set of visited configurations ("Testing for linearizability", 2017). A
+*configuration* is a set of operations that are already ordered, together with the model's state
+after them.
+
+The model is either a Python function, or a table with one *step* `(kind, a, b)` for each operation,
+in which states are numbers. The GIL is released unless the model is in Python.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -11,51 +19,65 @@ from typing import Any
 # --- kinds of steps: (kind, a, b), where states are numbers --------------------------------------
 
 READ: int
-"""Legal in state a."""
+"""Kind of step for a read: legal only if the state is `a`, and leaves it unchanged."""
 WRITE: int
-"""Always legal; the state becomes b."""
+"""Kind of step for a write: always legal, and sets the state to `b`."""
 COMPARE_AND_SET: int
-"""Legal in state a, which becomes b."""
+"""Kind of step for a successful compare-and-set: legal only if the state is `a`, and sets it to
+`b`."""
 COMPARE_FAILED: int
-"""Legal in every state except a."""
+"""Kind of step for a failed compare-and-set: legal in every state except `a`, and leaves the state
+unchanged."""
 COMPARE_AND_SET_UNKNOWN: int
-"""Always legal; state a becomes b, every other state stays."""
+"""Kind of step for a compare-and-set whose outcome is unknown: always legal, and sets the state to
+`b` if it is `a`."""
 APPEND: int
-"""Always legal; appends text number a of `texts`, see `PrefixTree.state_after`."""
+"""Kind of step for an append: always legal, and appends `texts[a]` to the string that the state
+stands for. See `PrefixTree.state_after`."""
 PUT: int
-"""Legal at version a; the state becomes b. For this kind and the next two, a state is
-version << 32 | value, and 0 means that there is no key."""
+"""Kind of step for a successful versioned put: legal only if the key's version is `a`, and sets the
+state to `b`.
+
+For all `PUT…` kinds, a state is `version << 32 | value`, and 0 means that the key does not exist.
+"""
 PUT_VERSION_MISMATCH: int
-"""Legal if the key exists with another version than a."""
+"""Kind of step for a put that was rejected for its version: legal only if the key exists with a
+version other than `a`."""
 PUT_UNKNOWN: int
-"""Always legal; version a becomes state b, every other state stays."""
+"""Kind of step for a versioned put whose outcome is unknown: always legal, and sets the state to
+`b` if the key's version is `a`."""
 
 LINEARIZABLE: str
 NOT_LINEARIZABLE: str
 UNDECIDED: str
-"""Verdicts of the search. It is undecided if it has reached a limit."""
+"""The three verdicts of a search. It is undecided if it has reached one of its limits."""
 
 SearchResult = tuple[str, int, int, str, list[list[int]], dict[int, int]]
-"""(verdict, steps tried, configurations visited, limit reached, orders, longest).
+"""The result of a search: (verdict, steps tried, configurations visited, limit reached, orders,
+longest).
 
-LINEARIZABLE comes with one order, which explains all results. With `explain`, NOT_LINEARIZABLE
-comes with the longest legal orders, each listed once, and `longest` maps each operation to the
-index of the longest order that contains it. UNDECIDED comes with no order; the limit that was
-reached is "tries", "configurations" or "seconds".
+* LINEARIZABLE comes with one order of the operations, which explains all their results.
+* NOT_LINEARIZABLE, with `explain`, comes with the longest legal partial orders, each listed once.
+  `longest` maps each operation to the index of the longest order that contains it.
+* UNDECIDED comes with no order. The limit reached is "tries", "configurations" or "seconds".
 """
 
 class PrefixTree:
-    """Prefix tree of some texts, as states of an append-only text.
+    """Numbers the possible values of a string that clients append to, so that the search can use
+    these numbers as states.
 
-    State 0 is the empty text. All texts that are not a prefix of any given text are one state.
+    Each prefix of an added string has a state of its own, and state 0 is the empty string. All
+    other strings share one state.
     """
 
     def __init__(self, texts: Iterable[bytes] = ()) -> None: ...
     def add(self, text: bytes) -> int:
-        """Add a text and return its state. The states of the texts added before stay the same."""
+        """Add a string and return its state number. The numbers of the strings added before stay
+        the same."""
 
     def state_after(self, state: int, text: bytes) -> int:
-        """Return the state after `text` is appended. ValueError for an unknown state."""
+        """Return the state that results if `text` is appended to the string that `state` stands
+        for. Raises ValueError for an unknown state."""
 
 def search(
     called: list[int],
@@ -69,16 +91,17 @@ def search(
     tree: PrefixTree | None = None,
     texts: list[bytes] | None = None,
 ) -> SearchResult:
-    """Search with a table as the model: operation i does step i.
+    """Search for a linearization of a history whose model is given as a table of steps.
 
-    `steps` has kind, a and b of each step as unsigned 64-bit numbers in native byte order.
+    `steps` has three unsigned 64-bit numbers in native byte order for each operation: its kind
+    (such as `READ`), `a` and `b`.
 
-    Operation i was called at `called[i]` and returned at `returned[i]`. None is an unknown outcome:
-    the operation took effect at any time after its call, or never. It is in an order only where it
-    changes the state. At equal times, calls come before returns.
+    Operation i was called at `called[i]`, and returned at `returned[i]`. If that is None, its
+    outcome is unknown: it took effect at any time after its call, or never. Such an operation
+    appears in an order only where it changes the state. At equal times, calls come before returns.
 
-    `tries`, `configurations` (each takes 24 bytes or more) and `seconds` limit the search.
-    ValueError for invalid arguments, MemoryError.
+    `tries`, `configurations` (each takes 24 bytes or more) and `seconds` limit the search. Raises
+    ValueError for invalid arguments, and MemoryError.
     """
 
 def search_with_callback(
@@ -91,8 +114,10 @@ def search_with_callback(
     seconds: float | None = None,
     explain: bool = False,
 ) -> SearchResult:
-    """Search with a function as the model.
+    """Search for a linearization of a history whose model is a Python function, like the `Step` of
+    a Porcupine model.
 
     `step(i, state)` returns whether the result of operation i is legal in this state, and the next
-    state. An exception in `step` ends the search and is raised here.
+    state. An exception in `step` ends the search and is raised here. The other arguments are those
+    of `search`.
     """

@@ -1,7 +1,7 @@
-"""Counting, validation and filtering of lines in contiguous buffers (`ext/inputs/lines.pyx`).
+"""Counts, validates and filters the lines in a buffer (`ext/inputs/lines.pyx`).
 
-No byte outside of a buffer is read, and the GIL is released. `isa` is one of `isa_levels()`; the
-default is the fastest.
+The functions read no byte outside of the buffer, and release the GIL. Their argument `isa` selects
+an instruction set from `isa_levels()`; the default is the fastest.
 """
 
 from collections.abc import Sequence
@@ -15,26 +15,33 @@ def count_lines(data: ReadableBuffer, *, isa: str | None = None) -> int:
     """Return the number of line feeds in `data`."""
 
 START_SIGN: int
-"""A text begins like markup, subtitles, mail or JSON."""
+"""Flag of `sample_signs`: the text begins like markup, subtitles, mail or JSON."""
 SHIFT_SIGN: int
-"""It has bytes with which a stateful encoding leaves ASCII."""
+"""Flag of `sample_signs`: the text has bytes with which a 7-bit encoding, such as ISO-2022 or
+UTF-7, switches away from ASCII."""
 SCRIPT_SIGN: int
-"""It has the first byte of a character of Asia."""
+"""Flag of `sample_signs`: the text has a byte that begins a UTF-8 character of an Asian script."""
 CASE_SIGN: int
-"""It has the first byte of ς or İ."""
+"""Flag of `sample_signs`: the text has a byte that may begin ς or İ, two letters that simple case
+folding handles badly."""
 
 def sample_signs(text: bytes) -> int:
-    """Return the sum of the signs at the beginning of a text and in 1 KiB of samples of it."""
+    """Check quickly whether a text may be something other than ordinary prose. Return a combination
+    of the flags `…_SIGN`, or 0.
+
+    Only the text's beginning and 1 KiB of samples are examined.
+    """
 
 def is_utf8(data: ReadableBuffer, *, isa: str | None = None) -> bool:
     """Return whether Python's strict UTF-8 decoder accepts `data`."""
 
 class LineFilter:
-    """Selector of the lines that contain one of several literals. Threads may share it.
+    """Selects the lines that contain any of several fixed strings, like `grep -F`. Threads may
+    share it.
 
     With `ignore_case`, ASCII letters match in either case. A line includes its line feed, if it has
-    one. The filter takes up to 4 bytes of memory for each byte of the literals, times the number of
-    distinct bytes in them.
+    one. The filter's memory is at most 4 bytes, times the total length of the strings, times the
+    number of distinct bytes in them.
     """
 
     def __init__(

@@ -1,17 +1,24 @@
-"""Inner loops of the load generator (`ext/store/load.pyx`): clients and their latencies, requests
-and responses. Only `Selector` and the streams do I/O, and nothing reads a clock. Times are
-nanoseconds."""
+"""Inner loops of the load generator (`ext/store/load.pyx`): it simulates clients, encodes their
+requests, parses the responses and records latencies.
+
+Only `Selector` and the streams do I/O. Nothing here reads a clock: the caller passes all times, in
+nanoseconds.
+"""
 
 from collections.abc import Callable, Sequence
 from socket import socket
 from typing import Any
 
 class Clients:
-    """Clients, numbered from 0, each of which has at most one request outstanding.
+    """The simulated clients of a benchmark, numbered from 0. Each has at most one request
+    outstanding.
 
-    A key is `prefix` and its number in 12 digits. Keys are equally likely, or follow `cumulative`,
-    an `array("d")` of cumulative weights; with `in_order` each key is used once. A share `reads` of
-    the operations are reads. The others are writes, with `read_first` after a read of their key.
+    A key is `prefix` followed by a number of 12 digits. Keys are drawn uniformly, or by the
+    cumulative weights in `cumulative`, an `array("d")`. With `in_order`, each key is used exactly
+    once.
+
+    `reads` is the fraction of operations that are reads, and the others are writes. With
+    `read_first`, each write first reads its key.
     """
 
     active: int
@@ -19,11 +26,13 @@ class Clients:
     started: int
     finished: int
     unsent: int
-    """Number of planned operations that `stop` has given up."""
+    """Number of scheduled operations that were never started, because `stop` was called first."""
     lateness: int
-    """Sum of the times for which an operation was due while a client was idle."""
+    """Total time by which operations started late although a client was idle. This delay is the
+    load generator's own, and not the server's."""
     timeline: list[tuple[int, int]]
-    """Number of finished operations and their longest latency, for each `slot` since `begin`."""
+    """For each interval of length `slot` since the start of the schedule: (number of finished
+    operations, their longest latency)."""
 
     def __init__(
         self,
@@ -38,11 +47,16 @@ class Clients:
         seed: int = 0,
     ) -> None: ...
     def schedule(self, begin: int, end: int, rate: float, slot: int) -> None:
-        """Plan operations from `begin` to before `end`: `rate` a second at equal intervals, or with
-        a rate of 0 whenever a client is idle. A latency counts from the planned start."""
+        """Schedule operations for the times from `begin` to before `end`.
+
+        They start at equal intervals, `rate` per second. With a rate of 0, one starts whenever a
+        client is idle. Latencies are measured from the scheduled start. `slot` is the interval of
+        `timeline`.
+        """
 
     def next_start(self, now: int) -> int | None:
-        """Return the start of the next operation; None if there is none, or no idle client."""
+        """Return the time at which the next operation should start, or None if none is left or no
+        client is idle."""
 
     def due(self, now: int) -> list[int]:
         """Start the operations that are due, and return the clients with a request to send."""
@@ -54,20 +68,29 @@ class Clients:
         """Record that the requests of these clients were answered."""
 
     def stop(self, now: int) -> None:
-        """Start no more operations. Those that are overdue count with the time they have waited."""
+        """Start no further operations. Those that were due but not started are recorded with the
+        time that they have waited as their latency."""
 
     def histograms(self) -> tuple[dict[int, int], dict[int, int], dict[int, int]]:
-        """Return the numbers of reads and of writes by their latency, and of planned operations by
-        their part of `lateness`. Times are rounded up by less than 1 %, but the longest is exact.
-        A read-modify-write is one write."""
+        """Return three histograms, each a dict from a time to a count: the latencies of reads, the
+        latencies of writes, and how late the load generator has started each scheduled operation.
+
+        Times are rounded up by less than 1 %, but the longest is exact. A read-modify-write counts
+        as one write.
+        """
 
 class StoreFrames:
-    """Request frames of the store. Client n uses connection n modulo `connections`, and a frame has
-    requests of one connection and route. `shards` is 0 unless the store is sharded. A write takes
-    a [session, sequence] from the `idle_sessions` of its shard, or calls `new_session(shard)`."""
+    """Encodes the load generator's requests in the store's native protocol, and matches the
+    responses to them.
+
+    Client n uses connection n modulo `connections`. A frame holds requests for one connection, one
+    shard and one mode (read or write). `shards` is 0 unless the store is sharded. A write takes a
+    [session, sequence] from the `idle_sessions` of its shard, or else calls `new_session(shard)`.
+    """
 
     routes: list[Sequence[Any] | None]
-    """Connections to the leader for each route, which is 2 * shard + mode; None if unknown."""
+    """The connections to the leader for each shard and mode, at the index `2 * shard + mode`, which
+    is called a route. An item is None while that leader is unknown."""
 
     def __init__(
         self,
@@ -80,57 +103,82 @@ class StoreFrames:
     def pack(
         self, clients: Clients, due: list[int], now: int
     ) -> tuple[list[tuple[Any, int, list[bytes]]], list[tuple[int, int]]]:
-        """Return (connection, mode, frames) for each message, and (client, route) for each
-        request whose route is unknown."""
+        """Encode the requests of the clients in `due`, and return two lists.
+
+        The first has (connection, mode, frames) for each message to send. The second has (client,
+        route) for each request that cannot be sent, because its leader is unknown.
+        """
 
     def accept(self, frames: list[bytes], done: list[int]) -> bool:
-        """Append the clients of answer frames to `done`. Returns False if a frame is malformed,
-        unknown or has an answer other than OK; its requests stay in flight."""
+        """Process response frames, and append the clients that they answer to `done`.
+
+        Returns False if a frame is malformed, matches no request, or has an answer other than OK.
+        The requests of such a frame stay in flight.
+        """
 
     def is_overdue(self, now: int, timeout: int) -> bool:
         """Return whether a frame has been in flight for longer than `timeout`."""
 
     def take_unanswered(self) -> list[tuple[int, int, list[Any] | None]]:
-        """Forget the requests in flight, and return client, route and, for a write, [session,
-        sequence] of each."""
+        """Stop tracking the requests that are in flight, and return them as (client, route,
+        session). `session` is [session, sequence] for a write, and None for a read."""
 
 def split_messages(
     frames: list[bytes], on_other: Callable[[bool, bytes], None], data: bytes | bytearray
 ) -> int:
-    """Parse the complete messages of a ZMTP stream, and return their size. The frames of a
-    `ClientResponse` are appended to `frames`; for anything else `on_other` gets whether it is a
-    command, and its body."""
+    """Parse the complete messages at the start of `data`, a stream in ZeroMQ's wire protocol ZMTP.
+    Return the number of bytes consumed.
+
+    The frames of each `ClientResponse` are appended to `frames`. For any other message,
+    `on_other(is_command, body)` is called.
+    """
 
 class RedisCommands:
-    """GET and SET commands of Redis; client n uses connection n modulo `connections`. A write is
-    done when `after_write`, an encoded command, is answered too."""
+    """Encodes the load generator's requests as Redis commands (GET and SET), and parses the
+    replies.
+
+    Client n uses connection n modulo `connections`. If `after_write` is given, that encoded command
+    follows each SET, and the write is done only when both are answered.
+    """
 
     refusal: bytes | None
-    """First reply that was an error or nil, without its line end."""
+    """The first reply that was an error or nil, without its line end, or None if there was none."""
 
     def __init__(self, value: bytes, connections: int, after_write: bytes = b"") -> None: ...
     def pack(self, clients: Clients, due: list[int]) -> list[tuple[int, bytes]]:
-        """Return the bytes to send by connection."""
+        """Encode the commands of the clients in `due`, and return (number of the connection, bytes
+        to send) for each connection."""
 
     def accept(self, connection: int, done: list[int], data: bytes | bytearray) -> int:
-        """Parse the complete replies, append their clients to `done`, and return their size. Raises
-        ValueError if they are malformed or more than the commands."""
+        """Parse the complete replies in `data`, append the clients that they answer to `done`, and
+        return the number of bytes consumed.
+
+        Raises ValueError if a reply is malformed, or if there are more replies than commands.
+        """
 
 class Selector:
-    """Streams and other descriptors to wait for."""
+    """The load generator's event loop: waits for its `Stream`s and for other file descriptors."""
 
     def add(self, descriptor: int, handler: Callable[[], None]) -> None: ...
     def remove(self, descriptor: int) -> None: ...
     def wait(self, timeout: int) -> None:
-        """Wait until something is ready or a signal arrives; then serve the streams, and call the
-        handlers of readable descriptors. They must not use the selector."""
+        """Wait until a descriptor is ready, a signal arrives or `timeout` passes. Then read and
+        write the ready streams, and call the handlers of the other readable descriptors.
+
+        Handlers must not use the selector.
+        """
 
 class Stream:
-    """A connected socket that never blocks. `write` and `Selector.wait` raise OSError when it
-    breaks. With TLS, `tls_waits` are the exceptions of a call that would have blocked."""
+    """A connected socket that never blocks. If the connection breaks, `write` or `Selector.wait`
+    raises OSError.
+
+    For a TLS socket, `tls_waits` are the exception classes that only mean that a call would have
+    blocked.
+    """
 
     parse: Callable[[bytes | bytearray], int]
-    """Handles the complete messages in the input, and returns their size."""
+    """Function that is called with the received bytes. It handles the complete messages among them,
+    and returns the number of bytes that it has consumed."""
 
     def __init__(
         self,
@@ -143,10 +191,11 @@ class Stream:
     def close(self) -> None: ...
 
 class ReplicaStream(Stream):
-    """Stream of ZMTP to the client endpoint of a replica."""
+    """A `Stream` to a replica's endpoint for clients, which speaks ZeroMQ's wire protocol ZMTP."""
 
     def open(self, header: bytes) -> None:
-        """End the handshake; `header` is the envelope of a request before its length."""
+        """Mark the handshake as finished, and send the frames that were held back. `header` is the
+        start of the envelope of every request, up to its length field."""
 
     def send(self, mode: int, frames: list[bytes]) -> None:
-        """Send frames in one message, or keep them until `open`."""
+        """Send request frames in one message. Before `open` is called, they are held back."""

@@ -4,22 +4,31 @@ from typing import final
 
 @final
 class MessagePipe:
-    """One side's ends of both pipes, which the caller closes.
+    """One process's end of a two-way channel for messages, made of two pipes. The caller owns and
+    closes both descriptors.
 
-    A side whose descriptors block uses `wait`. For `receive`, the one for writing must not block.
-    Both raise ConnectionResetError once the other side has closed its end, and all methods OSError.
+    With blocking descriptors, read with `wait`. To use `receive`, the descriptor `writing` must be
+    non-blocking. Both methods raise ConnectionResetError once the other process has closed its end,
+    and any method may raise OSError.
     """
 
     def __init__(self, reading: int, writing: int) -> None: ...
     def send(self, message: bytes) -> None:
-        """Send a message; `receive` sends what does not fit into a non-blocking pipe."""
+        """Send a message. If a non-blocking pipe is full, the rest is buffered, and later calls of
+        `receive` send it."""
 
     def receive(self, patience_ms: int) -> bytes | None:
-        """Return the next message, or None if no byte has moved for this long, and after about
-        2 MiB of a long one. Once a byte has moved, it waits at least a millisecond for the next."""
+        """Return the next message, or None if it is not complete yet. Meanwhile, buffered output is
+        sent.
+
+        None is returned if no byte was read or written for `patience_ms`, and also after about 2
+        MiB of a long message. Once some bytes have been transferred, it waits at least one
+        millisecond for more.
+        """
 
     def is_ready(self) -> bool:
-        """Return whether `receive` would make progress at once."""
+        """Return whether `receive` could return a message, or read or write some bytes, without
+        waiting."""
 
     def wait(self) -> bytes:
         """Return the next message, however long that takes."""

@@ -1,11 +1,13 @@
-r"""Exact counts of n-grams in bounded memory (`ext/words/ngrams.pyx`).
+r"""Counts n-grams exactly, in bounded memory (`ext/words/ngrams.pyx`).
 
-An n-gram is `size` consecutive words, joined by one space. Words are those of
-`engine.kernels.words`. An n-gram goes on across punctuation and across a line end, but never across
-a blank line, which is a match of `\n[ \t\r\f\v]*\n`; with `per_line`, never across any `\n`.
+An n-gram is `size` consecutive words, joined by one space. Words are found as in
+`engine.kernels.words`. An n-gram continues across punctuation and across a line end, but never
+across a blank line, which is a match of `\n[ \t\r\f\v]*\n`. With `per_line`, it never crosses any
+`\n`.
 
-With the rule "tokens", a table takes the token texts of `engine.kernels.tokens` instead. It counts
-the n-grams that an `NgramRule` would join, and their documents.
+With the rule "tokens", a table instead takes text that `engine.kernels.tokens` has already split
+into words. It counts the n-grams that an `NgramRule` would form, and the documents in which each
+occurs.
 """
 
 from collections.abc import Iterable
@@ -13,10 +15,10 @@ from collections.abc import Iterable
 from _typeshed import ReadableBuffer
 
 class NgramTable:
-    """Table of n-gram counts, bounded by `memory` bytes including scratch space for sorting.
+    """Table that counts n-grams in at most `memory` bytes, including the scratch space for sorting.
 
-    An occurrence takes 16 bytes, and 8 more for each word beyond the first three or so. The
-    number of its document takes another 8, unless the words and the documents are few.
+    Each occurrence of an n-gram takes 16 bytes, plus 8 for each word beyond about the third. The
+    number of its document takes another 8 bytes, unless there are few words and few documents.
     """
 
     def __init__(
@@ -32,45 +34,55 @@ class NgramTable:
         stop_words: Iterable[bytes] = (),
         isa: str = "",
     ) -> None:
-        """`size` is 2 to 8. `partitions`, `rule`, `fold_case` and `isa` are as for `WordTable`.
-        With `shortest`, all n-grams of that many to `size` words are counted.
+        """Create a table for n-grams of `size` words, from 2 to 8. With `shortest`, all n-grams of
+        `shortest` to `size` words are counted.
 
-        An n-gram that contains a stop word is left out. Words are compared after folding, so with
-        `fold_case` the stop words must be folded. However small `memory` is, a table has about
-        600 KB, 128 KB for each further size, and its stop words. It takes at least one n-gram.
-        A table serves one call at a time: RuntimeError if another thread is inside.
+        `partitions`, `rule`, `fold_case` and `isa` are described at `WordTable`. An n-gram that
+        contains a stop word is left out. Words are compared after case folding, so with `fold_case`
+        the stop words must already be folded.
+
+        However small `memory` is, a table has room for one n-gram, and takes about 600 KB, plus 128
+        KB for each further size and its stop words. Concurrent calls from several threads raise
+        RuntimeError.
         """
     isa: str
     @property
     def keys(self) -> int:
-        """Entries in the table now. Equal n-grams are combined only when they are written, so
-        this equals `words`: it is 0 if the table is empty, and bounds the records of a section."""
+        """Number of entries in the table, which is an upper bound of the records that
+        `write_section` will write.
+
+        It equals `words`, because equal n-grams are combined only when they are written.
+        """
     @property
     def words(self) -> int:
         """N-grams counted since the last `clear` or `write_section`."""
     @property
     def left_out(self) -> int:
-        """Occurrences of stop words since then."""
+        """Number of stop words that were met since the last `clear` or `write_section`."""
     @property
     def malformed(self) -> int:
-        """Calls of `add` since then that found malformed UTF-8 at or after `start`."""
+        """Number of calls of `add`, since the last `clear` or `write_section`, that found malformed
+        UTF-8 at or after `start`."""
     @property
     def memory(self) -> int:
-        """Bytes mapped now, without those of the stop words."""
+        """Bytes of memory that the table has allocated, not counting its stop words."""
     def add(self, text: ReadableBuffer, start: int = 0) -> int:
-        """Count the n-grams whose last word begins at or after `start`, with the GIL released.
+        """Count the n-grams in `text` whose last word begins at or after `start`. Releases the GIL.
 
-        `text[:start]` only supplies the words before; nothing carries over between calls. `text`
-        has at most 2 GiB, and begins and ends outside of a word. `start` is outside of a word or
-        at its first byte.
+        `text[:start]` only supplies the preceding words; nothing carries over from earlier calls.
+        `text` may have up to 2 GiB, and must not begin or end in the middle of a word. Nor may
+        `start` be in the middle of one.
 
-        Returns `len(text)` when done, or a smaller position when the table is full: write a
-        section and call again from there. An empty table always gets beyond `start`. Raises
-        `WordTooLong` if a word or an n-gram exceeds `WORD_BYTES_MAX`; its `offset` is where the
-        word, or the last word of the n-gram, begins in `text`.
+        Returns `len(text)` when done. If the table is full, it returns the position that it has
+        reached: call `write_section`, and then continue from there. With an empty table, that
+        position is always beyond `start`.
+
+        Raises `WordTooLong` if a word or an n-gram exceeds `WORD_BYTES_MAX`. Its `offset` is where
+        that word, or the n-gram's last word, begins in `text`.
         """
     def add_tokens(self, tokens: bytes, start: int = 0) -> int:
-        """Like `add`, for a token text whose words have no spaces.
+        """Count the n-grams in the output of a `Tokenizer`, whose words must not contain spaces.
+        `start` and the result mean the same as for `add`.
 
         A document continues from one call to the next, but an n-gram does not.
         """
@@ -87,14 +99,18 @@ class NgramTable:
         document: bytes = b"",
         packs: bool = False,
     ) -> list[tuple[int, int, int]]:
-        """Write all n-grams and clear the table, like `WordTable.write_section`."""
+        """Sort the n-grams, write them with their counts to a run file, and clear the table. The
+        arguments and the result are those of `WordTable.write_section`."""
     def clear(self) -> None: ...
 
 def ngram_context(text: ReadableBuffer, size: int, rule: str, per_line: bool) -> tuple[bytes, bool]:
-    """Return a short substitute `c` for `text` as context, and whether it is complete.
+    """Return the little that must be kept of `text` to count the n-grams which continue after it,
+    and whether that context is complete.
 
-    `c` has at most the last `size - 1` words, and the state of the line. For every continuation
-    `t` that begins outside of a word, `add(c + t, len(c))` counts what `add(text + t, len(text))`
-    counts. `c` is complete if it would be the same with any bytes before `text`, also with some
-    that continue its first word. The text is read backwards, only as far as needed.
+    The context `c` has at most the last `size - 1` words, and shows whether the last line is blank
+    so far. For every following text `t` that does not begin in the middle of a word, `add(c + t,
+    len(c))` counts the same as `add(text + t, len(text))`.
+
+    `c` is complete if no bytes before `text` could change it, not even bytes that continue the
+    first word of `text`. The text is read backwards, and only as far as needed.
     """

@@ -1,7 +1,9 @@
-"""Converts the scalars and arrays of NumPy and pandas, which only a value of theirs imports.
+"""Converts the scalars and arrays of NumPy and pandas for the shuffle. These libraries are imported
+only if a value needs them.
 
-Python's times end at microseconds. One with nanoseconds is a `Timestamp` or `Timedelta` of pandas,
-which are subclasses of Python's types, and so compare and add with all others.
+Python's `datetime` and `timedelta` have only microseconds. A time with nanoseconds therefore
+becomes a `Timestamp` or `Timedelta` of pandas. These are subclasses of Python's types, so they can
+be compared with and added to other times.
 """
 
 from __future__ import annotations
@@ -16,9 +18,10 @@ def is_array(value: Any) -> bool:
 
 
 def python_scalar(value: Any) -> Any:
-    """Return a number or time of NumPy in a type of Python, and None for `NaT` and `NA`.
+    """Convert a NumPy number or time to the corresponding Python type, and pandas' `NaT` and `NA`
+    to None.
 
-    Any other value is returned itself. Raises TypeError for a time that Python cannot hold.
+    Any other value is returned unchanged. Raises TypeError for a time that Python cannot represent.
     """
     if (numpy := sys.modules.get("numpy")) is None:
         return value
@@ -37,7 +40,8 @@ def python_scalar(value: Any) -> Any:
 
 
 def nanoseconds_of(time: Any) -> tuple[int, ...]:
-    """Return the nanoseconds beyond a time's microseconds, in a tuple that is empty for 0."""
+    """Return the nanoseconds that a pandas time has beyond its microseconds, as a tuple of one
+    number, or () if there are none."""
     rest = getattr(time, "nanosecond", 0) or getattr(time, "nanoseconds", 0)
     return (rest,) if rest else ()
 
@@ -61,14 +65,16 @@ def add_nanoseconds(time: Any, nanoseconds: int = 0) -> Any:
 
 
 def array_items(array: Any) -> Any:
-    """Return an array as nested lists. `tolist` alone would make integers of nanoseconds."""
+    """Convert a NumPy array to nested lists. Unlike `tolist`, this keeps times with nanoseconds as
+    times, instead of turning them into integers."""
     if array.dtype.kind not in "mM":
         return array.tolist()
     return list(map(array_items, array)) if array.ndim else python_scalar(array[()])
 
 
 def without_arrays(value: Any) -> Any:
-    """Return a value for a line of text, with lists if NumPy would shorten or wrap its arrays."""
+    """Prepare a value to be printed on one line. If NumPy would abbreviate or wrap the arrays in
+    it, return a copy with lists instead of arrays."""
     text = f"{value}"
     return _with_lists(value) if "..." in text or "\n" in text else value
 
@@ -93,7 +99,8 @@ def _with_lists(value: Any) -> Any:
 
 
 def array_parts(array: Any) -> list[Any]:
-    """Return the dtype, the shape, and the bytes or objects of an array. Raises TypeError."""
+    """Split a NumPy array into [dtype, shape, data] for encoding. The data is bytes, or a list for
+    an array of objects. Raises TypeError for a masked array."""
     from numpy.lib.format import dtype_to_descr
 
     if hasattr(array, "_mask"):
@@ -104,7 +111,7 @@ def array_parts(array: Any) -> list[Any]:
 
 
 def array_from_parts(description: Any, shape: list[int], data: bytes | list[Any]) -> Any:
-    """Return the writable array of `array_parts`."""
+    """Rebuild a writable NumPy array from the three parts that `array_parts` has returned."""
     import numpy
 
     dtype = numpy.lib.format.descr_to_dtype(description)

@@ -1,29 +1,35 @@
-"""Decodes the values of Parquet's pages (`ext/inputs/parquet_pages.pyx`).
+"""Decodes the values in the pages of a Parquet file (`ext/inputs/parquet_pages.pyx`).
 
-The decoders fill `out` with items of 16 bytes, and raise ValueError for a page that they cannot
-read. An item is a decimal of Arrow, or a text of up to 15 bytes with its length in the last byte.
+The decoders fill `out` with one item of 16 bytes for each value. An item is either an Arrow
+decimal, or a string of up to 15 bytes with its length in the last byte. They raise ValueError for a
+page that they cannot read.
 """
 
 from typing import Any
 
 class PageReader:
-    """Position in the bytes of pages. Its methods raise ValueError beyond their end."""
+    """Sequential reader of the bytes of Parquet pages and their headers. Its methods raise
+    ValueError if they would read past the end."""
 
     def __init__(self, view: memoryview) -> None: ...
     def take(self, size: int) -> memoryview: ...
     def rest(self) -> memoryview: ...
     def varint(self) -> int: ...
     def fields(self, depth: int = 0) -> dict[int, Any]:
-        """Read a struct of Thrift's compact protocol: booleans, ints, lists and structs."""
+        """Read one struct in Thrift's compact protocol, and return its fields by number. Booleans,
+        integers, lists and nested structs are decoded."""
 
 def decode_numbers(page: memoryview, width: int, big_endian: bool, out: memoryview) -> None:
-    """Decode PLAIN integers of `width` bytes with sign."""
+    """Decode a page of signed integers of `width` bytes, in Parquet's encoding PLAIN, into 16-byte
+    decimals in `out`."""
 
 def decode_texts(page: memoryview, out: memoryview) -> None:
-    """Decode PLAIN texts."""
+    """Decode a page of short strings, in Parquet's encoding PLAIN, into 16-byte items in `out`."""
 
 def decode_indexes(page: memoryview, dictionary: memoryview, out: memoryview) -> None:
-    """Decode the encoding RLE_DICTIONARY, given the items of the dictionary."""
+    """Decode a page in Parquet's encoding RLE_DICTIONARY: for each index in it, copy that 16-byte
+    item of `dictionary` to `out`."""
 
 def join_texts(items: memoryview, offsets: memoryview) -> int:
-    """Move texts to the start of their buffer, and fill their offsets. Return their size."""
+    """Turn the 16-byte string items in `items` into Arrow's layout: pack the strings together at
+    the start of that buffer, and write their `offsets`. Return their total size."""

@@ -1,23 +1,30 @@
-"""Frames of plain messages, encoded and decoded in one pass (`ext/io/plain_messages.pyx`).
+"""Fast path that encodes and decodes simple messages, with their envelope, in one pass
+(`ext/io/plain_messages.pyx`).
 
-A message is *plain* if it consists of integers from 0 on, booleans, byte strings, and arrays and
-records of those, as the frequent messages of Raft do. For anything else, invalid input included,
-the functions return None: `engine.wire.codec` then gives the result or the error.
+A message is *plain* if it consists only of non-negative integers, booleans, byte strings, and
+arrays and records of those, as Raft's frequent messages do. For anything else, including invalid
+input, the functions return None. The caller then falls back to `engine.wire.codec`, which gives the
+result or the error.
 """
 
 class Layout:
-    """Type of a plain value: `int`, `bool` or `bytes`; `tuple` with the layout of its items as the
-    only part; or a record class with the layouts of its fields. TypeError for other types."""
+    """Describes the type of a message or of one of its fields, for the fast codec.
+
+    `python_type` is `int`, `bool` or `bytes`; or `tuple`, with the layout of its items as the only
+    one of the `parts`; or a record class, with the layouts of its fields as `parts`. Other types
+    raise TypeError.
+    """
 
     def __init__(self, python_type: type, parts: tuple[Layout, ...] = ()) -> None: ...
 
 def pack_frame(
     layouts: dict[type, tuple[int, Layout]], value: object, cluster: int, link: int
 ) -> bytes | None:
-    """Return a message in its envelope. `layouts` has the kind and the layout of each class."""
+    """Encode a message with its envelope, or return None if the fast path cannot. `layouts` maps
+    each message class to its kind and its layout."""
 
 def unpack_frame(
     layouts: dict[int, Layout], frame: bytes, cluster: int
 ) -> tuple[int, int, object] | None:
-    """Return the kind, the link number and the message of a frame for this cluster. `layouts` has
-    the layout of each kind."""
+    """Decode a frame into (kind, link number, message). Returns None if the fast path cannot, or if
+    the frame is not for `cluster`. `layouts` maps each kind to its layout."""

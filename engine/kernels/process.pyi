@@ -1,4 +1,5 @@
-"""Process settings: title, parent-death signal, heartbeat; pidfds (`ext/io/process.pyx`)."""
+"""System calls for managing processes: the process title, the parent-death signal, a heartbeat
+thread, and pidfds (`ext/io/process.pyx`)."""
 
 def set_title(title: str) -> None:
     """Set what `ps` shows of this process: its arguments and its short name (15 bytes).
@@ -15,21 +16,28 @@ def parent_death_signal(number: int) -> None:
     """
 
 def watch_parent(number: bytearray) -> None:
-    """Start a thread that sends this process the signal `number[0]` within 50 ms of the end of its
-    parent. Setting that byte to 0 ends the thread, which never takes the GIL. OSError."""
+    """Start a thread that sends this process the signal `number[0]` within 50 ms after its parent
+    has exited.
+
+    Setting that byte to 0 stops the thread, which never takes the GIL. Raises OSError.
+    """
 
 def pidfd_open(pid: int) -> int:
-    """`os.pidfd_open` for a Python that was built without it. OSError."""
+    """Return a pidfd for a process, like `os.pidfd_open`, for a Python that was built without that
+    function. Raises OSError."""
 
 def pidfd_send_signal(fd: int, number: int) -> None:
-    """`signal.pidfd_send_signal` for a Python that was built without it. OSError."""
+    """Send a signal through a pidfd, like `signal.pidfd_send_signal`, for a Python that was built
+    without that function. Raises OSError."""
 
 def start_heartbeat(
     page: memoryview, counter: int, phase_index: int, active_phases: int, interval_ms: int
 ) -> None:
-    """Start a thread that increments `page[counter]` at this interval in the active phases.
+    """Start a thread that shows that this process is alive, by incrementing `page[counter]` every
+    `interval_ms`.
 
-    `page` is a writable view of uint64 words, `page[phase_index]` is the current phase, and
-    `active_phases` is a bit set. The thread never takes the GIL. It ends with the process, stops
-    while the process is stopped, and is not copied by fork. OSError.
+    `page` is a writable view of uint64 words. The counter advances only while the bit for the
+    current phase, `page[phase_index]`, is set in `active_phases`. The thread never takes the GIL.
+    It ends with the process, pauses while the process is stopped, and is not copied by fork. Raises
+    OSError.
     """

@@ -1,8 +1,9 @@
-"""External sort of lines or of records of one size, bytewise (`ext/shuffle/record_sort.pyx`).
+"""External sort of lines or fixed-size records, in byte order (`ext/shuffle/record_sort.pyx`).
 
-A line is all bytes up to a newline or the end of the file; no byte is removed or replaced. In a
-run, a record is a key of kind `GROUPS` whose one value is the number of its copies, so
-`engine.kernels.count_merge.merge_to_section` serves for multi-pass merges.
+A line is all bytes up to a newline or the end of the file; no byte is removed or replaced. In a run
+file, each distinct record is stored as a key whose only value is the number of its copies. That is
+the format of a Python job's pairs (the kind `GROUPS`), so `engine.kernels.shuffle.merge_to_section`
+can do the intermediate passes of a large merge.
 """
 
 from collections.abc import Sequence
@@ -10,17 +11,18 @@ from collections.abc import Sequence
 from engine.kernels.count_merge import Segment
 
 class LineTooLong(ValueError):
-    """The line that begins at byte `offset` is longer than 64 MiB."""
+    """Raised for a line that is longer than 64 MiB. `offset` is the byte at which it begins."""
 
     offset: int
     def __init__(self, offset: int) -> None: ...
 
 class RecordTable:
-    """Records in one buffer, until they are written as a sorted section. For one thread at a time.
+    """Buffer that collects records until they are sorted and written to a run file. Only one thread
+    may use it at a time.
 
-    Each record takes its bytes and 16 more. The buffer has `memory` bytes (from 64 KiB to 2 GiB),
-    and only grows to hold a single larger record. `record_bytes` is the size of a record, or 0 for
-    lines. `page` is the progress page that reading, sorting and writing update.
+    Each record takes its own bytes and 16 more. The buffer has `memory` bytes (from 64 KiB to 2
+    GiB), and grows only to hold a single larger record. `record_bytes` is the size of a record, or
+    0 for lines. `page` is the worker's progress page, which reading, sorting and writing update.
     """
 
     def __init__(
@@ -50,10 +52,12 @@ class RecordTable:
         task: int,
         attempt: int,
     ) -> list[tuple[int, int, int]]:
-        """Sort the records, write them at `offset`, and empty the table, also after an error.
+        """Sort the records, and write them at `offset` of the run file `fd`. The table is empty
+        afterwards, even after an error.
 
-        The partition of a record is the number of `ranges` that are not greater than it. Returns
-        (offset, length, distinct records) of each partition. GIL released. MemoryError, OSError.
+        `ranges` are the boundaries between partitions: a record's partition is the number of
+        boundaries that are at most the record. Returns (offset, length, distinct records) of each
+        partition. Releases the GIL. Raises MemoryError or OSError.
         """
     def clear(self) -> None:
         """Drop all records."""
@@ -71,9 +75,11 @@ def merge_to_output(
     memory: int,
     page: memoryview | None = None,
 ) -> tuple[int, int, int, int]:
-    """Write all records to the empty file `out`, sorted, each followed by a newline if `lines`.
+    """Merge sorted segments, and write all their records in order to the empty file `out`. With
+    `lines`, a newline follows each record.
 
-    Returns (distinct records, records, size, CRC32C). With `writeback` the disk begins to write
-    during the merge, which shortens a later sync. Memory is used as by
-    `engine.kernels.count_merge.merge_to_text`. GIL released. DamagedBlock, MemoryError, OSError.
+    Returns (distinct records, all records, bytes written, CRC32C of these bytes). With `writeback`,
+    the disk starts to write during the merge, which shortens a later sync. `memory` bounds the read
+    buffers, as in `engine.kernels.count_merge.merge_to_text`. Releases the GIL. Raises
+    DamagedBlock, MemoryError or OSError.
     """

@@ -1,5 +1,9 @@
-"""Creation of records without a call of Python code (`ext/io/records.pyx`)."""
+"""Creates instances of `engine.record.Record` classes without running any Python code
+(`ext/io/records.pyx`)."""
 
 def construct_natively(cls: type) -> None:
-    """Let a call of this class with all of its `_fields` by position create the tuple directly.
-    Other calls, and those of its subclasses, go to `__new__`."""
+    """Speed up the constructor of a record class: a call that passes all fields by position then
+    creates the tuple directly in C.
+
+    Other calls, and calls of its subclasses, still go through `__new__`.
+    """

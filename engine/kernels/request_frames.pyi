@@ -1,6 +1,10 @@
-"""Batches of client request frames: split into writes and reads, packed into log entries, answered
-(`ext/store/request_frames.pyx`). `engine.kv.commands` documents frames and entries, and
-`engine.kv.messages` the messages around them."""
+"""Handles batches of client requests in a replica (`ext/store/request_frames.pyx`): sorts them into
+writes and reads, packs the writes into log entries, and packs the responses.
+
+A *frame* holds one or more requests of a client, and a *link* identifies that client's connection.
+`engine.kv.commands` documents frames and entries, and `engine.kv.messages` the messages that carry
+them.
+"""
 
 from collections.abc import Callable, Iterable
 from typing import TypeVar
@@ -15,48 +19,60 @@ def split_requests(
     sharded: bool = False,
     operations: int = 0,
 ) -> list[tuple[Link, bytes]]:
-    """Append the frames of `ClientRequest` and `ClientRequests` bodies, each with its link, to the
-    writes and the reads.
+    """Sort incoming client messages into `writes` and `reads`, to which their frames are appended
+    as (link, frame).
 
-    Returns all other bodies: those with another mode, longer than `frame_max` bytes, malformed, or
-    not in the shortest msgpack form; also those that name a shard, unless the store is `sharded`,
-    and those that may have an op code of the other mode, or one without its bit in `operations`
-    (0: no check). After such a write, the later writes of its link follow it, to keep their order.
-    Such a frame of a well-formed `ClientRequests` is returned as the body of a `ClientRequest`.
+    `batch` has (link, body) for each `ClientRequest` or `ClientRequests`. The messages that need a
+    closer look in Python are returned instead:
+
+    * those that are malformed, are not in the shortest msgpack form, have an unknown mode, or are
+      longer than `frame_max` bytes;
+    * those that name a shard, unless the store is `sharded`;
+    * those that may have an op code of the other mode, or one whose bit is not set in `operations`.
+      An `operations` of 0 turns this check off.
+
+    Once a write of a link is returned, so are that link's later writes, which keeps their order. If
+    only one frame of a well-formed `ClientRequests` is affected, it is returned as the body of a
+    `ClientRequest`.
     """
 
 def encode_entry(
     group: int, time: int, batch: list[tuple[Link, bytes]], first: int, bytes_max: int
 ) -> tuple[bytes, int]:
-    """Pack frames of the batch, from index `first` on, into the body of one log entry.
+    """Pack request frames of `batch`, from index `first` on, into the body of one Raft log entry.
 
-    The entry has at least one frame, and more as long as they fit in `bytes_max` bytes. Returns the
-    body and the index of the first frame that is not in it. All principals are 0.
+    The entry gets at least one frame, and more as long as they fit into `bytes_max` bytes. Returns
+    the body, and the index of the first frame that is not in it. The entry's field `principal` is 0
+    for every frame.
     """
 
 def decode_entry(entry: bytes) -> tuple[int, int, list[bytes]] | None:
     """Return (group, time, frames) of an entry's body, or None if it is malformed."""
 
 def slot_of(key: bytes) -> int:
-    """Return the hash slot of a key, as in Redis Cluster: that of its {tag} if it has a non-empty
-    one."""
+    """Return the hash slot of a key, as Redis Cluster computes it. If the key has a non-empty
+    `{tag}`, only that tag is hashed."""
 
 def shard_of_frame(frame: bytes) -> int:
-    """Return the shard that the number of a frame names (`engine.kv.sharding`), or -1 if there is
-    none or the frame is malformed."""
+    """Return the shard to which a request frame is addressed, which is encoded in the frame's
+    number (see `engine.kv.sharding`). Returns -1 if it names no shard or is malformed."""
 
 def group_by_shard(frames: list[bytes]) -> dict[int, tuple[list[int], list[bytes]]]:
-    """Return the positions of the frames and the frames themselves by the shard that their number
-    names (`engine.kv.sharding`); the others, also malformed ones, are under -1."""
+    """Group request frames by the shard to which they are addressed. Return {shard: (indexes in
+    `frames`, the frames)}.
+
+    Frames that name no shard, or are malformed, are under the key -1.
+    """
 
 def answer_frames(
     read: Callable[[bytes], bytes], requests: list[tuple[Link, bytes]], bytes_max: int
 ) -> list[bytes]:
-    """Return what `read` answers to the frames of (link, frame) pairs, until the answers have
-    `bytes_max` bytes; the last one may exceed that."""
+    """Call `read` on the frame of each (link, frame) pair, and return its responses in order. Stops
+    once they have `bytes_max` bytes, which the last one may exceed."""
 
 def count_requests(frames: Iterable[bytes]) -> int:
-    """Return the number of requests or responses in frames, from the headers of their arrays."""
+    """Return the total number of requests, or of responses, in these frames. Only the header of
+    each frame's array is read."""
 
 def pack_responses(
     header: bytes, requests: list[tuple[Link, bytes]], responses: list[bytes], bytes_max: int

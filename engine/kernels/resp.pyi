@@ -17,19 +17,22 @@ class ProtocolError(Exception):
     """A client sent data that is not RESP. The rest of its input cannot be parsed."""
 
 class RespStream:
-    """Input and output buffers of one connection. `owner` identifies it in results."""
+    """The input and output buffers of one Redis client's connection. `owner` is any object by which
+    results identify this connection to the caller."""
 
     owner: Any
     pending_count: int
-    """Number of plain commands without a response."""
+    """Number of this connection's commands that were passed to the store on the fast path, and are
+    not answered yet."""
     resp3: bool
     no_fast_path: bool
-    """If set, no command is treated as plain."""
+    """If set, every command of this connection is returned to Python, even a simple GET or SET."""
     closed: bool
-    """If set, replies are dropped."""
+    """Set when the connection is closed. Replies to it are then dropped."""
 
     def __init__(self, owner: object, bulk_max: int) -> None:
-        """`bulk_max` is the maximum size of an argument in bytes."""
+        """Create empty buffers. `bulk_max` is the maximum size of one argument of a command, in
+        bytes."""
 
     @property
     def unread(self) -> int:
@@ -44,21 +47,24 @@ class RespStream:
         """Memory used by the buffers."""
 
     def restrict(self, unauthenticated: bool, read_only: bool) -> None:
-        """Restrict the connection.
+        """Set what this connection may do.
 
-        An unauthenticated client has no plain commands, and at most 10 arguments of 16 KiB. With
-        `read_only`, commands that write are not plain.
+        If it is `unauthenticated`, no command takes the fast path, and a command may have at most
+        10 arguments of 16 KiB each. If it is `read_only`, commands that write do not take the fast
+        path.
         """
 
     def feed(self, data: bytes) -> None:
         """Append received bytes to the input."""
 
     def next_command(self, requests: RequestBuffer) -> list[bytes] | bytes | None:
-        """Move complete plain commands to the request buffer, and return the next other command.
+        """Parse the input. Move simple commands, such as GET and SET, directly into `requests`, and
+        return the next command that Python must handle.
 
-        That command is returned once all before it are answered: as a list of arguments, or as the
-        line itself if it is not a RESP array. Returns None while more input or a response is
-        needed. ProtocolError, once all earlier commands are answered.
+        That command is returned only once all earlier ones are answered. It is a list of arguments,
+        or the raw line for an inline command. Returns None while more input or a response is
+        needed. Raises ProtocolError for invalid input, again only once all earlier commands are
+        answered.
         """
 
     def reply(self, data: bytes) -> None:
@@ -71,38 +77,46 @@ class RespStream:
         """Remove bytes that were sent from the output."""
 
 class CommandBatch:
-    """Requests that are sent in one frame."""
+    """Requests from Redis connections that are sent to the store together, in one frame."""
 
     mode: int
-    """`engine.kv.messages.WRITE` or `READ`."""
+    """Whether the batch has writes or reads: `engine.kv.messages.WRITE` or `READ`."""
     number: int
 
     def __len__(self) -> int: ...
     def frame(self) -> bytes:
-        """Return the encoded frame, see `engine.kv.commands`. It is equal in each call, for
-        retries."""
+        """Return the batch as an encoded frame of requests; see `engine.kv.commands`. Every call
+        returns the same bytes, so a retry is recognized as a duplicate."""
 
     def on_response(
         self, frame: bytes
     ) -> tuple[list[Any], list[tuple[Any, bytes]], list[tuple[Any, CommandBatch]]]:
-        """Process the response frame and write the replies.
+        """Process the store's response to this batch, and append the replies to the output of their
+        connections.
 
-        Returns (owners of streams without pending commands, (owner, response) of each submitted
-        request, (owner, batch) of each stream whose responses were truncated). Those batches must
-        be sent. ValueError for a malformed response.
+        Returns three lists:
+
+        * the owners of the connections that have no pending commands left;
+        * (owner, response) for each request that was added with `RequestBuffer.submit`;
+        * (owner, new batch) for each connection whose responses were truncated. The caller must send
+          these batches.
+
+        Raises ValueError for a malformed response.
         """
 
     def fail(self, reply: bytes) -> tuple[list[Any], list[tuple[Any, None]], list[Any]]:
-        """Give up on the batch. All its streams get this reply; the result is as above."""
+        """Give up on this batch, and send `reply` to all connections that have commands in it.
+        Returns the same three lists as `on_response`, with None for each response."""
 
 class RequestBuffer:
-    """Frames of requests that are being filled.
+    """Collects the requests of all Redis connections into frames for the store.
 
     Each pending write has a session of its own, whose ID and sequence number are in the frame. So a
-    frame that is sent again, to any server, is executed only once (duplicate requests are
-    detected). The IDs of new sessions begin with `session_created_at`, a replicated time in
-    nanoseconds. A session that was not used for `session_idle_max` seconds, measured by `now`, is
-    replaced.
+    write is executed only once, even if its frame is sent again to any server.
+
+    The IDs of new sessions begin with `session_created_at`, a replicated time in nanoseconds. A
+    session that was not used for `session_idle_max` seconds is replaced by a new one; the caller
+    keeps the clock `now` up to date.
     """
 
     session_idle_max: float
@@ -117,22 +131,27 @@ class RequestBuffer:
         bytes_max: int,
         session_idle_max: float,
     ) -> None:
-        """`encode_error` converts an error response into a reply.
+        """Create an empty buffer. `encode_error` converts an error response of the store into a
+        Redis reply.
 
-        A frame has up to `requests_max` requests and about `bytes_max` bytes, or one longer
+        A frame has up to `requests_max` requests and about `bytes_max` bytes, or a single longer
         request.
         """
 
     def pending(self, mode: int) -> int:
-        """Return the number of requests in frames that were not taken yet."""
+        """Return the number of buffered requests with this mode (read or write) that `take` has not
+        returned yet."""
 
     def take(self, mode: int) -> list[CommandBatch]:
-        """Return the frames to send. Some may be empty."""
+        """Remove and return the buffered batches with this mode (read or write), for sending. Some
+        of them may be empty."""
 
     def submit(self, mode: int, owner: object, commands: list[bytes]) -> None:
-        """Add requests, packed as [op, argument, …], consecutively to one frame.
+        """Add requests that Python has encoded, each as msgpack `[op, argument, …]`. They are kept
+        together, in order, in one frame.
 
-        `owner` is returned with each response. ValueError if they are too many for one frame.
+        `owner` is returned with each of their responses. Raises ValueError if they are too many for
+        one frame.
         """
 
 def response_number(frame: bytes) -> int | None:

@@ -1,5 +1,8 @@
-"""Shuffle of jobs in Python: group, encode, spill and merge key/value pairs
-(`ext/shuffle/shuffle.pyx`)."""
+"""The shuffle for jobs written in Python: groups, encodes, spills and merges their key/value pairs
+(`ext/shuffle/shuffle.pyx`).
+
+An argument `page` is the worker's progress page in shared memory; see `engine.mapreduce.progress`.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -17,19 +20,23 @@ class ValueTypeError(TypeError):
     """map or combine yielded a value that msgpack cannot encode. The message has key and type."""
 
 class GroupTable:
-    """Map from key to list of values in insertion order, bounded by an estimate of its memory."""
+    """A map worker's buffer of pairs. It maps each key to the list of its values in insertion
+    order, and reports itself as full once its estimated memory exceeds a limit."""
 
     def __init__(
         self, partitions: int, memory: int, codec: str = "text", aggregation: object = None
     ) -> None:
-        """`codec`: "any", "text" (str as UTF-8), "bytes", "integer" (signed 64 bit) or "tuple".
+        """Create an empty table. `codec` says how keys are encoded: "any", "text" (str as UTF-8),
+        "bytes", "integer" (signed 64 bit) or "tuple".
 
-        With one of `engine.mapreduce.aggregations`, the table has its partial results in place of
-        the values, and `combine` must yield at least one for each key.
+        If `aggregation` is one of `engine.mapreduce.aggregations`, such as `Sum`, the table keeps
+        partial results instead of all values. The function given to `combine` must then yield at
+        least one for each key.
         """
     @property
     def can_combine(self) -> bool:
-        """False if the accumulators of an aggregation have taken all values."""
+        """Whether calling `combine` may shrink the table. It is False if a built-in aggregation has
+        already absorbed all values."""
     @property
     def keys(self) -> int: ...
     @property
@@ -41,9 +48,10 @@ class GroupTable:
     def full(self) -> bool: ...
     @property
     def limit(self) -> int:
-        """Memory at which the table is full."""
+        """The estimated memory use, in bytes, above which the table counts as full."""
     def reserve(self, size: int) -> None:
-        """Leave this many bytes of the limit to the caller, but at most half of it."""
+        """Lower the table's memory limit by `size` bytes, which the caller needs for itself. The
+        limit is at most halved."""
     def feed(
         self,
         map_function: Callable[[str, Any], Iterable[tuple[Any, Any]]],
@@ -54,20 +62,26 @@ class GroupTable:
         atomic: bool = False,
         base: int = 0,
     ) -> int:
-        """Call map(document, record) for records[first:] and add the pairs. Returns the next index.
+        """Call `map_function(document, record)` for each of `records[first:]`, and add the pairs
+        that it yields. Return the index of the next record to map.
 
-        Returns early when the table is full: spill it with `write_section` and call again. If it
-        becomes full within a record, the result is the index of that record. Its generator is kept,
-        and the next call, which must pass the same list (RuntimeError otherwise), resumes it.
+        It returns early if the table is full: spill it with `write_section`, and call again. If the
+        table fills up in the middle of a record, the result is that record's index. Its generator
+        is kept, and the next call resumes it. That call must pass the same list, or it raises
+        RuntimeError.
 
-        Before each record, RECORD of the page is set to `base` + its index + 1, and to 0 on return.
-        With `atomic`, the pairs of a record are only added after map has ended without an
-        exception. Exceptions of map are passed on, and RECORD still shows the failed record.
+        With `atomic`, the pairs of a record are added only after `map_function` has ended without
+        an exception. Its exceptions are passed on.
+
+        Before each record, the field RECORD of the progress page is set to `base` + its index + 1.
+        It is reset to 0 on return, but still shows the failed record after an exception.
         """
     failed_line: int
-    """Line of the job's generator that yielded the pair of the last error; 0 if unknown."""
+    """After an error about a yielded pair, the source line of the job's generator that yielded it,
+    or 0 if that is unknown."""
     failed_key: tuple[Any] | None
-    """(key,) if the last `combine` or `write_section` failed in the job's code for this key."""
+    """If the job's own code has raised an exception in the last `combine` or `write_section`, a
+    tuple that holds only the key concerned. Otherwise None."""
     def add(self, key: Any, value: Any) -> None: ...
     def combine(self, function: Callable[[Any, list[Any]], Iterable[tuple[Any, Any]]]) -> None:
         """Replace the values of each key with the values that function(key, values) yields.
@@ -84,14 +98,15 @@ class GroupTable:
         partition: Callable[[bytes, int], int] | None = None,
         ranges: tuple[bytes, ...] | None = None,
     ) -> list[tuple[int, int, int]]:
-        """Spill the table: write all groups sorted by (partition, encoded key), and clear it.
+        """Spill the table: write all keys with their values at `offset` of the run file `fd`,
+        sorted by partition and encoded key. Then clear the table.
 
-        With `ranges`, which ascend, the partition of a key is the number of them that are at most
-        its encoding.
+        `ranges`, if given, are the ascending boundaries between partitions: a key's partition is
+        the number of boundaries that are at most its encoding.
 
-        engine/storage/sorted_runs.py documents the format. Returns (offset, length, records) of
-        each partition. After an error (OSError, for example ENOSPC; ValueError for an invalid
-        result of `partition`) the table is unchanged.
+        Returns (offset, length, records) of each partition; `engine.storage.sorted_runs` documents
+        the format. Raises OSError, for example for a full disk, or ValueError for an invalid result
+        of `partition`. The table is unchanged after an error.
         """
 
 def encode_key(codec: str, key: Any) -> bytes:
@@ -99,17 +114,19 @@ def encode_key(codec: str, key: Any) -> bytes:
 
 def decode_key(codec: str, data: bytes) -> Any: ...
 def sort_key(key: Any) -> bytes:
-    """Return `encode_key("any", key)`."""
+    """Return bytes by which a key of any supported type can be sorted in the order of the shuffle.
+    This is `encode_key("any", key)`."""
 
 class LargeGroup(Sequence[Any]):
-    """Read-only list of the values of a group that does not fit in memory.
+    """The values of one key, as a read-only list, if they do not fit into memory. They are read
+    from the run files on demand.
 
-    Iterations are independent. The first one that needs a record reads it as part of the merge; all
-    others read the run files again, through one window of memory. `len` counts without decoding.
+    It can be iterated any number of times. The first iteration is served by the running merge, and
+    later ones read the files again through one buffer. `len` counts without decoding.
     `list(values)` and `sorted(values)` hold all values in memory. Each iteration creates new
-    objects, so a dict that the caller changes is not changed for the next iteration.
+    objects, so a change to a dict is not seen by the next iteration.
 
-    RuntimeError when read after its `GroupReader` was closed.
+    Reading it after its `GroupReader` was closed raises RuntimeError.
     """
 
     def __getitem__(self, index: Any) -> Any: ...
@@ -117,12 +134,14 @@ class LargeGroup(Sequence[Any]):
     def copy(self) -> list[Any]: ...
 
 class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
-    """Merge of sorted segments: yields (key, values) in key order.
+    """Merges the sorted segments of one partition, and yields (key, values) in key order.
 
-    Values are in the order of (segment, position): a list for a small group, otherwise a
-    `LargeGroup`. Lists that map yielded are returned as tuples. DamagedBlock and OSError can also
-    occur while a `LargeGroup` is read. The reader then raises them again, in case the job's code
-    has caught them.
+    The values keep the order of the segments, and their order within each. They are a list, or a
+    `LargeGroup` if they do not fit into memory. A list that `map` has yielded as a value comes back
+    as a tuple.
+
+    Reading a `LargeGroup` can raise DamagedBlock or OSError inside the job's code, which may catch
+    it. So the reader raises such an error again.
     """
 
     def __init__(
@@ -135,7 +154,8 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
         codec: str,
         page: memoryview | None = None,
     ) -> None:
-        """With a page, each key is written there before it is returned; see `progress.KEY`."""
+        """Open the segments. If a progress `page` is given, each key is written there before it is
+        yielded, so that a crash can be traced to it; see `progress.KEY`."""
     def __iter__(self) -> GroupReader: ...
     def __next__(self) -> tuple[Any, Sequence[Any]]: ...
     def check(self) -> None:
@@ -144,7 +164,8 @@ class GroupReader(Iterator[tuple[Any, Sequence[Any]]]):
         """Free the buffers. Call this before the files of the segments are closed."""
 
 class ReduceLoop:
-    """Loop of a reduce task: calls `reduce` for each group, and `row` for each of its pairs."""
+    """The loop of a reduce task: calls `reduce` for each key, and converts each pair that it yields
+    to an output row."""
 
     def __init__(
         self,
@@ -158,30 +179,36 @@ class ReduceLoop:
         check: Callable[[], None],
         is_sum: bool = False,
     ) -> None:
-        """Rows are appended to `rows`; `flush` must empty it, and is called when it is large.
+        """Prepare the loop over the keys of `reader`.
 
-        `row` None makes the rows of `Job.line`. `prepare` gets the number, key and values of each
-        group first, and returns the values for `reduce`, or None to skip the group. `check` is
-        called after each large group. With `is_sum`, `reduce` would yield the sum of the values,
-        and is not called for small ints.
+        * `row(key, value)` converts a pair to an output row. None gives the default text of `Job.line`.
+        * Rows are appended to the list `rows`. `flush` is called when it is large, and must empty it.
+        * `prepare(number, key, values)`, if given, is called first for each key. It returns the values for
+          `reduce`, or None to skip the key.
+        * `check` is called after each key whose values did not fit into memory.
+        * `is_sum` says that `reduce` only yields the sum of the values. Small integers are then added up
+          without calling it.
         """
     def run(self) -> None:
-        """Reduce all groups. After an exception, the next call goes on with the next group."""
+        """Reduce all remaining keys. If this raises an exception, calling it again continues with
+        the next key."""
     @property
     def groups(self) -> int: ...
     key: Any
     method: str
-    """The method that raised the last exception: "reduce", "line", or "" for neither."""
+    """The job's method that raised the last exception: "reduce" or "line", or "" if neither did."""
     result: Any
-    """What `reduce` has returned for `key`."""
+    """The object that `reduce` has returned for the current `key`, for error messages."""
     pair: Any
     """The last pair that was passed to `row`."""
 
 class MapLoop:
-    """Loop of a job without `reduce`: calls `map` for each record, and `row` for each pair."""
+    """The loop of a job without `reduce`: calls `map` for each record, and converts each pair that
+    it yields to an output row."""
 
     def __init__(self, row: Callable[[Any, Any], Any] | None, row_type: type) -> None:
-        """`row` None makes lines of the key and the value, without the one that is None."""
+        """Prepare the loop. `row(key, value)` converts a pair to an output row. If `row` is None, a
+        row is a line with the key and the value, leaving out either if it is None."""
     def feed(
         self,
         map_function: Callable[[str, Any], Iterable[tuple[Any, Any]]],
@@ -192,12 +219,18 @@ class MapLoop:
         atomic: bool = True,
         base: int = 0,
     ) -> int:
-        """Like `GroupTable.feed`, but it always adds the rows of whole records."""
+        """Call `map_function(document, record)` for each of `records[first:]`, and collect the
+        output rows. Return the index of the next record to map.
+
+        It returns early once it is `full`, but never in the middle of a record. The other arguments
+        are those of `GroupTable.feed`.
+        """
     @property
     def full(self) -> bool: ...
     def take(self) -> list[Any]:
-        """Return the rows, and begin new ones."""
+        """Return the output rows collected so far, and start a new list."""
     failed_line: int
 
 def plain_json(value: Any) -> bytes | None:
-    """Return the JSON of a value with only the exact types of JSON and finite floats, or None."""
+    """Return the JSON of a value as bytes, or None if this fast path does not apply. It applies if
+    the value has only JSON's own types, without subclasses, and no infinite or NaN floats."""

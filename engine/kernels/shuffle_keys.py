@@ -1,7 +1,8 @@
-"""Keys of the types of the standard library, as tuples of simpler items, for the shuffle kernel.
+"""Lets the shuffle kernel use dates, times, UUIDs, sets, decimals and dataclasses as keys, by
+converting each to a tuple of simpler *parts*.
 
-`ext/shuffle/shuffle_keys.pxi` has the encoding. Equal keys have equal parts, and the parts of one
-type have the order of its keys.
+Equal keys have equal parts, and keys of one type sort in the same order as their parts.
+`ext/shuffle/shuffle_keys.pxi` encodes the parts as bytes.
 """
 
 from __future__ import annotations
@@ -18,15 +19,18 @@ from engine.kernels.shuffle_values import (
 )
 
 DATE, DATETIME, INSTANT, TIME, TIMEDELTA, UUID, SET, DATACLASS = range(0x28, 0x30)
-"""Tags. An instant is a datetime with a time zone."""
+"""The tag bytes that mark the type of an encoded key. `INSTANT` is a `datetime` with a time zone,
+and `DATETIME` one without."""
 TUPLE = 0x05
-"""Tag of the tuples of the kernel; a map of Parquet is sorted as the tuple of its pairs."""
+"""The tag byte that the kernel gives to a tuple. A `ParquetMap` gets it too, so that it sorts as
+the tuple of its pairs."""
 DECIMAL_DIGITS_MAX = 1000
 """Maximum number of digits of a Decimal before its point, and after it."""
 
 
 def key_parts(key: Any, encode: Callable[[Any], bytes]) -> tuple[int, tuple[Any, ...]] | None:
-    """Return the tag and the parts of a key, or None for an unsupported type."""
+    """Convert a key such as a date to (tag of its type, tuple of simpler values), or return None if
+    its type is not supported."""
     cls: type = type(key)
     if hasattr(cls, "__dataclass_fields__"):
         name, fields = dataclass_layout(cls)
@@ -55,7 +59,8 @@ def _clock(time: Any) -> tuple[int, ...]:
 
 
 def key_from_parts(tag: int, parts: tuple[Any, ...]) -> Any:
-    """Return the key with this tag and these parts."""
+    """Rebuild a key, such as a date, from the tag and the tuple of values that `key_parts` has
+    returned."""
     if tag == DATACLASS:
         return make_dataclass_object(parts[0], parts[1:])
     if tag == SET:
@@ -75,7 +80,11 @@ def key_from_parts(tag: int, parts: tuple[Any, ...]) -> Any:
 
 
 def decimal_parts(key: Any) -> tuple[int, bytes]:
-    """Return the floor of a Decimal and the digits of the rest. Raises ValueError."""
+    """Split a `Decimal` into its floor and the digits of the fraction above that floor, such as
+    (-2, b"75") for -1.25.
+
+    Raises ValueError if it is not finite or has too many digits.
+    """
     if not key.is_finite():
         raise ValueError("a Decimal in a key must be finite")
     places = max(0, -key.as_tuple().exponent)
@@ -87,7 +96,8 @@ def decimal_parts(key: Any) -> tuple[int, bytes]:
 
 
 def decimal_from_parts(floor: int, digits: bytes) -> Any:
-    """Return the Decimal of `decimal_parts`, which has no trailing zeros after its point."""
+    """Rebuild a `Decimal` from the floor and the digits that `decimal_parts` has returned. Trailing
+    zeros after the point are not restored."""
     from decimal import Decimal
 
     return Decimal(f"{floor * 10 ** len(digits) + int(digits or 0)}E-{len(digits)}")

@@ -46,7 +46,8 @@ _BASES: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (list, list),
     (dict, dict),
 )
-"""Types of msgpack, and the functions that convert objects of their subclasses."""
+"""The types that msgpack encodes itself, each with the function that converts an instance of a
+subclass to exactly that type."""
 
 
 def is_instance(value: Any, module: str, name: str) -> bool:
@@ -64,11 +65,11 @@ class ParquetStruct(dict[str, Any]):
 
 
 class ParquetMap(dict[Any, Any]):
-    """A map of a Parquet input: a dict that a Parquet output writes as a map again.
+    """A value of Parquet's map type: a dict that a Parquet output writes as a map again.
 
-    Release 0.2 gave jobs a list of (key, value) pairs, so a map also acts as that list where the
-    two cannot be confused, and in iteration: with keys of two letters, `for key, value in` a plain
-    dict would be wrong without an error.
+    Release 0.2 gave such a value to jobs as a list of (key, value) pairs. So it also behaves like
+    that list wherever this cannot be confused with a dict. In particular, iterating yields pairs
+    and not keys. Otherwise `for key, value in a_map` would silently unpack two-letter keys.
     """
 
     __slots__ = ()
@@ -115,9 +116,10 @@ _NESTED_CODES: dict[type, int] = {ParquetMap: MAP, ParquetStruct: STRUCT}
 
 @cache
 def dataclass_layout(cls: type) -> tuple[str, tuple[str, ...]]:
-    """Return the stored name of a dataclass and its fields.
+    """Return the name under which a dataclass is encoded, such as `Point(x,y)`, and the names of
+    its fields.
 
-    The name has no module, since a job's file has another module name in its workers.
+    The name does not include the module, since a job's file has another module name in its workers.
     """
     from dataclasses import fields
 
@@ -126,7 +128,8 @@ def dataclass_layout(cls: type) -> tuple[str, tuple[str, ...]]:
 
 
 def make_dataclass_object(name: str, values: Any) -> Any:
-    """Return an object of the dataclass with this stored name. Raises TypeError."""
+    """Create an instance of the dataclass that was encoded as `name`, with these field values and
+    without calling its `__init__`. Raises TypeError if the class is not defined."""
     cls = _find_dataclass(name)
     made: Any = object.__new__(cls)
     for field, value in zip(dataclass_layout(cls)[1], values, strict=True):
@@ -135,14 +138,15 @@ def make_dataclass_object(name: str, values: Any) -> Any:
 
 
 def forget_dataclasses() -> None:
-    """Empty the caches of classes, since a notebook may have defined one again."""
+    """Clear the cached lookups of dataclasses, since a notebook may have redefined one."""
     dataclass_layout.cache_clear()
     _find_dataclass.cache_clear()
 
 
 @cache
 def _find_dataclass(name: str) -> type:
-    """Return the last defined dataclass with this name, preferably one that its module has."""
+    """Return the dataclass that was encoded as `name`. If several match, prefer one that is a
+    global of its module, and among those the one defined last."""
     qualified = name.partition("(")[0]
     found = [
         cls
@@ -175,7 +179,8 @@ def all_classes() -> Iterator[type]:
 
 
 def to_extension(value: Any) -> Any:
-    """Return a value in a form that msgpack can encode. Raises TypeError."""
+    """Convert a value that msgpack cannot encode itself to an `ExtType`, or to a type that it can.
+    Raises TypeError for an unsupported type."""
     if isinstance(value, tuple):
         return _extension(TUPLE, list(value))
     cls: type = type(value)
@@ -226,12 +231,14 @@ def _extension(code: int, items: list[Any] | dict[Any, Any]) -> Any:
 
 
 def exact_packer() -> Any:
-    """Return a `msgpack.Packer` that keeps lists and tuples apart."""
+    """Return a `msgpack.Packer` that supports this module's extension types, and encodes tuples
+    differently from lists."""
     return msgpack.Packer(default=to_extension, strict_types=True, buf_size=256)
 
 
 def pack_exactly(value: Any) -> bytes:
-    """Return the msgpack of a value, in which lists and tuples stay apart."""
+    """Encode a value as msgpack with this module's extension types, so that a tuple is decoded as a
+    tuple and a list as a list."""
     data: bytes = exact_packer().pack(value)
     return data
 
@@ -240,12 +247,13 @@ def pack_exactly(value: Any) -> bytes:
 
 
 def unpack_exactly(data: bytes) -> Any:
-    """Return the value of `pack_exactly`."""
+    """Decode the bytes that `pack_exactly` has returned."""
     return msgpack.unpackb(data, ext_hook=from_extension, strict_map_key=False)
 
 
 def from_extension(code: int, data: bytes) -> Any:
-    """Return the value of an extension type; an unknown one is returned as it is."""
+    """Decode one msgpack extension value, as the `ext_hook` of an unpacker. An unknown `code` is
+    returned as an `ExtType`."""
     if code == TUPLE:
         return tuple(unpack_exactly(data))
     if code == DATACLASS:

@@ -1,24 +1,27 @@
 """Parses the headers of tar archives: v7, ustar, GNU and pax (`ext/archives/tar_headers.pyx`)."""
 
 EXTENDED_BYTES_MAX: int
-"""Limit of a long name, or of the pax records in one header."""
+"""Maximum size of the data of one extended header: a GNU long name, or a set of pax records."""
 EXTENDED_HEADERS_MAX: int
-"""Limit of such headers in a row. A member needs up to three."""
+"""Maximum number of extended headers (GNU long names, pax records) before one member. A normal
+member needs up to three."""
 
 _Entry = tuple[str, str, str, int, int, int]
-"""(kind, name, target of a link, offset of the data, its size, sparse)
+"""An entry of a tar archive: (kind, name, target of a link, offset of the data, its size, sparse).
 
-The kind is "file", "hard link", "symbolic link", "other" for folders and devices, or "" for what is
-not unpacked, such as a label. `sparse` is 1 for a sparse file, and 2 if blocks with more of its map
-come before the data.
+The kind is "file", "hard link", "symbolic link", "other" for folders and devices, or "" for an
+entry that `tar` would not unpack, such as a volume label. `sparse` is 0 for a normal file, 1 for a
+sparse one, and 2 if further blocks of its sparse map precede the data.
 """
 
 def first_entry(data: bytes) -> _Entry | int:
-    """Return the entry whose headers begin `data`, or a larger size that `data` must have.
+    """Parse the headers at the start of `data`, and return their entry. If `data` is too short for
+    all of them, return the size that it must have instead.
 
-    Raises ValueError if a header is not valid, and OverflowError over a limit, with the size of the
-    header that is too large, or with 0 for too many.
+    Raises ValueError for an invalid header. Raises OverflowError if an extended header is too
+    large, with its size as the argument, or if there are too many, with 0.
     """
 
 def whole_entries(data: bytes, limit: int) -> list[_Entry]:
-    """Return the entries that lie within `limit` bytes, up to any error, end or sparse file."""
+    """Return the entries that lie completely within the first `limit` bytes of `data`. Parsing
+    stops silently at an invalid header, a sparse file or the end of the archive."""

@@ -3,12 +3,14 @@
 from collections.abc import Sequence
 
 WORD_BYTES_MAX: int
-"""18, so that a word with its counters takes half a cache line."""
+"""Maximum length of a generated word: 18 bytes, so that a word with its counters fits into half a
+cache line."""
 BUFFER_BYTES_MIN: int
 """Minimum size of a buffer that `TextGenerator.fill` accepts."""
 
 class TextGenerator:
-    """Endless text, divided into files by `begin_file`. Its bytes depend only on the arguments."""
+    """Generates random text and counts the words that it writes. `begin_file` starts each file. The
+    same arguments always give the same bytes."""
 
     def __init__(
         self,
@@ -25,21 +27,26 @@ class TextGenerator:
         line: int,
         capitals: bool,
     ) -> None:
-        """Create the vocabulary. OverflowError if the alphabet is too small, MemoryError.
+        """Create the vocabulary. Raises OverflowError if the alphabet is too small for it, or
+        MemoryError.
 
-        `letters`: (small, capital) in UTF-8, of equal length. `draw`: 256 indexes of letters,
-        repeated by their frequency. `accents`: indexes of the letters of which `accented` in 256
-        words hold one. `lengths`: bounds in letters for the ranks of 0, 1, 2 … 32 bits. `slots`:
-        alias table of (first rank, ranks, threshold out of 2^32, other slot). `growth`: (byte
-        position, words that have appeared by then), rising, linear in between. `separators`: 256 of
-        (bytes, whether a sentence ends). `line`: bytes after which a space becomes a line break.
+        * `letters`: the alphabet, as (lower case, upper case) in UTF-8. Both must have the same length.
+        * `draw`: 256 indexes into `letters`, each repeated in proportion to its frequency.
+        * `accents`: the indexes of the accented letters. Of 256 words, `accented` get one of them.
+        * `lengths`: the least and greatest length of a word, for ranks that have 0, 1, 2 … 32 bits.
+        * `slots`: an alias table for drawing a word's rank. Each slot is (first rank, number of ranks,
+          threshold out of 2^32, alternative slot).
+        * `growth`: how the vocabulary grows, as rising points (byte position, distinct words by then)
+          with linear interpolation.
+        * `separators`: 256 choices for what follows a word, each as (bytes, whether it ends a sentence).
+        * `line`: the length in bytes after which a space becomes a line break.
         """
     @property
     def words_written(self) -> int:
         """Words written so far, repetitions included."""
     @property
     def vocabulary(self) -> int:
-        """Different words written so far, capitals aside."""
+        """Number of distinct words written so far, ignoring capitalization."""
     def begin_file(self, size: int) -> None:
         """Begin a file of `size` bytes. It ends with a whole word and a line break."""
     def fill(self, buffer: bytearray | memoryview) -> int:
@@ -48,9 +55,11 @@ class TextGenerator:
         Returns its size, 0 at the end of the file. GIL released.
         """
     def sort(self, folded: bool = False) -> int:
-        """Sort the written word forms by their bytes and return their number.
+        """Sort the distinct words written so far by their bytes, for `lines`, and return their
+        number.
 
-        `folded` treats capitals as small letters.
+        A capitalized word counts as a separate one, unless `folded` is set.
         """
     def lines(self, first: int, last: int, folded: bool = False) -> bytes:
-        """Return the forms [first, last), in the order of `sort(folded)`, as lines `word count`."""
+        """Return the true counts of the words with the indexes [first, last), as lines `word
+        count`. Call `sort` first, with the same `folded`."""

@@ -1,7 +1,9 @@
-"""Finds the words and n-grams of a text (`ext/words/tokens.pyx`).
+"""Splits a text into words by Unicode's rules, and joins words into n-grams
+(`ext/words/tokens.pyx`).
 
-Both come as a *token text*, which `WordTable` and `NgramTable` count: UTF-8 in which bytes below
-0x20 separate the words, and which ends with `PADDING`. `ext/words/token_text.h` lists these bytes.
+The result is a *token text*, which `WordTable` and `NgramTable` count. It is UTF-8 in which bytes
+below 0x20 separate the words, and it ends with `PADDING`. Some of these bytes also mark the end of
+a line, sentence or document; `ext/words/token_text.h` lists them.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -12,7 +14,7 @@ PADDING: bytes
 CASES: tuple[str, ...]
 
 class Tokenizer:
-    """Finds words by a rule. It serves one call at a time."""
+    """Splits text into words by one of several rules. Only one thread may use it at a time."""
 
     def __init__(
         self,
@@ -26,45 +28,63 @@ class Tokenizer:
         elisions: Iterable[str] = (),
         isa: str = "",
     ) -> None:
-        """`rule` is one of `WordTable`, or "unicode": invisible characters are removed, the text is
-        normalized to NFC, and each segment between word boundaries (UAX #29) with a letter or,
-        with `numbers`, a digit is a word. Joiners at its end are not part of it. The rule
-        "prose" also gives all apostrophes one form, and removes the underscores of italics.
+        """Create a tokenizer. `rule` defines what a word is:
 
-        `elisions` are short words such as "l'" or "'ns", which are cut off the beginning or the end
-        of a word, in any case. Their apostrophe is dropped.
+        * "marks" or "letters": as described at `WordTable`.
+        * "unicode": invisible characters are removed, and the text is normalized to NFC. Each segment
+          between word boundaries (UAX #29) is a word if it has a letter or, with `numbers`, a digit.
+          Zero-width joiners at its end are dropped.
+        * "prose": as "unicode", but all apostrophes get one form, and underscores that mark italics
+          are removed.
 
-        `case` is "keep", "fold", "lower", or "turkic" for the lower case in which I is dotless.
-        `dictionary` returns the segments of lines that have Han, Kana or a script of Southeast
-        Asia. `for_ngrams` marks the ends of lines, and with `sentences` those of sentences.
-        `isa` is as for `WordTable`, or "none" to read one character at a time (for tests).
+        `elisions` are short words such as "l'" or "'ns". They are split off the beginning or the
+        end of a word, in any case, and lose their apostrophe.
+
+        `case` is "keep", "fold", "lower", or "turkic" for a lower case in which I becomes dotless.
+        `dictionary` is called to split lines that have Han, Kana or a Southeast Asian script into
+        words. With `for_ngrams`, the output marks the ends of lines, and with `sentences` also
+        those of sentences. `isa` selects an instruction set as for `WordTable`; "none" reads one
+        character at a time, for tests.
         """
     @property
     def malformed(self) -> bool:
         """Whether the last text had bytes that are not UTF-8."""
     def take_typography(self) -> dict[str, int]:
-        """Return estimates for the texts since the last call: the `straight` and `curly`
-        apostrophes inside words, the `articles` l' among them, and the underscores of `italics`."""
-    def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
-        """Return the token text. A text can be cut after any ASCII space or control character.
+        """Return estimated counts of typographic features in the texts since the last call, and
+        reset them.
 
-        `ends` are such positions, at which documents end; the text after the last one is ignored.
+        The keys are "straight" and "curly" for apostrophes inside words, "articles" for those in
+        l', and "italics" for underscores that mark italics.
+        """
+    def tokens(self, text: bytes, ends: Iterable[int] | None = None) -> bytes:
+        """Split a text into words, and return them separated by control bytes (a *token text*).
+
+        A long text may be passed in pieces, cut after any ASCII space or control character. `ends`
+        are the offsets at which documents end, which must be such positions too. Text after the
+        last of them is ignored.
         """
     def normalized(self, text: bytes) -> str:
-        """Return all of a text as the rule "unicode" sees it, in the tokenizer's case."""
+        """Return a whole text as the rule "unicode" sees it before splitting it: without invisible
+        characters, in NFC, and with the tokenizer's `case` applied."""
 
 class FormCache:
-    """Replaces the words of token texts. It serves one call at a time."""
+    """Replaces each word in the output of a `Tokenizer`, for example by its stem, and caches the
+    replacements. Only one thread may use it at a time."""
 
     def __init__(self, replace: Callable[[bytes], bytes], memory: int, isa: str = "") -> None:
-        """`replace` returns a word without bytes below 0x20, or b"" to keep it. It is called once
-        for each distinct word, unless the words exceed `memory` bytes, which empties the cache.
-        Words of more than 256 bytes stay as they are."""
+        """Create a cache. `replace(word)` returns the replacement, which must have no bytes below
+        0x20, or b"" to keep the word.
+
+        It is called once for each distinct word, unless the cache exceeds `memory` bytes and is
+        emptied. Words of more than 256 bytes are never replaced.
+        """
     def replaced(self, tokens: bytes) -> bytes:
-        """Return a token text with other words. Raises what `replace` raises."""
+        """Return the output of a `Tokenizer` with each word replaced. An exception of the function
+        `replace` is passed on."""
 
 class NgramRule:
-    """Joins `shortest` to `longest` words, 1 to 8, unless a break or a stop word is among them."""
+    """Forms the n-grams of `shortest` to `longest` consecutive words, each from 1 to 8. An n-gram
+    never includes a stop word, or crosses a break such as a blank line."""
 
     def __init__(
         self,
@@ -74,9 +94,14 @@ class NgramRule:
         per_line: bool = False,
         stop_words: Iterable[bytes] = (),
     ) -> None:
-        """A blank line is a break, and with `per_line` any line end."""
+        """Create the rule. An n-gram never crosses a blank line, and with `per_line` it never
+        crosses any line end."""
     def ngrams(self, tokens: bytes, first: int = 0) -> Iterator[bytes]:
-        """Yield, as token texts, the n-grams whose last word begins at byte `first` or later."""
+        """Yield the n-grams in the output of a `Tokenizer` whose last word begins at byte `first`
+        or later. They come in pieces of the same format, with each n-gram in place of a word."""
     def context(self, tokens: bytes) -> tuple[bytes, bool]:
-        """Return the shortest tokens after which the same n-grams follow as after these, and
-        whether that is so whatever came before."""
+        """Return the shortest tokens that can replace `tokens` as the context of a following text,
+        so that it gives the same n-grams.
+
+        The second result is True if no earlier text could change that context.
+        """

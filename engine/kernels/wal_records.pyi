@@ -1,5 +1,14 @@
-"""Records of write-ahead log segments (`ext/io/wal_records.pyx`); `engine/storage/log_format.py`
-documents the format."""
+"""Encodes and verifies the records of the write-ahead log, in which Raft persists its state
+(`ext/io/wal_records.pyx`).
+
+In the labs of MIT's 6.824, `persist()` encodes `currentTerm`, `votedFor` and the whole log with
+`labgob`, and `readPersist()` decodes them. Here, each new log entry, and each change of term or
+vote (the *hard state*), is appended to a file as one record with a checksum. `RecordBatch` encodes
+records, and `scan` and `decode` read them back.
+
+`engine/storage/log_format.py` documents the format. A *position* is a byte's address in the whole
+log: the number of its segment file times 2^32, plus its offset there.
+"""
 
 from array import array
 
@@ -8,65 +17,81 @@ from engine.storage.entries import Entry
 PackedColumns = tuple[
     bytes, bytes, bytes, bytes, bytes, bytes, bytes, bytes, list[int], list[int], int, int
 ]
-"""The fields of `engine.storage.log_format.RecordColumns`: packed native little-endian numbers."""
+"""The headers of some log records, column by column, as packed little-endian numbers. The items are
+the fields of `engine.storage.log_format.RecordColumns`."""
 
 def record_size(entries: tuple[Entry, ...]) -> int:
-    """Return the size of the records of these entries. TypeError if a body is not bytes."""
+    """Return how many bytes these Raft entries take in the log, with their headers. Raises
+    TypeError if the body of one is not bytes."""
 
 class RecordBatch:
-    """Consecutive log records in a buffer of fixed size.
+    """Encodes consecutive log records into `data`, a buffer of `size` bytes that will be written at
+    `position` of the log.
 
-    `seed` is the CRC32C of the segment's salt, `previous` the checksum of the record before, and
-    `watermark` the position up to which the log is known to be synced. ValueError if a record does
-    not fit.
+    `seed` is the CRC32C of the segment's salt, with which each checksum begins. `previous` is the
+    checksum of the preceding record. `watermark` is the position up to which the log is known to be
+    synced. The methods raise ValueError if a record does not fit.
     """
 
     data: bytearray
     previous: int
-    """Checksum of the last record."""
+    """Checksum of the last record that was appended. The next record repeats it, which chains the
+    records."""
     def __init__(
         self, size: int, seed: int, position: int, previous: int, watermark: int
     ) -> None: ...
     @property
     def position(self) -> int:
-        """Position of the next record."""
+        """The position in the log at which the next record will be stored."""
 
     @property
     def watermark(self) -> int:
-        """Synced position that the records carry."""
+        """The position up to which the log was synced when this batch was created. Each record
+        stores it, so that recovery can tell damage from an unfinished write."""
 
     def put_entries(
         self, group: int, first: int, entries: tuple[Entry, ...]
     ) -> tuple[array[int], array[int], array[int], list[int]]:
-        """Append entries whose first index is `first`.
+        """Append one record for each of these Raft entries. `first` is the log index of the first
+        one.
 
-        Returns their positions (64 bits), sizes (32 bits) and terms (64 bits), and the indexes of
-        entries of kind CONFIG. ValueError if a body does not match its CRC.
+        Returns their positions (64 bits), sizes (32 bits) and terms (64 bits), and the log indexes
+        of the entries that change the configuration. Raises ValueError if an entry's body does not
+        match its CRC.
         """
 
     def put_hard_state(self, group: int, index: int, last: int, term: int, vote: int) -> None:
-        """Append the hard state of a group whose log ends with `index` of term `last`."""
+        """Append a record with a Raft group's current `term` and `vote`. It also stores the `index`
+        and the term (`last`) of the last entry in the group's log."""
 
     def put_snapshot_marker(
         self, group: int, index: int, term: int, config: bytes, reset: bool = False
     ) -> None:
-        """Append a snapshot marker. `reset` invalidates all earlier records of the group."""
+        """Append a record which says that a snapshot covers a Raft group's log up to `index` and
+        `term`, with the configuration `config`.
+
+        With `reset`, all earlier records of the group become invalid.
+        """
 
     def put_missing_end(self, group: int, index: int, term: int) -> None:
-        """Append the known end of a group's log, part of which is missing."""
+        """Append a record which says that a Raft group's log once reached `index` and `term`, but
+        has lost part of that to damage."""
 
 def scan(
     data: bytes | bytearray | memoryview, start: int, seed: int, position: int, previous: int
 ) -> PackedColumns:
-    """Return the chain of valid records that begins at `start`. GIL released.
+    """Read consecutive log records from offset `start` of `data`, and return their headers. It
+    stops at the first record that is invalid, or is not chained to the one before.
 
-    `position` is that of the first byte of `data`.
+    `position` is the position in the log of the first byte of `data`. `previous` is the checksum of
+    the record before `start`. Releases the GIL.
     """
 
 def search(
     data: bytes | bytearray | memoryview, start: int, seed: int, position: int
 ) -> PackedColumns:
-    """Return all valid records at multiples of 8 from `start` on, chained or not. GIL released."""
+    """Look for valid log records at every multiple of 8 from offset `start` of `data` on, and
+    return their headers. Unlike `scan`, this continues past damage. Releases the GIL."""
 
 def decode(
     data: bytes,
@@ -78,7 +103,8 @@ def decode(
     positions: array[int] | memoryview,
     entry: type[Entry],
 ) -> list[Entry] | None:
-    """Return `count` entries of a group, from index `first` on, that begin at these positions.
+    """Decode `count` consecutive Raft entries of a group, from index `first` on, whose records
+    begin at `positions`. Returns None if a record is invalid.
 
-    `position` is that of the first byte of `data`. Returns None if a record is invalid.
+    `position` is the position in the log of the first byte of `data`.
     """

@@ -1,23 +1,26 @@
 """Strip the markup of MediaWiki, and scan the XML of its dumps (`ext/inputs/wikitext.pyx`)."""
 
 DEPTH_MAX: int
-"""Templates, links and tables that can be open at a time. Beyond it, the outer ones stay text."""
+"""Maximum nesting depth of templates, links and tables. Beyond it, the outermost ones are not
+removed, but kept as text."""
 
 def strip_markup(source: bytes, hidden: tuple[str, ...] = ()) -> bytes:
-    """Return the prose of wikitext: paragraphs with a blank line between them. Both are UTF-8.
+    """Return the prose of a MediaWiki article, as paragraphs with a blank line between them. The
+    source and the result are UTF-8.
 
     It leaves out templates, tables, references, comments, formulas, code, URLs, and links to files,
-    categories and other languages. `hidden` has the local names of the namespaces of files and
-    categories, in lower case. Markup that is never closed stays text, except for a comment.
+    categories and other languages. `hidden` has this wiki's names for the namespaces of files and
+    categories, in lower case. Markup that is never closed stays as text, except for a comment.
 
-    The time is linear in the size, whatever the source, and nothing is recursive.
+    The time is linear in the size of any source, and no recursion is used.
     """
 
 def unescape_xml(data: bytes) -> bytes | None:
-    """Return the text that the content of an element stands for, or None if it needs a parser.
+    """Replace `&lt;`, `&gt;`, `&quot;` and `&amp;` in the content of an XML element, and return the
+    result.
 
-    That is so if it has "<", a control character other than a tab or a line feed, or a reference
-    other than `&lt;`, `&gt;`, `&quot;` and `&amp;`. The encoding is not checked.
+    Returns None if the content needs a real parser: it has any other reference, a "<", or a control
+    character other than a tab or a line feed. The encoding is not checked.
     """
 
 def find_tags(data: bytes, tag: bytes) -> list[int]:

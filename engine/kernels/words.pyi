@@ -1,18 +1,29 @@
-"""Word count: tokenizes, hashes, counts and partitions words (`ext/words/words.pyx`)."""
+"""The map side of the word count: splits text into words, counts them, and partitions them
+(`ext/words/words.pyx`).
+
+In the MapReduce lab of MIT's 6.824, this is the work of `Map` in `wc.go`, and of the worker that
+assigns each word to a reduce task with `ihash`. The rule "letters" finds words as `wc.go` does, and
+`partition` computes `ihash(key) % nReduce`. Unlike the lab, a `WordTable` does not emit `(word,
+"1")` for each occurrence, but adds up the counts in memory, as a combiner would. `count_merge` is
+the reduce side.
+"""
 
 from _typeshed import ReadableBuffer
 
 LETTERS: str
-"""Name of the table of letters, e.g. "Unicode 14.0.0 L*": rule "letters"."""
+"""Name of the Unicode table that the rule "letters" uses, such as "Unicode 14.0.0 L*"."""
 WORDS: str
-"""Name of the table of letters, marks and joiners: rule "marks"."""
+"""Name of the Unicode table that the rule "marks" uses, which has letters, combining marks and
+zero-width joiners."""
 RULES: dict[str, str]
-"""Names of the tables by rule; the default rule comes first."""
+"""Maps each rule for what a word is ("marks", "letters") to the name of its Unicode table. The
+default rule comes first."""
 WORD_BYTES_MAX: int
-"""Maximum size of a word, joiners behind it included: 64 MiB."""
+"""Maximum size of a word, including any zero-width joiners that follow it: 64 MiB."""
 
 class WordTooLong(ValueError):
-    """A word exceeds `WORD_BYTES_MAX`; `offset` is the byte at which it begins."""
+    """Raised for a word that is longer than `WORD_BYTES_MAX`. `offset` is the byte at which it
+    begins."""
 
     offset: int
 
@@ -20,7 +31,8 @@ def isa_levels() -> tuple[str, ...]:
     """Return the usable instruction sets, slowest first: "portable", ..., "avx512vbmi2"."""
 
 class WordTable:
-    """Table of word counts, bounded by `memory` bytes including scratch space for sorting."""
+    """Hash table that counts the words of a map task in at most `memory` bytes, including the
+    scratch space for sorting."""
 
     def __init__(
         self,
@@ -32,15 +44,17 @@ class WordTable:
         isa: str = "",
         chunk: int = 0,
     ) -> None:
-        """`isa` picks one of `isa_levels()`; "" picks the best. `partitions`: 1 to 65536.
+        """Create an empty table whose words will be divided among `partitions` reduce tasks, from 1
+        to 65536.
 
-        `rule` "marks": a word begins with a letter and continues through letters, marks (Mn, Mc)
-        and the joiners U+200C and U+200D; joiners at its end are not part of it. "letters": a word
-        is a maximal run of letters. `fold_case` folds letters and leaves marks.
+        `rule` defines what a word is. With "letters", it is a maximal run of letters. With "marks",
+        it begins with a letter, and continues through letters, combining marks (Mn, Mc) and the
+        joiners U+200C and U+200D; joiners at its end are dropped. `fold_case` folds the case of
+        letters, and leaves marks unchanged.
 
-        `chunk` is the bytes read at a time, for tests; 0 is the usual 256 KB. However small
-        `memory` is, a table takes at least one word. A table serves one call at a time:
-        RuntimeError if another thread is inside.
+        `isa` selects one of `isa_levels()`, and "" the fastest. `chunk` is the number of bytes read
+        at a time, for tests; 0 means the usual 256 KB. However small `memory` is, a table has room
+        for one word. Concurrent calls from several threads raise RuntimeError.
         """
     isa: str
     @property
@@ -51,34 +65,41 @@ class WordTable:
         """Words counted since the last `clear`, `take_words` or `write_section`."""
     @property
     def malformed(self) -> int:
-        """Ranges counted since then that contain malformed UTF-8."""
+        """Number of calls of `count` or `add` that found malformed UTF-8, since the last `clear`,
+        `take_words` or `write_section`."""
     @property
     def memory(self) -> int:
-        """Bytes mapped now."""
+        """Bytes of memory that the table has allocated."""
     def count(self, path: str, start: int, end: int, page: memoryview | None = None) -> int:
-        """Count the words that begin in bytes [start, end) of the file, with the GIL released.
+        """Count the words that begin in bytes [start, end) of a file. Releases the GIL.
 
-        Returns `end` (or the file's size, if less) when done; a smaller position when the table is
-        full: write a section and call again from there with the same `end`. A word that begins
-        before `end` is read to its end, however far. `page` is a writable view of 16 uint64 words
-        (`engine.mapreduce.progress`), moved about every 256 KB. OSError, WordTooLong.
+        Returns `end` when done, or the file's size if that is less. If the table is full, it
+        returns the position that it has reached: call `write_section`, and then continue from there
+        with the same `end`. A word that begins before `end` is read to its end, however far that
+        is.
+
+        `page` is the worker's progress page, a writable view of 16 uint64 words (see
+        `engine.mapreduce.progress`). It is updated about every 256 KB. Raises OSError or
+        WordTooLong.
         """
     def add(self, text: ReadableBuffer, start: int = 0) -> int:
-        """Count the words of `text[start:]`, which begins and ends outside of a word.
+        """Count the words in `text[start:]`, which must not begin or end in the middle of a word.
+        Releases the GIL, and does not modify the text.
 
-        Returns `len(text)` when done; a smaller position when the table is full: empty it and call
-        again from there. Each call is one range for `malformed`. The text is only read, with the
-        GIL released. Raises WordTooLong.
+        Returns `len(text)` when done. If the table is full, it returns the position that it has
+        reached: empty the table, and continue from there. Raises WordTooLong.
         """
     def add_tokens(self, tokens: bytes, start: int = 0) -> int:
-        """Like `add`, for a token text of `engine.kernels.tokens`, whose documents are counted too.
+        """Count the words in the output of a `Tokenizer` (see `engine.kernels.tokens`), and the
+        documents in which each occurs. `start` and the result mean the same as for `add`.
 
-        A document continues from one call to the next. A table has either such words, or others.
+        A document continues from one call to the next. Do not mix this with `add` or `count` in one
+        table.
         """
     def take_words(self) -> list[str]:
         """Return the distinct words in any order, and clear the table.
 
-        The cost follows the number of words, however large the table once was.
+        The time depends only on the number of words, however large the table once was.
         """
     def write_section(
         self,
@@ -93,15 +114,17 @@ class WordTable:
         document: bytes = b"",
         packs: bool = False,
     ) -> list[tuple[int, int, int]]:
-        """Write all words sorted by (partition, bytes) from `offset` of `fd`; clear the table.
+        """Spill the table: write all words with their counts at `offset` of the run file `fd`,
+        sorted by partition and bytes. Then clear the table.
 
-        Returns (offset, length, records) of each partition. Format:
-        `engine/storage/sorted_runs.py`. OSError, for example ENOSPC: the table is cleared then too,
-        so the words must be counted again. `partition` is the number of the first one.
+        Returns (offset, length, records) of each partition; `engine.storage.sorted_runs` documents
+        the format. Partitions are numbered from `partition` on. After an OSError, such as a full
+        disk, the table is cleared too, so its words must be counted again.
 
-        After `add_tokens`, `group` comes before each word. If other sections may have words of the
-        current document, `document` identifies it in all of them. With `packs`, a small group is
-        written as one key; that suits groups which few sections have.
+        The other arguments apply after `add_tokens`. `group` is written before each word.
+        `document` identifies the current document if other spills may have words of it too, so that
+        it is counted once. With `packs`, all words of a small group are written as one key, which
+        suits groups that occur in few spills.
         """
     def clear(self) -> None: ...
 
@@ -112,4 +135,5 @@ def fold(text: bytes) -> bytes:
     """Return UTF-8 `text` with simple case folding, as `fold_case` does it (for tests)."""
 
 def partition(key: bytes, partitions: int) -> int:
-    """Return (fnv1a32(key) & 0x7fffffff) % partitions."""
+    """Return the reduce task of a key: `(fnv1a32(key) & 0x7fffffff) % partitions`, like `ihash(key)
+    % nReduce` in the labs of MIT's 6.824."""

@@ -1,9 +1,8 @@
-"""Fast receive, send and poll for pyzmq sockets (`ext/io/zmq_frames.pyx`); the only kernel that
-uses sockets.
+"""Receives, sends and polls on pyzmq sockets faster than pyzmq does (`ext/io/zmq_frames.pyx`).
 
-With pyzmq's own functions, each empty read costs an exception and each frame two more calls. The
-wheels of pyzmq have no headers, and linking the system's libzmq would load a second copy, so the
-functions are looked up in the library that pyzmq has loaded.
+With pyzmq's own functions, each empty read costs an exception, and each frame two more calls. The
+wheels of pyzmq have no headers, and linking the system's libzmq would load a second copy. So this
+kernel looks up the functions in the libzmq that pyzmq has loaded.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,10 +17,14 @@ class FrameSocket:
 
     socket: Any
     idle: bool
-    """True if the last poll found no message and the socket has not been used since. It is not
-    cleared when a message arrives, so code that relies on it must reset it at once."""
+    """True if the last poll found no message on this socket, and it has not been used since.
+
+    The arrival of a message does not clear this flag, so code that relies on it must reset it at
+    once.
+    """
     malformed: int
-    """Number of dropped messages that did not have exactly one frame. The reader resets it to 0."""
+    """Number of messages that were dropped because they did not have exactly one frame. The code
+    that reads this counter resets it to 0."""
 
     def __init__(self, socket: object, *, routed: bool, identify_peers: bool = False) -> None: ...
     def receive(
@@ -30,16 +33,17 @@ class FrameSocket:
         bytes_max: int,
         known_senders: Mapping[bytes, tuple[bytes, Any]] | None = None,
     ) -> tuple[list[tuple[Any, bytes]], list[Any]]:
-        """Receive up to `frames_max` frames and about `bytes_max` bytes: (requests, others).
+        """Receive up to `frames_max` frames and about `bytes_max` bytes. Return two lists: requests
+        from known senders, and all other frames.
 
-        `known_senders` maps the first 24 bytes of an envelope, all before its length, to the
-        expected route and a link. A frame with such a prefix, that route and the length in its
-        envelope is a request: (link, body).
+        `known_senders` maps the first 24 bytes of an envelope, everything before its length field,
+        to the sender's route and link. A frame with such a prefix, that route, and a correct length
+        goes into the first list as (link, body).
 
-        Other frames are returned as (route, frame), or as the frame alone if the socket is not
-        `routed`. With `identify_peers` they are (route, frame, user, descriptor): the user that the
-        ZAP handler authenticated, and the descriptor of the connection, as bytes; b"" if unknown.
-        OSError.
+        The other frames are returned as (route, frame), or as the bare frame if the socket is not
+        `routed`. With `identify_peers` they are (route, frame, user, descriptor). `user` is the
+        user that the ZAP handler has authenticated, and `descriptor` that of the connection; both
+        are bytes, and b"" if unknown. Raises OSError.
         """
 
     def send(self, route: bytes | None, head: bytes, body: bytes) -> int:
@@ -59,9 +63,12 @@ class FrameSocket:
         """
 
 def next_pause(pause: int, contended: bool) -> int:
-    """Return the pause of a `Poller`, in nanoseconds, that follows `pause`: twice as long if other
-    processes needed the processor during busy polling, up to 3.2 s; otherwise a little shorter, at
-    least 0.1 s."""
+    """Return for how many nanoseconds a `Poller` suspends busy polling next, given the previous
+    `pause`.
+
+    If other processes needed the processor during the busy polling (`contended`), the pause
+    doubles, up to 3.2 s. Otherwise it shrinks a little, down to 0.1 s.
+    """
 
 class Poller:
     """Poller for `FrameSocket` objects and file descriptors.
@@ -99,22 +106,28 @@ class Poller:
         """
 
 class HeartbeatThread:
-    """Thread that sends prepared frames while the thread that has created it works for long.
+    """Thread that sends heartbeat frames on behalf of an event loop while that loop is busy with
+    one long iteration.
 
-    An iteration of that one lasts from `begin_work` to `end_work`. For each whole `interval` of
-    nanoseconds in which it has used the CPU, the frames are sent, until it has used `cpu_time_max`.
-    So a thread that is blocked, or caught in an endless loop, falls silent. The GIL is not needed.
+    The loop's thread creates this object, and calls `begin_work` and `end_work` around each
+    iteration. The frames are sent after each `interval` of nanoseconds in which that thread has
+    used the CPU, until it has used `cpu_time_max` in one iteration. So heartbeats stop if the loop
+    is blocked, or caught in an endless loop. The thread never takes the GIL. Creating it may raise
     OSError.
     """
 
     def __init__(self, interval: int, cpu_time_max: int) -> None: ...
     def set_frame(self, socket: FrameSocket, frame: bytes) -> None:
-        """Set the frame for a socket that is not routed; b"" removes it. A socket with a frame must
-        be used only through its `FrameSocket`, and must not be closed. ValueError."""
+        """Set the heartbeat frame to send on a socket that is not routed. b"" removes it.
+
+        While a socket has a frame, it must be used only through its `FrameSocket`, and must not be
+        closed. Raises ValueError for an unsuitable socket.
+        """
 
     def begin_work(self) -> None: ...
     def end_work(self) -> int:
-        """End an iteration, before a `Poller` waits. Returns how often the frames were due."""
+        """Mark the end of an iteration of the event loop. Call it before a `Poller` waits. Returns
+        how often heartbeats were due during the iteration."""
 
     def close(self) -> None:
         """Remove all frames and end the thread. A second call does nothing."""
