@@ -209,7 +209,8 @@ class RecordReader:
         file."""
         first = self.first_record(document, file, start, end)
         source = self.read_from(file, first, end)
-        return self.cut(document, source, block_bytes, first, end, int(not first))
+        line = 1 if first == 0 else 0  # 0: unknown
+        return self.cut(document, source, block_bytes, first, end, line)
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:
         """Yield all records of a document in blocks of about `block_bytes`, reading it from start

@@ -68,6 +68,6 @@ def skip_warnings(notes: Iterable[InputNote]) -> list[str]:
             more = f" and {total - len(first):,} more" if total > len(first) else ""
             if len(named) > len(first):
                 more += "; --json names " + ("all" if len(named) == total else f"{len(named):,}")
-            subject = text.format(f"{total:,} document{'s' * (total > 1)}")
+            subject = text.format(f"{total:,} documents" if total > 1 else f"{total} document")
             warnings.append(f"{subject}: {', '.join(first)}{more}.")
     return warnings

@@ -139,11 +139,9 @@ class DocumentReader:
         """
         if is_url(entry.source):
             return None
-        # As a stream, a file is left out by its first task.
-        with (
-            suppress(*(PermissionError, *_UNREADABLE) if self._skips else ()),
-            open(entry.source or entry.path, "rb") as file,
-        ):
+        # An unreadable file becomes a stream, whose first task then skips it and reports why.
+        skipped_errors = (PermissionError, *_UNREADABLE) if self._skips else ()
+        with suppress(*skipped_errors), open(entry.source or entry.path, "rb") as file:
             if name := self.plain_format(entry, file):
                 reader = self.reader(name)
                 if not (shares_chunks and reader.prefers_stream(file, entry.size)):

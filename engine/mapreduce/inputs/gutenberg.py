@@ -227,7 +227,9 @@ def _licence_size(text: bytes, backwards: bool = False) -> int:
             break
         size = at + 1
     line_end = lower.find(b"\n", size, size + _GAP_BYTES)
-    return size and (line_end + (not backwards) if line_end >= 0 else size)
+    if not size or line_end < 0:
+        return size
+    return line_end if backwards else line_end + 1  # a newline belongs to the line before it
 
 
 def _is_header(text: bytes) -> bool:

@@ -183,7 +183,9 @@ def warn_of_outputs(outputs: Mapping[str, None], warn: Callable[[str], None]) ->
 
     The keys of `outputs` are the paths of these output folders, and "" if there are ordinary files.
     """
-    for output in filter(None, outputs if "" in outputs else ()):
+    if "" not in outputs:
+        return
+    for output in filter(None, outputs):
         warn(
             f"{output} is the output of another job, and was read like the other files of its "
             "INPUT; if that is unintended, name the others without it."

@@ -159,8 +159,10 @@ def _found_instead(notes: list[InputNote], flag: str) -> str:
     note = min(notes, key=lambda note: note.path.startswith("lines "))
     if not note.path.startswith("lines "):
         return f"the record at {note.detail} of {note.subject} has {note.names}; correct {flag}"
-    advice = "if it is CSV, let its name end in .csv" if note.names == PLAIN_TEXT else ""
-    advice = advice or "--extract reads the text of most documents"
+    if note.names == PLAIN_TEXT:
+        advice = "if it is CSV, let its name end in .csv"
+    else:
+        advice = "--extract reads the text of most documents"
     return f"{note.subject} is {note.names}, which has no fields; leave out {flag} ({advice})"
 
 
@@ -173,7 +175,9 @@ def _by_kind(notes: Iterable[InputNote]) -> dict[str, dict[str, InputNote]]:
 
 
 def _more_files(count: int, frame: str) -> str:
-    return frame.format(f"{count:,} more file{'s' * (count > 1)}") if count else ""
+    if not count:
+        return ""
+    return frame.format(f"{count:,} more files" if count > 1 else f"{count} more file")
 
 
 def add_notes(first: InputNote | None, note: InputNote) -> InputNote:

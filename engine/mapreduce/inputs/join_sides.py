@@ -189,7 +189,9 @@ def _accidental_matches(sides: Sides, documents: Iterable[str], roots: set[str])
 
 
 def _one_sided(job: str, left_input: str | int, sides: Sides, first: list[str]) -> UsageError:
-    shown = ", ".join(first[:3]) + ", …" * (len(first) > 3)
+    shown = ", ".join(first[:3])
+    if len(first) > 3:
+        shown += ", …"
     value = public_name(left_input) if isinstance(left_input, str) else left_input
     setting = f"left_input = {value!r}"
     if any(sides.matches(first[0])):

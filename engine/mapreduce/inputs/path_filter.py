@@ -97,8 +97,13 @@ class PathFilter:
         found = self._advance(folder, name)[1]
         if (plain := without_compression(name)) != name:
             found += self._advance(folder, plain)[1]
-        kinds = {pattern.excludes for pattern in found if pattern.names_files}
-        return folder.is_included or False in kinds, folder.is_excluded or True in kinds
+        is_included, is_excluded = folder.is_included, folder.is_excluded
+        for pattern in found:
+            if pattern.names_files and pattern.excludes:
+                is_excluded = True
+            elif pattern.names_files:
+                is_included = True
+        return is_included, is_excluded
 
     def _is_of_step(self, path: str) -> bool:
         """Return whether a file was written by a step of a pipeline, and so is always read."""
@@ -202,7 +207,8 @@ def _compile(text: str, excludes: bool) -> _Pattern:
         raise UsageError(f"{flag} {text!r} matches no name; give one such as '*.txt' or 'docs/'.")
     last, is_folder = names[-1], text.endswith("/")
     is_packed = without_compression(last) != last if excludes else is_archive_name(last)
-    names += ["*"] * (last == "**")
+    if last == "**":
+        names.append("*")
     parts = [
         None if name == "**" else re.compile(rf"{re.escape(name)}\Z|{translate(name)}").match
         for name in names

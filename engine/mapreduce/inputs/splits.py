@@ -191,6 +191,8 @@ class Splits(Sequence[tuple[Any, ...]]):
     def shape(self) -> str:
         """Return a text that describes how the inputs were cut. For the same files, it is equal in
         two runs of a job exactly if their splits are equal."""
-        groups = [(group.files, group.ends and list(group.ends)) for group in self._groups]
+        groups = [
+            (group.files, list(group.ends) if group.ends else group.ends) for group in self._groups
+        ]
         version = VERSION if self.streams else 1
         return repr((version, self._wanted, self._step, self._starts, groups))

@@ -134,7 +134,8 @@ class _Scan:
             self._unseen_deletions -= 1
             return
         shard = shard_of(key, len(self._first))
-        self._unseen_deletions -= created <= self._first[shard]
+        if created <= self._first[shard]:
+            self._unseen_deletions -= 1
         if modified > self._unseen_writes.get(shard, self._first[shard]):
             self._unseen_writes[shard] = modified
 
@@ -170,4 +171,5 @@ class _Scan:
         if event.deleted and is_old_key:
             page = bisect_right(self._page_starts, event.key) - 1
             read_at = _shard_revisions(self._page_revisions[page])[shard]
-            self._unseen_deletions -= event.revision <= read_at
+            if event.revision <= read_at:
+                self._unseen_deletions -= 1

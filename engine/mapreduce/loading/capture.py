@@ -1,10 +1,14 @@
-"""Captures the `ProgramState` of a job: chooses which modules workers import, and which not."""
+"""Captures the `ProgramState` of a job: the code and values for workers that are new processes.
+
+The main decision is how a worker gets the module that defines the job. It can *import* the module,
+which runs its top level again. Or it can *rebuild* the module from the functions, classes and
+values that the program sends, which runs nothing, but works only if all of them can be sent.
+"""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from functools import partial
 from types import FunctionType, ModuleType
 
 from engine.kernels.shuffle_values import all_classes
@@ -23,32 +27,30 @@ from engine.mapreduce.loading.step_classes import STEP_MARK
 from engine.mapreduce.request import NotForWorkers
 
 STATE_BYTES_MAX = 2 << 30
-"""Limit of the values of rebuilt modules, of which each worker has a copy."""
+"""Size limit for all code and values that are sent as `ProgramState.assignments`. Each worker holds
+its own copy of them."""
 _LOADERS = {"joblib", "pickle", "read_pickle", "torch"}
-"""Names in a job that may load objects from a file, which refers to the classes of the script."""
+"""Names in a job's code which suggest that it unpickles objects. These objects may be instances of
+the script's classes, so all of those classes are sent to workers."""
 
 
 def capture_state(
     cls: type[Job], *, is_command: bool, on_spark: bool = False, reads_objects: bool = False
 ) -> ProgramState:
-    """Return the code and values that workers need of this program. Raises NotForWorkers.
+    """Return the code and values that workers need from this program to run the job `cls`.
 
-    `is_command`: `main` has started the job. `reads_objects`: an input was in the program's memory.
+    `is_command` is True if `main` has started the job, and not `run`. `reads_objects` is True if an
+    input is a list or table in the program's memory. Raises NotForWorkers if something that the job
+    needs cannot be sent.
     """
     module = sys.modules.get(cls.__module__) or sys.modules["builtins"]
     reads_pairs = reads_objects or cls.records in ("pairs", "auto")
-    collect = partial(_collect, cls, module, reads_pairs, on_spark=on_spark)
-    is_module = module.__name__.startswith(JOB_PREFIX) or not must_rebuild(module.__name__)
-    if is_module or (is_command and _can_import_script(cls, module)):
-        found = collect(imports_module=True)
-    else:
-        found = collect(imports_module=False)
-        # An import makes the objects that cannot be sent. Spark has no other way to get them, so
-        # it also imports a script without a guard, up to its call of `run`.
-        if found.failures and _can_import_script(cls, module, needs_guard=not on_spark):
-            found = collect(imports_module=True)
+    job = _JobCode(cls, module, reads_pairs=reads_pairs, on_spark=on_spark)
+    found = job.collect(prefers_import=is_command)
+
     changed = _possibly_changed(found)
-    if changed and not is_command and not on_spark:
+    can_run_inline = not is_command and not on_spark
+    if changed and can_run_inline:  # the other jobs go on with a warning
         raise NotForWorkers(
             f"uses {changed[0]}, which cannot be sent to workers, and which the program may have "
             f"changed; create {changed[0]} in the job's setup"
@@ -60,16 +62,85 @@ def capture_state(
     )
 
 
-def _can_import_script(cls: type[Job], module: ModuleType, *, needs_guard: bool = True) -> bool:
-    """Return whether a worker gets the job's class by importing its script."""
-    script = Script(module)
-    if needs_guard and not script.is_guarded:
-        return False
-    return script.can_run_in_worker and script.defines(cls.__qualname__.partition(STEP_MARK)[0])
+class _JobCode:
+    """A job's class and its module, for which `collect` chooses between importing and rebuilding.
+
+    `reads_pairs` is True if the job's input may hold instances of the program's dataclasses.
+    """
+
+    def __init__(
+        self, cls: type[Job], module: ModuleType, *, reads_pairs: bool, on_spark: bool
+    ) -> None:
+        self._cls, self._module = cls, module
+        self._reads_pairs, self._on_spark = reads_pairs, on_spark
+        self._class_name, _, step = cls.__qualname__.partition(STEP_MARK)
+        """Qualified name of the class that the user wrote: for a step, that of its pipeline."""
+        self._is_step = bool(step)
+
+    def collect(self, *, prefers_import: bool) -> Collector:
+        """Choose how workers get the job's module, and collect what they need for that.
+
+        An ordinary module is always imported. A script is rebuilt, and imported only if some value
+        cannot be sent, since the import creates that value in the worker. With `prefers_import`, a
+        script is imported whenever that is possible.
+        """
+        name = self._module.__name__
+        if name.startswith(JOB_PREFIX) or not must_rebuild(name):
+            return self._collect_for_import()
+        if prefers_import and self._can_import_script(needs_guard=True):
+            return self._collect_for_import()
+
+        found = self._collect_for_rebuild()
+        # A job on Spark cannot fall back to running in the program. So its workers even import a
+        # script without a guard, up to the script's call of `run`.
+        if found.failures and self._can_import_script(needs_guard=not self._on_spark):
+            return self._collect_for_import()
+        return found
+
+    def _can_import_script(self, *, needs_guard: bool) -> bool:
+        """Return whether a worker would get the job's class by importing the script.
+
+        With `needs_guard`, the script must start its job under `if __name__ == "__main__"`.
+        """
+        script = Script(self._module)
+        if needs_guard and not script.is_guarded:
+            return False
+        return script.can_run_in_worker and script.defines(self._class_name)
+
+    def _collect_for_import(self) -> Collector:
+        """Collect the code and values for workers that import the job's module."""
+        own = self._module.__name__
+        found = Collector(
+            own, lambda name: name != own and must_rebuild(name), on_other_hosts=self._on_spark
+        )
+        named = find_by_name(own, self._class_name)
+        if isinstance(named, type) and (named is self._cls or self._is_step):
+            found.add_class(named, by_name=True)
+        else:  # the import does not give this class, which may be local to a function
+            self._send_class(found)
+        _add_script_definitions(found)
+        return found
+
+    def _collect_for_rebuild(self) -> Collector:
+        """Collect the code and values for workers that do not import the job's module."""
+        own = self._module.__name__
+        found = Collector(
+            own, lambda name: name == own or must_rebuild(name), on_other_hosts=self._on_spark
+        )
+        self._send_class(found)
+        _add_script_definitions(found)
+        return found
+
+    def _send_class(self, found: Collector) -> None:
+        """Add the job's class with its code, and the dataclasses that its input may hold."""
+        found.add_class(self._cls, by_name=False)
+        if self._is_step or self._reads_pairs:
+            _add_dataclasses(found, self._module)
 
 
 def _configures_libraries(module: ModuleType, found: Collector) -> bool:
-    """Return whether workers import a rebuilt script only for the settings at its top level."""
+    """Return whether workers must import the main script, although they rebuild it, because its top
+    level configures a library, as `pandas.set_option(...)` does."""
     if module.__name__ != "__main__" or not found.is_rebuilt("__main__"):
         return False
     script = Script(module)
@@ -77,15 +148,20 @@ def _configures_libraries(module: ModuleType, found: Collector) -> bool:
 
 
 def _seed_in_workers(cls: type[Job], found: Collector) -> None:
-    """Let each worker seed its copies of the job's random generators."""
+    """Make each worker give its copies of the job's random generators a new seed from the operating
+    system."""
     for name, generator in Reachable.from_job(cls).generators:
         found.add_if_possible({}, name.rpartition(".")[2], Recipe(seed_anew, (generator,)))
     found.generators.clear()
 
 
 def _remade(found: Collector) -> dict[str, str]:
-    """Return the dotted paths of the variables that workers create themselves instead of receiving
-    them. The keys are the names by which code refers to them."""
+    """Return the variables that cannot be sent, and that workers create by their own import
+    instead.
+
+    Each key is the name by which code refers to such a variable, and its value is the full dotted
+    name, as in {"db": "Count.db"}.
+    """
     names: dict[str, str] = {}
     for module, path in found.remade:
         first, *rest = path.split(".")
@@ -98,7 +174,8 @@ def _remade(found: Collector) -> dict[str, str]:
 
 
 def _possibly_changed(found: Collector) -> list[str]:
-    """Return the variables of `_remade` that code outside the job uses."""
+    """Return the variables that workers create by their own import, and that code outside the job
+    also uses. That code may have changed them in ways that workers will not see."""
     remade = _remade(found)
     if not remade:
         return []
@@ -108,6 +185,8 @@ def _possibly_changed(found: Collector) -> list[str]:
 
 
 def _warnings(found: Collector, changed: list[str]) -> Iterator[str]:
+    """Yield a warning for each random generator that all workers get in the same state, and for
+    each variable in `changed`, which workers re-create although the program may have changed it."""
     for name in dict.fromkeys(found.generators):
         yield (
             f"each worker has a copy of {name}, and so draws the same random numbers; create it "
@@ -123,7 +202,9 @@ def _warnings(found: Collector, changed: list[str]) -> Iterator[str]:
 
 
 def must_rebuild(name: str) -> bool:
-    """Return whether workers cannot import the module with this name as this process has it."""
+    """Return whether workers cannot get a module by importing it, so that its contents must be
+    sent. Examples are the main script, a notebook, and a module whose file was edited after its
+    import."""
     module = sys.modules.get(name)
     if module is None:
         return False
@@ -134,28 +215,9 @@ def must_rebuild(name: str) -> bool:
     return name == "__main__" or (is_bare and "." not in name and not name.startswith("_"))
 
 
-def _collect(
-    cls: type[Job], module: ModuleType, reads_pairs: bool, *, on_spark: bool, imports_module: bool
-) -> Collector:
-    own = module.__name__
-    found = Collector(
-        own,
-        lambda name: not imports_module if name == own else must_rebuild(name),
-        on_other_hosts=on_spark,
-    )
-    whole, _, step = cls.__qualname__.partition(STEP_MARK)
-    named = find_by_name(own, whole)
-    by_name = imports_module and isinstance(named, type) and (named is cls or bool(step))
-    found.add_class(named if by_name else cls, by_name=by_name)
-    if not by_name and (step or reads_pairs):
-        _add_dataclasses(found, module)
-    if found.is_rebuilt("__main__") and not _LOADERS.isdisjoint(found.names):
-        _add_definitions(found, sys.modules["__main__"])
-    return found
-
-
 def _add_dataclasses(found: Collector, module: ModuleType) -> None:
-    """Add the dataclasses of a module, since the pairs of an input may name them."""
+    """Add the dataclasses of a module, since the job's input may hold instances of them, which are
+    decoded by the name of their class."""
     variables = set(map(id, vars(module).values()))
     for cls in all_classes():
         if "__dataclass_fields__" in vars(cls):
@@ -164,8 +226,12 @@ def _add_dataclasses(found: Collector, module: ModuleType) -> None:
                 found.add_if_possible({}, cls.__name__, cls)
 
 
-def _add_definitions(found: Collector, script: ModuleType) -> None:
-    """Add the classes and functions of a script, since a saved model may name them."""
+def _add_script_definitions(found: Collector) -> None:
+    """If the job seems to unpickle objects, and workers do not import the main script, add all
+    classes and functions of that script. A saved model may refer to any of them by name."""
+    if not found.is_rebuilt("__main__") or _LOADERS.isdisjoint(found.names):
+        return
+    script = sys.modules["__main__"]
     for name, value in list(vars(script).items()):
         if issubclass(type(value), type | FunctionType) and value.__module__ == "__main__":
             found.add_if_possible(script, name, value)
@@ -189,6 +255,7 @@ def _check_sendable(found: Collector) -> None:
 
 
 def _state(found: Collector, module: ModuleType) -> ProgramState:
+    """Build the `ProgramState` from the collected code and values. Raises NotForWorkers."""
     _check_sendable(found)
     rebuilt = {name: _location_of(name) for name in found.modules if found.is_rebuilt(name)}
     return ProgramState(
@@ -207,7 +274,8 @@ def _location_of(module: str) -> dict[str, str]:
 
 
 def _import_name(module: ModuleType) -> str:
-    """Return the name by which workers import a module, or "" for the path of its file."""
+    """Return the name by which workers import a module, or "" if they must import it by the path of
+    its file."""
     spec = module.__spec__
     if spec is None or module.__name__.startswith(JOB_PREFIX):
         return ""

@@ -106,4 +106,4 @@ def _lazily_set(steps: list[dis.Instruction]) -> Iterator[str]:
         elif step.opname == "STORE_SUBSCR":
             yield container
         elif not step.opname.startswith(("LOAD_CONST", "LOAD_FAST", "BUILD_TUPLE")):
-            container = ""  # the next item is not set in it
+            container = ""  # a following `x[key] = value` is not about that name

@@ -229,7 +229,7 @@ class Collector:
         """Return whether workers must repeat the call `base.register(cls)`, because an `isinstance`
         or `issubclass` test in the job may depend on it."""
         if self._purpose is Purpose.DIGEST:
-            return False  # they would change the digests that pipelines have stored
+            return False  # registrations would change the digests that pipelines have stored
         if self._is_user_registration(base, cls):
             return True
         # The program may have registered one library's class with another library's base. Send

@@ -175,7 +175,10 @@ class DefinitionEncoder(Encoder):
     def _on_failure(self, error: Exception) -> None:
         if self._for_digest:
             return super()._on_failure(error)
-        value = self._stack[self._library_depth() or -1].value  # a library object fails as a whole
+        if self._is_in_library():  # an instance of a library's class fails as a whole
+            value = self._stack[self._library_depth()].value
+        else:
+            value = self._stack[-1].value
         self._undo(0)
         raise CannotSend(value, self._label) from error
 

@@ -131,10 +131,15 @@ def explain_error(job: Job, method: str, subject: str, error: BaseException, lin
     line if `line` is 0.
     """
     path, number = _error_location(job, method, error, line)
-    where = f"{_relative_path(path)}{f', line {number}' * bool(number)}, in {method}"
+    where = _relative_path(path)
+    if number:
+        where += f", line {number}"
+    where += f", in {method}"
+    if subject:
+        where += f", for {subject}"
     hints = unmarked_hooks(type(job)) if isinstance(error, AttributeError | TypeError) else ()
     cause = "; ".join((describe_cause(method, error), *hints))
-    return f"{where}{f', for {subject}' * bool(subject)}: {cause}"
+    return f"{where}: {cause}"
 
 
 def describe_cause(method: str, error: BaseException) -> str:

@@ -63,14 +63,17 @@ def _restore_class(app: str, state_path: str) -> type[Job]:
 
     program = read_state(state_path)
     whole, step = _split_step(app)
-    path, _, name = (whole, "", "") if whole.endswith(".py") else whole.rpartition(":")
+    if whole.endswith(".py"):
+        path, name = whole, ""
+    else:
+        path, _, name = whole.rpartition(":")
     program.create_modules()
     if program.runs_file:
         _import_file(path)
     if program.module in program.rebuilt:
         module = sys.modules[program.module]
         if "__file__" in vars(module) and os.path.isabs(path):
-            module.__file__ = path  # on Spark it has another place
+            module.__file__ = path  # on Spark, the file has another path
     elif program.module:
         module = _import_module(program.module, app)
     else:
@@ -380,7 +383,8 @@ def _select_job_class(module: ModuleType, name: str, app: str) -> type[Job]:
     classes = dict.fromkeys(value for value in vars(module).values() if isinstance(value, type))
     jobs = [c for c in classes if issubclass(c, Job) and c.__module__ == module.__name__]
     pipelines: list[type[Job]] = [job for job in jobs if issubclass(job, Pipeline)]
-    jobs = [job for job in pipelines if not issubclass(job, Loop)] or pipelines or jobs
+    if pipelines:  # the other jobs are its steps, and so is a loop beside another pipeline
+        jobs = [job for job in pipelines if not issubclass(job, Loop)] or pipelines
     if len(jobs) != 1:
         names = ", ".join(job.__name__ for job in jobs) or "none"
         raise UsageError(f"{app} must hold one Job, or name it as FILE.py:Class; found: {names}.")

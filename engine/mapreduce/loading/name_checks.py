@@ -82,7 +82,9 @@ def _foreign_advice(name: str, member: object) -> str:
     code = function.__code__
     if name in _WITH_CONTEXT and code.co_varnames[1 : code.co_argcount] in (("context",), ("ctx",)):
         return _WITH_CONTEXT[name]
-    return FOREIGN_NAMES.get(name, "") if name != "steps" or "MRStep" in code.co_names else ""
+    if name == "steps" and "MRStep" not in code.co_names:  # not the method of mrjob
+        return ""
+    return FOREIGN_NAMES.get(name, "")
 
 
 def _is_unused(cls: type[Job], name: str) -> bool:
@@ -118,8 +120,10 @@ def name_warnings(job: Job) -> tuple[str, ...]:
 def _doubtful_settings(job: Job) -> Iterator[str]:
     """Yield a warning for each attribute that the engine treats as a CSV or Parquet setting,
     although the job's code also mentions it, and so may mean it as data of its own."""
+    if job.records not in ("csv", "parquet", "auto"):
+        return
     cls = type(job)
-    for name in TABLE_SETTINGS if job.records in ("csv", "parquet", "auto") else ():
+    for name in TABLE_SETTINGS:
         is_attribute = name != "csv_columns" and name not in class_settings(cls)
         if is_attribute and input_setting(job, name) is not getattr(Job, name):
             from engine.mapreduce.loading.own_attributes import mentions

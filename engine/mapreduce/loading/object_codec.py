@@ -420,8 +420,10 @@ class Encoder:
         if isinstance(error, MemoryNotShared):
             self.unshared_memory.append(type(failed))
         is_code = isinstance(failed, FunctionType | type) and is_user_module(failed.__module__)
-        library_depth = 0 if is_code else self._library_depth()
-        value = self._undo(library_depth or len(self._stack) - 1)
+        if not is_code and self._is_in_library():
+            value = self._undo(self._library_depth())
+        else:
+            value = self._undo(len(self._stack) - 1)
         place = definition_place(value)
         at_place = self.local_objects.setdefault(place, [])
         self._write_new(value, 0, Op.LOCAL, place, len(at_place), may_share=type(value) is object)

@@ -96,7 +96,7 @@ def _logging_settings(logging: Any) -> dict[str, Any]:
             if target and type(handler.formatter) in (type(None), logging.Formatter):
                 handlers.append((name, target, handler.level, handler.formatter))
     if levels == {"": logging.WARNING} and not handlers:
-        return {}  # which saves workers the import
+        return {}  # the defaults, for which workers need not import `logging`
     ends = [name for name, *_ in handlers if not loggers[name].propagate]
     return {"log_levels": levels, "log_handlers": handlers, "log_ends": ends}
 

@@ -47,11 +47,14 @@ def copy_obstacle(reached: Reachable) -> str:
         return f"{name} changes with each use"
     descriptors = list_descriptors()
     shared = [one for one in descriptors if not (one.can_be_copied() or is_engine_file(one.path))]
+    if not shared:
+        return ""
     numbers = {one.number for one in shared}
-    for name, handle in reached.handles if shared else ():
+    for name, handle in reached.handles:
         if _may_use(handle, numbers):
             return f"copies would share the file or connection of {name}"
-    # What is in no variable of the program is inside a library, which the job may call.
+    # A descriptor that no variable of the program holds belongs to a library, which the job may
+    # call.
     if hidden := exclusive_descriptors(shared):
         for _, handle in Reachable.from_program().handles:
             hidden.pop(_descriptor_of(handle), None)

@@ -97,7 +97,9 @@ class RandomStates:
         for generator in self._generators:
             if generator not in self._earlier_jobs:
                 seed_anew(generator)
-            elif unique := self._earlier_jobs[generator] << 20 | number:
+                continue
+            unique = self._earlier_jobs[generator] << 20 | number
+            if unique != 0:  # worker 0 of the first job continues the program's sequence
                 _diverging.append((generator, unique))
 
 

@@ -116,7 +116,10 @@ def _make_step(
                 f"step of {pipeline.__name__}; name one of these, or an INPUT."
             )
         place = place._replace(further=step.left_input)
-        attributes["left_input"] = step.left_input and 1
+        # The pipeline passes the left side as the step's first INPUT. An unset `left_input` stays
+        # unset, so that the join reports it.
+        if step.left_input:
+            attributes["left_input"] = 1
     elif not place.reads_input:
         attributes |= {"records": "pairs", "native": ""}
     return type(step.__name__, (step,), attributes | {"_engine_place": place})

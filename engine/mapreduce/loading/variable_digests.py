@@ -204,7 +204,7 @@ class _VariableEncoder(DefinitionEncoder):
         if function.__code__.co_qualname.startswith("__create_fn__"):  # of `dataclasses`
             return False
         module = module_of(function)
-        if module is None:  # it counts if `exec` has made the job too
+        if module is None:  # made by `exec`: it is the user's only if the job was too
             return not self._is_rebuilt(self._own_module)
         return self._is_rebuilt(module.__name__)
 
@@ -255,7 +255,7 @@ class _VariableEncoder(DefinitionEncoder):
             self._is_in_table = False
 
     def _singleton(self, value: Any) -> tuple[str, str] | None:
-        if type(value) is object:  # which modules have it depends on what is imported so far
+        if type(value) is object:  # its name would depend on which modules are imported
             return self._reference("object()", value, lambda: None)
         return super()._singleton(value)
 

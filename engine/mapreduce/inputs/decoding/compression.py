@@ -69,16 +69,16 @@ def _find_decoder(name: str) -> tuple[Callable[[], Decompressor], type[Exception
         return lzma.LZMADecompressor, lzma.LZMAError
     if name == "zstd":
         zstd = import_module(ZSTD_MODULE)
-        window = (
-            zstd.DecompressionParameter.window_log_max
-        )  # 128 MiB by default; --long=31 has 2 GiB
+        # The decoder accepts windows of 128 MiB by default, but `zstd --long=31` writes 2 GiB.
+        window = zstd.DecompressionParameter.window_log_max
         return partial(zstd.ZstdDecompressor, options={window: window.bounds()[1]}), zstd.ZstdError
     is_gzip = name == "gzip"
     try:
         isal = import_module("isal.igzip_lib")
     except ImportError:
         zlib = import_module("zlib")
-        return partial(_ZlibDecoder, zlib, 16 * is_gzip + zlib.MAX_WBITS), zlib.error
+        window_bits = 16 + zlib.MAX_WBITS if is_gzip else zlib.MAX_WBITS  # 16 selects gzip's header
+        return partial(_ZlibDecoder, zlib, window_bits), zlib.error
     wrapper = isal.DECOMP_GZIP if is_gzip else isal.DECOMP_ZLIB
     return partial(isal.IgzipDecompressor, wrapper), isal.IsalError
 
@@ -110,9 +110,12 @@ def decompress(
             return read_bzip2(source, threads or DecoderThreads(), beat)
         _find_decoder(name)
     except ImportError as error:
-        extra = "parquet" if name in _ARROW_CODECS else "zstd" if name == "zstd" else ""
-        advice = install_advice(extra) if extra else "use a Python that has it."
-        needed = ZSTD_MODULE if name == "zstd" else "pyarrow" if extra else error.name
+        if name in _ARROW_CODECS:
+            needed, advice = "pyarrow", install_advice("parquet")
+        elif name == "zstd":
+            needed, advice = ZSTD_MODULE, install_advice("zstd")
+        else:
+            needed, advice = str(error.name), "use a Python that has it."
         raise UsageError(
             f"{path} is compressed with {name}, which needs the module {needed}; "
             f"{DECOMPRESS}, or {advice}"

@@ -119,7 +119,8 @@ class MemberNames:
 
     def add(self, names: list[str], kind: str = FILE) -> None:
         """Remember the names of some entries of one kind, for `has_repeats` and `editions`."""
-        text, hashes, first = "/".join(["", *names, ""]), self._hashes, 256 * (kind == OTHER)
+        text, hashes = "/".join(["", *names, ""]), self._hashes
+        first = 256 if kind == OTHER else 0
         if "//" in text or "/./" in text:
             names = list(map(normal_name, names))
         for code in map(hash, names):

@@ -294,7 +294,8 @@ class Unpacker:
         from engine.mapreduce.inputs.decoding.member_names import FILE
 
         names, is_empty = self._names_in(tar, depth), not tar.source.fill(1)[0]
-        plan, prefix = None, tar.member and f"{tar.member}/"
+        plan = None
+        prefix = f"{tar.member}/" if tar.member else ""
         if self._selection.has_two_passes:
             plan, tar = self._plan(packed, tar, names, stack)
         archive, has_wanted = TarArchive(tar.path, tar.source), False
@@ -352,7 +353,8 @@ class Unpacker:
         from engine.mapreduce.inputs.decoding.archives import TarArchive
         from engine.mapreduce.inputs.decoding.member_plan import plan_members
 
-        if not (file := packed.random_access and packed.random_access()):
+        file = packed.random_access() if packed.random_access else None
+        if not file:
             packed, file = tar, self.seekable(tar, stack)
             tar = _reopened(packed, file)
 

@@ -42,7 +42,9 @@ def _declared(head: bytes, option: str, label: str = "") -> str:
     """
     found = _declaration.search(head, 0, HEAD_BYTES)
     declared = _codec(label) or _codec(found[1].decode() if found else "")
-    return option or declared if declared in ("", "utf-8") else declared
+    if option and declared in ("", "utf-8"):
+        return option
+    return declared
 
 
 def encoding_of(data: bytes, option: str, label: str = "", *, is_whole: bool = True) -> str:

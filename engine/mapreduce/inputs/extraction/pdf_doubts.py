@@ -54,8 +54,8 @@ def is_garbled(characters: Characters) -> bool:
             word = before[:-1] + text[index : index + _WORD_REACH].split()[0]
             if characters.is_unmapped(index):
                 unmapped.append(word)
-            elif not (word.isascii() and word.isprintable()):
-                garbled += len(_nonsense.findall(word)) > 2
+            elif not (word.isascii() and word.isprintable()) and len(_nonsense.findall(word)) > 2:
+                garbled += 1
     codes = "".join(unmapped)
     if len(_common.findall(codes)) < _COMMON_SHARE_MIN * len(codes):
         garbled += len(unmapped)

@@ -49,7 +49,8 @@ def misspelled_scripts(text: str) -> list[str]:
         if first := next(filter(str.isalpha, word), ""):
             script = name(first).split()[0].title()
             letters[script] += len(word) * count
-            faults[script] += _is_misspelled(word) * count
+            if _is_misspelled(word):
+                faults[script] += count
     faults["Arabic"] += len(_sign_in_arabic.findall(text))
     if text.count(_SARA_AM) > text.count(_SARA_AA) + _FAULTS_MIN:  # a font maps both to the rarer
         faults["Thai"] += text.count(_SARA_AM)

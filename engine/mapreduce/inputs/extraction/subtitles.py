@@ -29,9 +29,16 @@ def subtitle_text(data: bytes, option: str) -> str:
         source, is_rolling = _word_time.sub("", _reading.sub("", source)), "><c>" in source
     is_ass = re.search(r"(?im)^\[(?:script info|events)\]", source)
     if source and not is_ass:
-        # It drops a number at the end of each cue as that of the next, and takes "< b" for a tag.
+        # The library would take "< b" for a tag. It also drops a number at the end of each cue,
+        # as the number of the next cue, so the last cue gets one to spare.
         source = _less_than.sub("&lt;", source) + "\n\n0"
-    events = SSAFile.from_string(source, "vtt" if is_vtt else "ass" if is_ass else "srt")
+    if is_vtt:
+        format_name = "vtt"
+    elif is_ass:
+        format_name = "ass"
+    else:
+        format_name = "srt"
+    events = SSAFile.from_string(source, format_name)
     if source and not events and not is_ass:
         raise Refusal("not in a known format of subtitles")
     texts = (event.plaintext for event in events if event.is_text)

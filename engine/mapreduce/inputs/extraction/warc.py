@@ -77,7 +77,8 @@ def _page_of(record: Any) -> Page | None:
     data = record.reader.read(min(size, _HEADER_BYTES)) if is_page else b""
     is_http = media_type.startswith("application/http")
     if is_http:
-        found = _content_type.search(data, 0, data.find(b"\r\n\r\n") % (len(data) + 1))
+        headers_end = data.find(b"\r\n\r\n")
+        found = _content_type.search(data, 0, headers_end if headers_end >= 0 else len(data))
         media_type = found[1].decode("latin-1") if found else ""
     has_text = is_page and _without_parameters(media_type) in _TEXT_TYPES
     has_text = has_text and not (is_http and not _success.match(data))

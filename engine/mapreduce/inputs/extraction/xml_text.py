@@ -158,7 +158,9 @@ class _AnyWalker(Walker):
 
 def _break_mark(name: str, attributes: dict[str, str]) -> str:
     mark, ends_word = _BREAKS[name], attributes.get("break")
-    return LINE if ends_word == "yes" else mark + _NO_BREAK if ends_word == "no" else mark
+    if ends_word == "yes":
+        return LINE
+    return mark + _NO_BREAK if ends_word == "no" else mark
 
 
 def _mark_division(found: re.Match[str]) -> str:

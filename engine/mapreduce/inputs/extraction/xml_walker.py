@@ -136,7 +136,12 @@ class Walker:
             text = " ".join(f".{end}{self.clean(section)}.".split())[1:-1]
             body = text.rstrip(" \0\1")
             end = text[len(body) :]  # which is written only before more text
-            end = BLOCK if BLOCK in end else LINE if LINE in end else end[:1]
+            if BLOCK in end:
+                end = BLOCK
+            elif LINE in end:
+                end = LINE
+            else:
+                end = end[:1]
             first, *rest = body.split(BLOCK)
             blocks = [first.rstrip(" \1"), *filter(None, (block.strip(" \1") for block in rest))]
             text = "\n\n".join(blocks).replace(" \1", LINE).replace("\1 ", LINE).replace(LINE, "\n")

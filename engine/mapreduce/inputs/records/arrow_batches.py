@@ -102,8 +102,12 @@ class BatchReader:
                 'in the job, as batch_columns = {"city": str, "amount": float}.'
             )
         data = block.data
-        lines = count_lines(data) + (not data.endswith(b"\n"))
-        if data.count(b"\n{") + data.startswith(b"{") == lines and is_utf8(data):
+        lines, objects = count_lines(data), data.count(b"\n{")
+        if not data.endswith(b"\n"):
+            lines += 1
+        if data.startswith(b"{"):
+            objects += 1
+        if objects == lines and is_utf8(data):
             try:
                 if (table := _parse_json(data, types)).num_rows == lines:
                     return table, range(lines)
@@ -241,8 +245,9 @@ def _misfit(record: Any, error: Exception, parse: Callable[[list[Any]], Any], ty
             parse([{name: record[name]} if name in record else {}])
         except ERRORS:
             reason = f"batch_columns has {name!r} as {types[name]}, not {record.get(name)!r:.80}"
-            is_naive = pa.types.is_timestamp(types[name]) and types[name].tz is None
-            return reason + is_naive * ' (with time zones, use pyarrow.timestamp("us", "UTC"))'
+            if pa.types.is_timestamp(types[name]) and types[name].tz is None:
+                reason += ' (with time zones, use pyarrow.timestamp("us", "UTC"))'
+            return reason
     return str(error)
 
 

@@ -183,7 +183,10 @@ class CsvReader(FieldReader):
     def _note_merged_rows(self, block: Block, rows: int) -> None:
         """Add a note if a stray quote may have merged some of the lines of a block."""
         layout, data = layout_from(block.document.layout), block.data
-        if not layout.may_lack_quoting or count_lines(data) + (data[-1:] != b"\n") == rows:
+        if not layout.may_lack_quoting:
+            return
+        lines = count_lines(data) if data.endswith(b"\n") else count_lines(data) + 1
+        if lines == rows:
             return
         if b'"' not in data or _extract_column(data, layout, 0):  # the kernel is faster
             return

@@ -99,5 +99,10 @@ def setting_advice(name: str, value: str | int) -> str:
     """Return how to give a CSV setting, for messages, such as `--csv-skip-lines 2 (in a job:
     csv_skip_lines = 2)`."""
     text = str(value)
-    argument = text if text.isalnum() else f'"{text}"' if text == "'" else f"'{text}'"
+    if text.isalnum():
+        argument = text
+    elif text == "'":
+        argument = f'"{text}"'
+    else:
+        argument = f"'{text}'"
     return f"--csv-{name.replace('_', '-')} {argument} (in a job: csv_{name} = {value!r})"

@@ -75,8 +75,14 @@ def _state_at_line_end(
     if offset - start > _WINDOW_BYTES:
         file.seek(offset - _WINDOW_BYTES)
         lines = _read_to_line_end(path, file, _WINDOW_BYTES).partition(b"\n")[2]
-        possible = (BETWEEN_RECORDS, IN_QUOTES * bool(dialect.quote))
-        ends = {state_after(lines, dialect, s) for s in (_STATES if dialect.escape else possible)}
+        # If every state in which these lines could begin leads to the same end, that is certain.
+        if dialect.escape:
+            possible = list(_STATES)
+        elif dialect.quote:
+            possible = [BETWEEN_RECORDS, IN_QUOTES]
+        else:
+            possible = [BETWEEN_RECORDS]
+        ends = {state_after(lines, dialect, state) for state in possible}
         if len(ends) == 1:
             return ends.pop()
     file.seek(start)

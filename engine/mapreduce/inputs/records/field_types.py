@@ -47,9 +47,11 @@ def describe_types(types: dict[str, str], names: Sequence[str] = ()) -> str:
     texts = [path for path, kind in types.items() if kind == TEXT_TYPE]
     texts.sort(key=lambda path: not path.strip().casefold().startswith(alike))
     listed = ", ".join(f"{_quoted(path):.80}" for path in texts[:_LISTED_MAX])
+    if len(texts) > _LISTED_MAX:
+        listed += ", …"
     named = (path for path, kind in types.items() if kind != TEXT_TYPE and path.casefold() in alike)
     parts = [f"{types[path]} in {path!r}" for path in named]
-    parts.append(f"text in {listed}{', …' * (len(texts) > _LISTED_MAX)}" if texts else "no text")
+    parts.append(f"text in {listed}" if texts else "no text")
     return " and ".join(parts)
 
 

@@ -94,4 +94,4 @@ def _open_all(inputs: InputList, documents: DocumentReader) -> Iterator[str]:
 
 def _listed(names: Iterable[str]) -> str:
     text = ", ".join(map(repr, names))
-    return text[:_LISTED_CHARACTERS] + "…" * (len(text) > _LISTED_CHARACTERS)
+    return text[:_LISTED_CHARACTERS] + "…" if len(text) > _LISTED_CHARACTERS else text

@@ -136,12 +136,9 @@ def _read_page(source: PageReader, codec: str, has_levels: bool) -> _Page:
         body.take(details[6])
         levels, size = body.take(details[5]), size - details[5] - details[6]
         _expect(not has_levels or _are_all_defined(levels, count))
-        return (
-            kind,
-            count,
-            details[4],
-            _decompress(body.rest(), codec * bool(details.get(7, 1)), size),
-        )
+        is_compressed = details.get(7, True)
+        values = _decompress(body.rest(), codec if is_compressed else "", size)
+        return kind, count, details[4], values
     body = PageReader(_decompress(page, codec, size))
     if kind == _DATA_PAGE and has_levels:
         levels = body.take(int.from_bytes(body.take(4), "little"))

@@ -42,7 +42,12 @@ class WordReader(RecordReader):
         """Return the first offset in `data` that is at least `size` and at which the text can be
         cut without splitting a word, or 0 if there is none."""
         rule = self.reading.word_rule
-        end = _separator if rule is None else _line_end if rule.pattern else _space
+        if rule is None:
+            end = _separator
+        elif rule.pattern:
+            end = _line_end
+        else:
+            end = _space
         found = end.search(data, size - 1)
         return found.end() if found else 0
 
@@ -75,7 +80,8 @@ class WordReader(RecordReader):
                 raise JobFailed(f"{document.path}: {self.too_long(wanted)}")
             data = os.pread(file.fileno(), min(stop, file_size) - start, start)
             self.reading.beat()
-            yield Block(document, data, start, len(data), int(not start), 0)
+            line = 1 if start == 0 else 0  # 0: unknown
+            yield Block(document, data, start, len(data), line, 0)
             start = stop
 
     def read_stream(self, document: Document, source: Source, block_bytes: int) -> Iterator[Block]:

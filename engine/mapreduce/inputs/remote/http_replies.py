@@ -220,7 +220,8 @@ def _as_written(url: str, *, keeps_brackets: bool) -> Any:
     """Return a `yarl.URL` that keeps the percent-escapes of `url` as they are, and escapes only
     forbidden characters. Normalizing them would break a signed URL."""
     parts, make = urlsplit(url), import_module("yarl").URL
-    rest = re.sub("%(?![0-9A-Fa-f]{2})", "%25", parts.path + (parts.query and f"?{parts.query}"))
+    rest = f"{parts.path}?{parts.query}" if parts.query else parts.path
+    rest = re.sub("%(?![0-9A-Fa-f]{2})", "%25", rest)
     safe = "%/?:@!$&'()*+,;=" + ("[]" if keeps_brackets else "")
     server = str(make(f"{parts.scheme}://{parts.netloc}")).rstrip("/")
     return make(server + quote(rest, safe, errors="surrogateescape"), encoded=True)

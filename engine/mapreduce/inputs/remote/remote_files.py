@@ -370,7 +370,7 @@ class BlockChecksums:
 
     def __init__(self, name: str, folder: str | None) -> None:
         digest = blake2b(os.fsencode(name), digest_size=16).hexdigest()
-        self._path = folder and os.path.join(folder, f"checksums-{digest}")
+        self._path = os.path.join(folder, f"checksums-{digest}") if folder else ""
         self._known: dict[int, int] = {}
 
     def add(self, start: int, data: bytes) -> bool:
